@@ -144,7 +144,7 @@ pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str
         let message = format!(
             "you may not delete this data: you lack the verb {verb} on {key}. Ask a cluster administrator to do it or \
              to grant you the ClusterRole holdfast-approver:\n  {binding} backup-approvers \
-             --clusterrole=holdfast-approver --user=YOU\n`kubectl holdfast undelete` does not need this permission."
+             --clusterrole=holdfast-approver --user=YOU\n`kubectl holdfast undelete NAME` does not need this permission."
         );
         (attributes, message)
     });

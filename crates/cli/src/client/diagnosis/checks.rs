@@ -208,6 +208,16 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
         let pvc = snapshot.namespace().zip(snapshots::pvc(snapshot));
         pvc.is_none_or(|(namespace, pvc)| !needed.contains(&format!("{namespace}/{pvc}")))
     });
+    // Holdfast cannot prune or purge the backups of a read-only repository.
+    let read_only = inventory
+        .objects
+        .iter()
+        .filter(|(_, object)| is_read_only(object));
+    let read_only = BTreeSet::from_iter(read_only.filter_map(|(_, object)| object.uid()));
+    all.retain(|snapshot| {
+        let repository = snapshot.labels().get(names::REPOSITORY_UID_LABEL);
+        repository.is_none_or(|uid| !read_only.contains(uid))
+    });
     let mut sources = BTreeMap::<_, Vec<&Snapshot>>::new();
     for snapshot in all
         .iter()
@@ -225,7 +235,7 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
         let message = format!(
             "No policy manages {} restore points of {}, so retention never prunes them and they count against any \
              quota. A policy with the same identity adopts them, unless a user chose to retain them. If their \
-             schedule was just deleted, do nothing: their policy adopts them again within about ten minutes.",
+             schedule was just deleted, do nothing: their policy adopts them again within a few minutes.",
             found.len(),
             path.unwrap_or("an unknown path"),
         );
@@ -238,6 +248,10 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
         .command(format!("kubectl holdfast purge NAME -n {namespace}  # {} deletes one", fixes::DELETES))
     });
     findings.collect()
+}
+
+fn is_read_only(repository: &DynamicObject) -> bool {
+    repository.data["spec"]["mode"] == "ReadOnly"
 }
 
 /// Whether the schedule creates Snapshots for the policy.
@@ -313,6 +327,9 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
                 .iter()
                 .any(|kind| x.type_ == *kind)
             });
+        }
+        if is_read_only(object) {
+            conditions.retain(|x| x.type_ != c::MAINTENANCE_CONFIGURED);
         }
         for finding in of_object(&fixes, kind, object, &conditions, now) {
             let group = if kind.name == "Snapshot" {
@@ -553,6 +570,23 @@ mod tests {
             Vec::from_iter(found.iter().map(|f| headline(f, Style::PLAIN))),
             ["WARNING snapshot/found-2 -n shop (and 1 more): UnmanagedSnapshots"]
         );
+    }
+
+    #[test]
+    fn read_only_repository_needs_no_maintenance_and_no_policy() {
+        for (mode, warnings) in [("ReadWrite", 2), ("ReadOnly", 0)] {
+            let mut inventory = Inventory::default();
+            let disabled = condition("MaintenanceConfigured", "False", "MaintenanceDisabled", "");
+            let status = json!({ "conditions": [disabled] });
+            inventory.insert("Repository", "old", 1, json!({ "mode": mode }), status);
+            inventory.insert_discovered("db", 2);
+            inventory.objects[0].1.metadata.uid = Some("uid".to_owned());
+            let labels = inventory.objects[1].1.labels_mut();
+            labels.insert(names::REPOSITORY_UID_LABEL.to_owned(), "uid".to_owned());
+            let mut found = all(&inventory, "ops", now());
+            found.retain(|finding| finding.severity == Warning);
+            assert_eq!(found.len(), warnings, "{mode}: {found:?}");
+        }
     }
 
     #[test]
