@@ -142,6 +142,8 @@ pub fn spawn(
     let inner = at(namespaces, program);
     // setsid and nsenter call exec, so the child's PID is the PID of the program.
     let mut command = Command::new("setsid");
+    // csi-provisioner prefers this variable to its --kubeconfig flag, and would connect to the user's own cluster.
+    command.env_remove("KUBECONFIG");
     command.arg(inner.get_program()).args(inner.get_args()).args(args);
     let mut child = command
         .env("PATH", sh::path())
