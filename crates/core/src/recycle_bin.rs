@@ -170,7 +170,7 @@ pub fn assess(
     let unusual = lost(Class::Unusual);
     let flooded = lost(Class::Flood);
     let mut last = unreplaced_holds(entries, kept);
-    last.extend(last_snapshot(entries, kept));
+    last.extend(last_snapshots(entries, kept));
     let holds_last = !last.is_empty() && is_backed_up();
     for (index, entry) in entries.iter_mut().enumerate() {
         let day = entry.backup.day();
@@ -196,12 +196,21 @@ pub fn assess(
     }
 }
 
-/// The index of the newest entry, if no kept snapshot can replace it. A partial snapshot replaces no complete one.
-fn last_snapshot(entries: &[Entry], kept: &[Backup]) -> Option<usize> {
-    let all = entries.iter().enumerate();
-    let (index, newest) = all.max_by_key(|(_, entry)| entry.backup.rank())?;
-    let replaced = kept.iter().any(|other| !other.partial || newest.backup.partial);
-    (!replaced).then_some(index)
+/// If no kept snapshot can replace the newest entry: its index, and that of the newest entry from before the source
+/// shrank. A partial snapshot replaces no complete one.
+fn last_snapshots(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
+    let all = entries.iter().map(|entry| entry.backup).enumerate();
+    let Some((index, newest)) = all.clone().max_by_key(|(_, backup)| backup.rank()) else {
+        return Vec::new();
+    };
+    if kept.iter().any(|other| !other.partial || newest.partial) {
+        return Vec::new();
+    }
+    let larger = all.filter(|(_, backup)| !newest.replaces(*backup));
+    let last_good = larger
+        .max_by_key(|(_, backup)| backup.rank())
+        .map(|(index, _)| index);
+    last_good.into_iter().chain([index]).collect()
 }
 
 /// The indexes of the entries that are held as a last snapshot, and that no kept snapshot or better entry replaces.

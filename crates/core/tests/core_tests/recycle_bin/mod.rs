@@ -138,3 +138,23 @@ fn expiry_pauses_after_a_gap_in_either_direction() {
         Some(t(20))
     );
 }
+
+#[test]
+fn last_good_backup_is_held_if_the_source_shrank_before_the_deletion() {
+    let mut entries = [(1, 1 << 30), (2, 1 << 30), (3, 6), (4, 6)].map(|(day, bytes)| {
+        let mut entry = entry(day, Class::Unusual, 5 * DAY);
+        entry.backup.bytes = Some(bytes);
+        entry
+    });
+    let held = Some(Hold::LastSnapshot);
+    recycle_bin::assess(&mut entries, &[], RULES, false, || true);
+    assert_eq!(entries.map(|entry| entry.hold), [None, held, None, held]);
+    for (bytes, hold) in [(6, held), (1 << 30, None)] {
+        let next = Backup {
+            bytes: Some(bytes),
+            ..backup(6)
+        };
+        recycle_bin::assess(&mut entries, &[next], RULES, false, || true);
+        assert_eq!(entries.map(|entry| entry.hold), [None, hold, None, None]);
+    }
+}
