@@ -171,6 +171,8 @@ pub const RUN_MODE: &str = "kopiur.home-operations.com/run-mode";
 pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";
 /// Annotation on a PVC that a Restore created: the time at which it received its volume.
 pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
+/// Kubernetes' annotation on a provisioned PVC: its CSI driver. Tenants can read it, unlike the PersistentVolume.
+pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Label on a restore pod that fills a new PVC. Pods with the same value prefer the same node.
 pub const PLACEMENT_GROUP_LABEL: &str = "kopiur.home-operations.com/placement-group";
 /// Annotation on a repository: comma-separated IDs (the UID of `kube-system`) of clusters that no longer use it.

@@ -49,6 +49,11 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts) -> Result<(), StartErro
             .volume_name
             .clone_from(&prime.volume);
         prime.share_node_with(&mut pvc);
+        // Kubernetes annotates only the prime PVC. Without the driver, `protect` would not use VolumeSnapshots.
+        if let Some(driver) = prime.object.annotations().get(names::STORAGE_PROVISIONER) {
+            pvc.annotations_mut()
+                .insert(names::STORAGE_PROVISIONER.into(), driver.clone());
+        }
         pvc.owner_references_mut().extend(facts.view.owner_ref(&()));
     }
     let advice = if facts.prime_pvc.is_some() && facts.central.is_none() {

@@ -1,6 +1,7 @@
 //! Chooses a new policy's copy method, user, schedule and retention. Performs no I/O.
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_api::names::STORAGE_PROVISIONER;
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::workload::file_access;
 use holdfast_core::restore::FileAccess;
@@ -10,8 +11,6 @@ use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-/// Names the CSI driver on the PVC, which tenants can read, unlike its PersistentVolume.
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
 /// The periods of `--keep`, with their fields in `spec.retention`.
@@ -37,7 +36,7 @@ pub fn copy_method(
     // The name of a CSI driver has no slash, unlike that of most other provisioners.
     let may_be_csi = |pvc: &&PersistentVolumeClaim| {
         pvc.annotations()
-            .get(PROVISIONER)
+            .get(STORAGE_PROVISIONER)
             .is_some_and(|name| !name.contains('/'))
     };
     ensure!(
@@ -50,7 +49,10 @@ pub fn copy_method(
         return direct("not every PVC was provisioned by a CSI driver".to_owned());
     };
     for pvc in pvcs {
-        let driver = pvc.annotations().get(PROVISIONER).map_or("", String::as_str);
+        let driver = pvc
+            .annotations()
+            .get(STORAGE_PROVISIONER)
+            .map_or("", String::as_str);
         let own = Vec::from_iter(classes.iter().filter(|class| class.data["driver"] == driver));
         let defaults = own.iter().filter(|class| {
             class
@@ -152,7 +154,7 @@ mod tests {
     #[test]
     fn snapshots_are_chosen_only_if_the_operator_finds_a_class() {
         let pvc: PersistentVolumeClaim =
-            from_value(json!({ "metadata": { "name": "a", "annotations": { PROVISIONER: "csi" } } }))
+            from_value(json!({ "metadata": { "name": "a", "annotations": { STORAGE_PROVISIONER: "csi" } } }))
                 .unwrap();
         let class = |driver: &str, default: &str| -> DynamicObject {
             from_value(json!({ "driver": driver, "metadata": { "annotations": { DEFAULT_CLASS: default } } }))

@@ -166,6 +166,11 @@ fn protect_again(plugin: &Path, site: &Site<'_>, advice: &str) -> Result<()> {
             None => site.kubectl(NS, &Vec::from_iter(line.split(' ')))?,
         };
     }
+    let methods = site.kubectl(NS, &["get", "kopiasp", "-o=jsonpath={.items[*].spec.copyMethod}"])?;
+    ensure!(
+        !methods.contains("Direct"),
+        "a restored PVC is no longer backed up from a VolumeSnapshot"
+    );
     eventually("each policy has its old and its new backup", || {
         let list = site.get(NS, "kopiasnap")?;
         let phases = Vec::from_iter(items(&list["items"]).iter().map(|s| text(&s["status"]["phase"])));
