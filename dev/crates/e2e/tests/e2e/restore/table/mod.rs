@@ -95,7 +95,11 @@ async fn cell(app: &Application, way: Way) -> Result<()> {
     // Root with capabilities can use the files of any owner.
     let keeps_owners = app.allows_root || app.layout != Layout::Root;
     let format = if keeps_owners { "%u:%g %a" } else { "%a" };
-    let expected = app.files(format).await?;
+    let mut expected = app.files(format).await?;
+    if way == Way::LostPvc && app.layout == Layout::DropsRoot && !app.allows_root {
+        // User 999 can fill a new volume only with an `fsGroup`, which stays on the volume's root directory.
+        expected = expected.replace("0:0 755 .\n", "0:999 2775 .\n");
+    }
     match way {
         Way::Path => {
             app.exec("rm dump.sql && echo damage > main/key").await?;
