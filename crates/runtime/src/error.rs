@@ -14,7 +14,7 @@ pub enum Error {
     #[error("the object was modified since it was read")]
     Conflict,
     /// An API request failed.
-    #[error("API request failed: {0}")]
+    #[error("API request failed: {}", describe(.0))]
     Api(#[source] Box<kube::Error>),
     /// A ConfigMap that stores operator state cannot be read. The work that depends on the state must stop.
     #[error(
@@ -29,6 +29,15 @@ pub enum Error {
     /// A Job or another object could not be built.
     #[error(transparent)]
     Build(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// The API server's own message, if it sent one. The client's text repeats it in a dump of the whole response.
+pub(crate) fn describe(error: &kube::Error) -> String {
+    if let kube::Error::Api(status) = error {
+        format!("{} ({} {})", status.message, status.code, status.reason)
+    } else {
+        error.to_string()
+    }
 }
 
 impl Error {

@@ -29,7 +29,7 @@ pub enum WriteError {
     #[error("the object was not found")]
     Gone,
     /// Any other API error.
-    #[error("API request failed: {0}")]
+    #[error("API request failed: {}", super::error::describe(.0))]
     Api(kube::Error),
 }
 
