@@ -49,6 +49,23 @@ impl Choice<'_> {
         }
         remarks
     }
+
+    /// The commands that restore the PVC from the backups that the doubts name, or from the chosen one. Each starts
+    /// a new, indented line.
+    pub fn commands(&self, namespace: &str) -> String {
+        let others = self.doubts.iter().filter_map(|doubt| match doubt {
+            Doubt::Shrank(larger) => Some((*larger, "the earlier, larger backup")),
+            Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
+            Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
+        });
+        others
+            .chain([(self.snapshot, "the backup in the plan")])
+            .map(|(snapshot, label)| {
+                let name = snapshot.name_any();
+                format!("\n    kubectl holdfast restore snapshot/{name} -n {namespace}  # {label}")
+            })
+            .collect()
+    }
 }
 
 /// A reason for which the user may want another backup, or none.

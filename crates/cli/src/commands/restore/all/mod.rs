@@ -48,6 +48,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if !restores.is_empty() || flags.output.is_structured() {
         output::print(&flags.report(&restores)?)?;
     }
+    for step in plan.steps.iter().filter(|step| step.action == Action::Declined) {
+        flags.say(&format!(
+            "\nPVC {} was left out. To restore it:{}",
+            step.choice.pvc,
+            step.choice.commands(namespace)
+        ))?;
+    }
     if !problems.is_empty() {
         let message = format!(
             "some PVCs are still missing. No existing PVC was changed, and you can repeat the command.\n{}",

@@ -108,7 +108,7 @@ impl<'a> Plan<'a> {
         if !self.without_choice.is_empty() {
             let names = printable(&Vec::from_iter(self.without_choice.iter().copied()).join(", "));
             text.push_str(&format!(
-                "Not restored: {names}. Each of their backups is later than --at, is a safety or inconsistent backup, \
+                "Not restored: {names}. Each backup is later than --at, is a safety or inconsistent backup, \
                  or names no PVC. To use one, run `kubectl holdfast restore snapshot/NAME --to PVC -n {namespace}`.\n"
             ));
         }
@@ -122,16 +122,22 @@ impl<'a> Plan<'a> {
                 "No backup can be chosen. To list the backups, run `kubectl holdfast snapshots`.".to_owned(),
             ];
         }
-        let problems = self.steps.iter().filter_map(|Step { choice, action }| match action {
-            Action::Ask => Some(format!(
-                "PVC {} needs your decision: see the remark above. To restore it from the backup in the plan:\n    \
-                 kubectl holdfast restore snapshot/{} -n {namespace}",
-                choice.pvc,
-                choice.snapshot.name_any()
-            )),
-            Action::Terminating => Some(format!("PVC {} is being deleted: stop the pods that use it.", choice.pvc)),
-            Action::Restore | Action::Declined | Action::Wait(_) | Action::Exists => None,
-        });
+        let problems = self
+            .steps
+            .iter()
+            .filter_map(|Step { choice, action }| match action {
+                Action::Ask => Some(format!(
+                    "PVC {} needs your decision. {} To restore it:{}",
+                    choice.pvc,
+                    printable(&choice.remarks().join(" ")),
+                    choice.commands(namespace)
+                )),
+                Action::Terminating => Some(format!(
+                    "PVC {} is being deleted: stop the pods that use it.",
+                    choice.pvc
+                )),
+                Action::Restore | Action::Declined | Action::Wait(_) | Action::Exists => None,
+            });
         problems.collect()
     }
 }
@@ -194,10 +200,11 @@ mod tests {
             text.contains("snapshot/emptied-1 of") && text.contains("Not restored: later."),
             "{text}"
         );
+        let remedy = plan.left_out("a").concat();
         assert!(
-            plan.left_out("a")
-                .concat()
-                .ends_with("restore snapshot/emptied-2 -n a")
+            remedy.contains("restore snapshot/emptied-1 -n a  # the earlier, larger backup")
+                && remedy.contains("restore snapshot/emptied-2 -n a  # the backup in the plan"),
+            "{remedy}"
         );
     }
 }
