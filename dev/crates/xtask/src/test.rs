@@ -50,7 +50,7 @@ pub struct Args {
     /// Reuse the test cluster if it is running, and leave it running.
     #[arg(long)]
     keep: bool,
-    /// Kubernetes minor version. Default: the oldest; with --full, the newest cluster and all control planes.
+    /// Kubernetes minor version. Default: 1.34; with --full, the newest cluster and all control planes.
     #[arg(long, value_parser = cluster::MINORS)]
     kubernetes: Option<String>,
     /// Install Holdfast into this cluster instead of starting a local one.
