@@ -178,19 +178,24 @@ fn restic_backup_delays_maintenance_but_not_backups() {
 
 #[test]
 #[ignore = "needs restic"]
-fn maintenance_locks_out_restic_backup_but_not_movers() {
+fn maintenance_locks_out_restic_and_delays_backups() {
     let (fixture, mut repository) = create();
     back_up(&fixture, repository.as_mut(), &["one"]);
     let maintenance = |server| open(server).reclaim(Effort::Full, None).unwrap();
-    pause(&fixture, LOADING_INDEX, maintenance, || {
+    let (_, backup) = pause(&fixture, LOADING_INDEX, maintenance, || {
         let error = restic(
             fixture.repository(),
             &["backup", fixture.source().to_str().unwrap()],
         )
         .unwrap_err();
         assert!(error.contains("already locked exclusively"), "{error}");
-        back_up(&fixture, repository.as_mut(), &["two"]);
+        let request = fixture.request("two");
+        let backup = thread::spawn(move || repository.back_up(&[request], &mut |_, _| {}));
+        thread::sleep(Duration::from_secs(2));
+        assert!(!backup.is_finished());
+        backup
     });
+    backup.join().unwrap().unwrap();
     assert_intact(&fixture);
 }
 

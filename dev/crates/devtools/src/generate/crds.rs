@@ -93,7 +93,7 @@ mod tests {
                 "{{- if .Values.crds.keep }}" => skip = true,
                 "{{- end }}" => skip = false,
                 directive if directive.starts_with("{{-") => {}
-                "labels:" => {}
+                _ if line == "  labels:" => {}
                 _ if skip => {}
                 _ => {
                     text.push_str(line);
