@@ -299,12 +299,9 @@ async fn privileged_restore_preserves_all_metadata() -> Result<()> {
     repository["spec"]["create"]["enabled"] = json!(false);
     lab.create(repository).await?;
     let identity = json!({ "identity": { "username": POLICY, "hostname": host, "sourcePath": "/pvc/data" } });
-    let mut wanted = restore(
-        &ns,
-        "back",
-        identity,
-        json!({ "pvc": { "name": "back", "capacity": "1Gi" } }),
-    );
+    // The Job of a new PVC is deleted before its pod could be inspected.
+    lab.create(objects::pvc(&ns, "back")).await?;
+    let mut wanted = restore(&ns, "back", identity, json!({ "pvcRef": { "name": "back" } }));
     wanted["spec"]["repository"] = json!({ "name": REPOSITORY });
     wanted["spec"]["options"] = json!({ "ignorePermissionErrors": false });
     wanted["spec"]["mover"] = json!({ "privilegedMode": true });

@@ -101,11 +101,13 @@ impl Disks {
     }
 
     async fn assert_rejected(&self, name: &str, snapshot: &str, pvc: &str, text: &str) -> Result<()> {
-        let lab = &self.scenario.lab;
-        let ns = &self.scenario.namespace;
-        lab.create(self.restore(name, snapshot, json!({ "pvcRef": { "name": pvc } })))
-            .await?;
-        let status = restores::ended(lab, ns, name).await?;
+        let restore = self.restore(name, snapshot, json!({ "pvcRef": { "name": pvc } }));
+        self.scenario.lab.create(restore).await?;
+        self.assert_unusable_target(name, text).await
+    }
+
+    async fn assert_unusable_target(&self, name: &str, text: &str) -> Result<()> {
+        let status = restores::ended(&self.scenario.lab, &self.scenario.namespace, name).await?;
         let ready = conditions::get(&status.conditions, READY).context("no condition Ready")?;
         ensure!(
             ready.reason == "TargetNotUsable" && ready.message.contains(text),
@@ -215,12 +217,15 @@ async fn device_that_only_root_can_open_needs_privileged_mode() -> Result<()> {
         .patch(ns, &PatchParams::default(), &Patch::Merge(consent))
         .await?;
     let privileged = json!({ "privilegedMode": true });
-    disks.policy("root", "Direct", privileged.clone()).await?;
+    disks.policy("root", "Direct", privileged).await?;
     disks.scenario.back_up("root", "root").await?;
-    disks.assert_rejected("denied", "root", "disk", advice).await?;
-    let mut restore = disks.restore("root", "root", json!({ "pvcRef": { "name": "disk" } }));
-    restore["spec"]["mover"] = privileged;
-    lab.create(restore).await?;
+    let restore = |name| disks.restore(name, "root", json!({ "pvcRef": { "name": "disk" } }));
+    let mut denied = restore("denied");
+    denied["spec"]["mover"] = json!({ "securityContext": { "runAsUser": 1000 } });
+    lab.create(denied).await?;
+    disks.assert_unusable_target("denied", advice).await?;
+    // The namespace allows root, so a Restore that names no user gets it.
+    lab.create(restore("root")).await?;
     restores::completed(lab, ns, "root").await?;
 
     classes.delete(ns, &Default::default()).await?;

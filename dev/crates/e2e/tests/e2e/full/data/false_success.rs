@@ -52,14 +52,15 @@ async fn truncated_pack_is_reported_and_its_half_restored_file_is_never_kept() -
         "spec": { "verification": { "quick": {} } },
     });
     patch(&s, "SnapshotPolicy", POLICY, verify).await?;
-    let once = json!({ "failurePolicy": { "backoffLimit": 0 } });
+    s.lab.create(objects::pvc(&s.namespace, "back")).await?;
+    let target = json!({ "pvcRef": { "name": "back" } });
+    let once = json!({ "target": target, "failurePolicy": { "backoffLimit": 0 } });
     let message = restore(&s, "back", once, "OperationFailed").await?;
     assert!(message.contains("damaged"), "{message}");
     status_with(&s, "SnapshotPolicy", POLICY, "SnapshotsDamaged").await?;
 
     sh(&s, VAULT_PVC, &format!("mv -f saved {}", pack.trim())).await?;
-    let with =
-        |option: &str| json!({ "target": { "pvcRef": { "name": "back" } }, "options": { option: true } });
+    let with = |option: &str| json!({ "target": target, "options": { option: true } });
     restore(&s, "kept", with("skipExisting"), "TargetNotUsable").await?;
     restore(&s, "replaced", with("overwriteFiles"), "RestoreSucceeded").await?;
     assert_eq!(checksums(&s, "back").await?, checksums(&s, DATA_PVC).await?);
