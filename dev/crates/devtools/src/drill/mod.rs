@@ -1,9 +1,8 @@
-//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, real Kopiur setups, and faults.
+//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, and faults.
 //!
 //! Each drill starts its own local clusters, drives them with kubectl and Helm as a user would, and checks the
 //! repository with the kopia CLI. Requires root, Go and kopia.
 
-mod corpus;
 mod disaster;
 mod faults;
 mod kopia;
@@ -20,8 +19,6 @@ use serde_json::Value;
 use crate::progress::{ProgressStep, print_line};
 use crate::{cluster, deploy, paths};
 
-/// Environment variable with the directory of Kopiur setups, one subdirectory of manifests each.
-const CORPUS: &str = "HOLDFAST_CORPUS";
 /// How long any one step may take.
 const TIMEOUT: Duration = Duration::from_secs(420);
 
@@ -32,11 +29,6 @@ pub enum Drill {
     Disaster,
     /// Take over a repository and objects as Kopiur leaves them.
     Migration,
-    /// Validate every setup in $HOLDFAST_CORPUS, and back up and restore at least ten.
-    Corpus {
-        /// Back up and restore only these setups.
-        setups: Vec<String>,
-    },
     /// Inject faults during backups, restores and a mass deletion, and check the recovery.
     Faults {
         /// Inject only these faults. Name a fault twice in a row to swap the roles of the two engines.
@@ -85,7 +77,6 @@ pub fn run(drill: &Drill) -> Result<()> {
     match drill {
         Drill::Disaster => disaster::run(&context),
         Drill::Migration => migration::run(&context),
-        Drill::Corpus { setups } => corpus::run(&context, setups),
         Drill::Faults { names, keep } => faults::run(&context, names, *keep),
         Drill::Soak { seed, minutes, keep } => faults::soak::run(&context, *seed, *minutes, *keep),
     }

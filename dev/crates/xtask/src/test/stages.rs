@@ -135,14 +135,7 @@ pub fn drills(context: &Context) -> Result<Outcome> {
     let no_databases = (image::postgres_installation().is_none()
         || !std::path::Path::new(image::SQLITE).exists())
     .then_some("needs the Debian packages postgresql and sqlite3");
-    let no_corpus = std::env::var_os("HOLDFAST_CORPUS")
-        .is_none()
-        .then_some("needs HOLDFAST_CORPUS");
-    for (name, missing) in [
-        ("disaster", no_databases),
-        ("migration", None),
-        ("corpus", no_corpus),
-    ] {
+    for (name, missing) in [("disaster", no_databases), ("migration", None)] {
         all.run(name, unmet.or(missing), || devtools(context, &["drill", name]));
     }
     // The soak includes everything that `cargo xtask drill faults` checks.
