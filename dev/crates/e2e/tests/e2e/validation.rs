@@ -629,7 +629,11 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
 #[ignore = "needs cluster"]
 async fn every_rule_is_enforced_with_its_message() -> Result<()> {
     let lab = Lab::for_test().await?;
-    for (good, _, rules) in kinds() {
+    for (mut good, _, rules) in kinds() {
+        // Some violations are fields that only Kopia supports.
+        if let Some(engine) = good["spec"].get_mut("engine") {
+            *engine = json!("Restic");
+        }
         let kind = good["kind"].as_str().unwrap_or_default().to_owned();
         let mut unbroken: BTreeSet<&str> = rules.iter().map(|r| r.message).collect();
         for (_, path, value) in violations().into_iter().filter(|(of, ..)| *of == kind) {
