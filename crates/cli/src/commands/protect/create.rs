@@ -114,7 +114,7 @@ fn adoption_warning(state: &NamespaceState, pvcs: &[String]) -> Option<String> {
     let earlier = state.earlier_backups(pvcs);
     (earlier > 0).then(|| {
         format!(
-            "{earlier} earlier backups of PVC {} belong to no policy. The new policy may take them over and prune \
+            "PVC {} has backups that belong to no policy ({earlier}). The new policy may take them over and prune \
              them, and its first backup becomes the newest. If you are recovering from a disaster, restore first.",
             pvcs.join(", ")
         )
