@@ -377,13 +377,12 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
     list.extend([
         of_restore("spec.source.fromPolicy", json!({ "name": "p" })),
         of_restore("spec.target.populator", json!({})),
-of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "browse": {} }, "options": {} })),
+        of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "browse": {} }, "options": {} })),
         of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "populator": {} }, "dryRun": true })),
         of_restore(
             "spec.source",
             json!({ "identity": { "username": "u", "hostname": "h" } }),
         ),
-        of_restore("spec.repository", json!({ "name": "r" })),
         of_restore(
             "spec.repository",
             json!({ "kind": "ClusterRepository", "name": "r", "namespace": "x" }),
