@@ -80,7 +80,7 @@ impl Request {
         }
     }
 
-    /// Whether `later` has the same arguments. An age such as `--at 2d` has moved on meanwhile.
+    /// Whether `later` has the same arguments. An age such as `--at 2d` resolves to a later time when it is repeated.
     pub fn is_repeated_by(&self, later: &Self) -> bool {
         let elapsed = later.requested_at.duration_since(self.requested_at) + SignedDuration::from_secs(10);
         let is_same_time = match self.at.zip(later.at) {

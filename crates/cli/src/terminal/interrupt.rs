@@ -14,7 +14,7 @@ pub struct Notice {
 }
 
 impl Notice {
-    /// From this call on, the async runtime handles the signals, so a prompt could no longer be interrupted.
+    /// Installs the signal handlers. Call it after the last prompt, which the signals could no longer interrupt.
     pub fn new(message: &str) -> Result<Self> {
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
         let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;

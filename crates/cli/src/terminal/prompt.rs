@@ -44,7 +44,7 @@ pub fn is_possible() -> bool {
     std::io::stdin().is_terminal() && !crate::terminal::transcript::is_recording()
 }
 
-/// Asks a question that the command continues after, whatever the answer. Fails with [`Code::NotConfirmed`] if the input
+/// Asks a yes-or-no question and returns the answer. Fails with [`Code::NotConfirmed`] if the input
 /// ends.
 pub fn ask(question: &str) -> Result<bool> {
     loop {

@@ -7,7 +7,7 @@ use super::pvcs::Pvc;
 use holdfast_api::restore::RestorePhase;
 use holdfast_core::restore::RestoreReason;
 
-/// A finished volume populator continues with the next PVC that it has not attempted.
+/// Returns the step of a finished volume populator: begin with the next PVC that it has not attempted, or stay idle.
 pub fn next_pvc(facts: &RestoreFacts) -> RestoreStep {
     let Target::Populate(populate) = &facts.target else {
         return RestoreStep::Idle(None);

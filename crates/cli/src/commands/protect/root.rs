@@ -15,7 +15,7 @@ use crate::client::connect::Connection;
 use crate::client::{MANAGER, objects, snapshots};
 use crate::terminal::prompt;
 
-/// The outcome of [`settle`].
+/// Whether the backups may run as root, as decided by [`settle`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Consent {
     /// The plans need no further consent.

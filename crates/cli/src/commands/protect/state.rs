@@ -15,7 +15,7 @@ use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::snapshots;
 
-/// What the choices depend on.
+/// The objects that `protect` reads to choose a policy's settings.
 #[derive(Default)]
 pub struct NamespaceState {
     pub namespace: String,
@@ -93,7 +93,7 @@ impl NamespaceState {
         self.inventory.pvcs.iter().find(|pvc| pvc.name_any() == name)
     }
 
-    /// One of Holdfast's objects.
+    /// Returns the Holdfast object with this kind and name, if it exists.
     pub fn object(&self, kind: &str, name: &str) -> Option<&DynamicObject> {
         let of_kind = self.inventory.objects.iter().filter(|(own, _)| own.name == kind);
         of_kind

@@ -18,7 +18,7 @@ const MANAGED_BY: [(&str, &str); 3] = [
     ("meta.helm.sh/release-name", "Helm"),
 ];
 
-/// Leaves every setting that has no flag as it is.
+/// Plans the update of an existing policy. Only the settings that the flags name are changed.
 pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Result<PolicyPlan> {
     let name = current.name_any();
     let policy = patched(

@@ -159,7 +159,7 @@ impl ExistingPvc<'_> {
         format!("To restore into a new PVC, use --to NEW-NAME. To replace the data in this PVC, {replace}")
     }
 
-    /// A restore replaces a file with a new one, but a `subPath` mount stays attached to the old one.
+    /// Names the pods to restart: a restore replaces a file, but a `subPath` mount stays attached to the old file.
     pub async fn warn_about_sub_paths(&self) {
         for pod in self.pods().await {
             let Some(path) = restored_sub_path(&pod, &self.pvc.name_any(), &self.args.path) else {

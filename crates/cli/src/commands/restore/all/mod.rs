@@ -12,7 +12,7 @@ use holdfast_api::{Repository, Restore, Snapshot, names};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use self::plan::{Action, Plan, Step};
+use self::plan::{Action, RecoveryPlan, RecoveryStep};
 use super::Args;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
@@ -33,7 +33,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let snapshots = read_backups(connection, args).await?;
     let pvcs = objects::list(connection, Some(namespace), None).await?;
     let restores = objects::list(connection, Some(namespace), None).await?;
-    let mut plan = Plan::new(&snapshots, args.backup.at, &pvcs, &restores);
+    let mut plan = RecoveryPlan::new(&snapshots, args.backup.at, &pvcs, &restores);
     flags.say(&plan.describe(namespace, args.storage_class.as_deref()))?;
     if flags.dry_run.is_some() {
         let mut manifests = Vec::new();
@@ -90,7 +90,7 @@ async fn read_backups(connection: &Connection, args: &Args) -> Result<Vec<Snapsh
 }
 
 /// Asks about each doubtful PVC, and then about the whole plan. `--yes` answers only the last question.
-fn confirm(steps: &mut [Step<'_>], yes: bool) -> Result<()> {
+fn confirm(steps: &mut [RecoveryStep<'_>], yes: bool) -> Result<()> {
     for step in steps.iter_mut() {
         if step.action == Action::Ask && !yes && prompt::is_possible() {
             let backup = recovery::describe(step.choice.snapshot);
@@ -119,7 +119,7 @@ async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> 
 async fn restore(
     connection: &Connection,
     args: &Args,
-    steps: &[Step<'_>],
+    steps: &[RecoveryStep<'_>],
     problems: &mut Vec<String>,
 ) -> Result<Vec<Restore>> {
     let mut started = Vec::new();

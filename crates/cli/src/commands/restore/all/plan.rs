@@ -28,19 +28,19 @@ pub enum Action<'a> {
     Terminating,
 }
 
-pub struct Step<'a> {
+pub struct RecoveryStep<'a> {
     pub choice: Choice<'a>,
     pub action: Action<'a>,
 }
 
-pub struct Plan<'a> {
-    pub steps: Vec<Step<'a>>,
+pub struct RecoveryPlan<'a> {
+    pub steps: Vec<RecoveryStep<'a>>,
     /// The missing PVCs, or else the source paths, that have backups but none that can be chosen.
     without_choice: BTreeSet<&'a str>,
 }
 
-impl<'a> Plan<'a> {
-    /// Plans from the objects of one namespace.
+impl<'a> RecoveryPlan<'a> {
+    /// Plans the recovery of one namespace from its Snapshots, PVCs and Restores.
     pub fn new(
         all: &'a [Snapshot],
         at: Option<Timestamp>,
@@ -61,7 +61,7 @@ impl<'a> Plan<'a> {
                 (None, None) if choice.doubts.is_empty() => Action::Restore,
                 (None, None) => Action::Ask,
             };
-            Step { choice, action }
+            RecoveryStep { choice, action }
         }));
         let sources = all
             .iter()
@@ -125,7 +125,7 @@ impl<'a> Plan<'a> {
         let problems = self
             .steps
             .iter()
-            .filter_map(|Step { choice, action }| match action {
+            .filter_map(|RecoveryStep { choice, action }| match action {
                 Action::Ask => Some(format!(
                     "PVC {} needs your decision. {} To restore it:{}",
                     choice.pvc,
@@ -142,7 +142,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-impl Step<'_> {
+impl RecoveryStep<'_> {
     fn row(&self, class: Option<&str>) -> [String; 7] {
         let snapshot = self.choice.snapshot;
         let (action, backup) = match self.action {
@@ -185,7 +185,7 @@ mod tests {
         let pvcs = ["busy", "here"].map(|name| from_value(json!({ "metadata": { "name": name } })).unwrap());
         let spec = json!({ "source": {}, "target": { "pvc": { "name": "busy" } } });
         let restores = [Restore::new("r", from_value(spec).unwrap())];
-        let plan = Plan::new(&all, "2025-12-05T00:00:00Z".parse().ok(), &pvcs, &restores);
+        let plan = RecoveryPlan::new(&all, "2025-12-05T00:00:00Z".parse().ok(), &pvcs, &restores);
         assert_eq!(
             Vec::from_iter(plan.steps.iter().map(|step| step.action)),
             [
