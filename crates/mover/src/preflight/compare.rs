@@ -130,7 +130,7 @@ impl<'a> Comparison<'a> {
         Ok(paths.filter(|path| self.is_affected(path)).collect())
     }
 
-    /// Fails unless the user may create `path`, or remove the entry that is `found` there.
+    /// Fails unless the Job's user may create or delete `path`. `found` is the metadata of the existing file, if any.
     fn check_change(&self, path: &Path, found: Option<&Metadata>) -> Result<(), Failed> {
         let parent = path.parent().unwrap_or(path);
         let is_foreign = |found: &Metadata| found.uid() != rustix::process::geteuid().as_raw();

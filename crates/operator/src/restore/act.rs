@@ -278,7 +278,7 @@ async fn start(
     }
 }
 
-/// Checks that the Job may write to its target now, and schedules it where the volume is or should be.
+/// Checks that the Job may write to the target PVC now, and sets the Job's node affinity and tolerations.
 async fn prepare_target(
     ctx: &Context,
     facts: &RestoreFacts,

@@ -231,7 +231,7 @@ impl Inputs<'_> {
     }
 }
 
-/// The namespaces that must allow root movers. A tenant cannot allow them for a central Job.
+/// The namespaces that must allow the Job to run as root: the Restore's, and the operator's if the Job runs there.
 fn consenting_namespaces(facts: &RestoreFacts) -> Vec<&str> {
     let all = facts.view.metadata.namespace.iter().chain(&facts.central);
     all.map(String::as_str).collect()

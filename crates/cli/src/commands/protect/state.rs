@@ -1,4 +1,4 @@
-//! Reads the objects of a namespace that the choices of `protect` depend on.
+//! Reads the objects of a namespace from which `protect` derives a policy's settings.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Starts the `beforeSnapshot` hooks of a backup that is otherwise ready, and holds the backup until it may read.
+//! Starts a backup's `beforeSnapshot` hooks, and keeps the backup from reading its PVC until they have finished.
 
 use super::group::{self, Group};
 use super::{pods, run_id, status, unfinished};

@@ -115,7 +115,7 @@ impl<'a> RecoveryPlan<'a> {
         text
     }
 
-    /// Why PVCs stay missing although the user did not decline them, each with the remedy.
+    /// Returns an error message with a remedy for each PVC that is skipped, unless the user chose to skip it.
     pub fn left_out(&self, namespace: &str) -> Vec<String> {
         if self.steps.is_empty() && !self.without_choice.is_empty() {
             return vec![

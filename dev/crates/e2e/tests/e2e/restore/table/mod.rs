@@ -173,7 +173,7 @@ fn commands(message: &str) -> Vec<&str> {
     parts.filter(|part| part.starts_with("kubectl ")).collect()
 }
 
-/// Leaves a pending pod that starts as soon as a PVC of the old name is bound.
+/// Deletes the PVC and its pod. The replacement pod stays Pending until a PVC with the same name is bound.
 async fn lose_pvc(app: &Application) -> Result<()> {
     app.kubectl("delete pvc/app --wait=false").await?;
     app.kubectl("delete pod -l app=app --timeout=5m").await?;
