@@ -75,7 +75,7 @@ pub const CONNECTION_SETTINGS_HASH: &str = "kopiur.home-operations.com/connectio
 pub const SCAN_REQUEST: &str = "kopiur.home-operations.com/observed-scan-request";
 /// Annotation on a listing Job: the `status.catalog.scanDue.at` value that it handles.
 pub const SCAN_DUE: &str = "kopiur.home-operations.com/observed-scan-due";
-/// Annotation on a repository: each new value requests a health probe. Set when a backup cannot connect.
+/// Annotation on a repository: each new value requests a full connection. Set when a backup cannot connect.
 pub const REVERIFY_REQUESTED_AT: &str = "kopiur.home-operations.com/reverify-requested-at";
 /// Annotation on a Repository: UID of the password Secret that `kubectl holdfast init` created for it. `init` may replace
 /// that Secret until the Repository has connected.
@@ -117,7 +117,7 @@ pub const SCHEDULE_LABEL: &str = "kopiur.home-operations.com/schedule";
 pub const CONFIG_LABEL: &str = "kopiur.home-operations.com/config";
 /// Label on a discovered or adopted Snapshot: the snapshot ID, truncated to fit a label value.
 pub const SNAPSHOT_ID_LABEL: &str = "kopiur.home-operations.com/snapshot-id";
-/// Label on a discovered or adopted Snapshot: UID of the repository object through which it was found.
+/// Label on a mover Job, and on a discovered or adopted Snapshot: UID of its repository object.
 pub const REPOSITORY_UID_LABEL: &str = "kopiur.home-operations.com/repository-uid";
 /// Label on a mover Job: its operation.
 pub const OP_LABEL: &str = "kopiur.home-operations.com/op";

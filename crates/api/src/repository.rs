@@ -437,7 +437,7 @@ pub struct StorageStats {
     // Kopiur stores a string in `totalSize`.
     #[serde(rename = "totalSizeBytes")]
     pub total_size: Option<i64>,
-    /// Active kopia index blobs at the last health probe.
+    /// Active kopia index blobs at the last full connection.
     pub index_blob_count: Option<u64>,
     /// Time of the observation.
     pub last_observed_at: Option<Timestamp>,
@@ -545,4 +545,9 @@ pub struct ConnectionStatus {
     pub deadline_seconds: Option<i64>,
     /// Hash of the engine, backend and Secret version last used to connect.
     pub settings_hash: Option<String>,
+    /// Time of the last full connection. Unset after a failure or a change of the fingerprint.
+    pub connected_at: Option<Timestamp>,
+    /// Hash of the files that hold the repository's ID, keys and parameters. A health probe connects fully if the
+    /// hash is unset or has changed.
+    pub fingerprint: Option<String>,
 }

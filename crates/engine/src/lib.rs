@@ -27,7 +27,9 @@ pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, Source};
 pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::Timestamp;
+use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -203,12 +205,23 @@ pub trait Engine: Send + Sync {
     /// [`ErrorClass::Failed`] if the location has a repository or unrelated files,
     /// [`ErrorClass::Unreachable`] if it is inaccessible.
     fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError>;
+
+    /// Hashes the files that hold a repository's id, keys and parameters, with at most four requests. `None` for
+    /// storage that only kopia can read, and after any error, whose cause [`Engine::open`] reports.
+    fn fingerprint(&self, _at: &Location) -> Option<String> {
+        None
+    }
 }
 
 /// An open repository.
 pub trait Repository: Send {
     /// Identity of the physical repository, stable for its life.
     fn unique_id(&self) -> &str;
+
+    /// Reads the repository's current [`Engine::fingerprint`].
+    fn fingerprint(&self) -> Option<String> {
+        None
+    }
 
     /// Lists all snapshots without caching, and checks the repository's unique id.
     ///
@@ -350,6 +363,12 @@ pub trait Repository: Send {
 
     /// Bytes that the repository occupies in storage.
     fn stored_bytes(&self) -> Result<u64, EngineError>;
+}
+
+/// Combines the contents or names of files into an [`Engine::fingerprint`].
+fn fingerprint(parts: &[Vec<u8>]) -> String {
+    let digests: Vec<u8> = parts.iter().flat_map(Sha256::digest).collect();
+    BASE64_STANDARD.encode(Sha256::digest(digests))
 }
 
 /// Sizes the global thread pool to the cgroup's CPU limit and stops panics in it from aborting the process.

@@ -18,6 +18,7 @@ pub(crate) fn run(
         .kopia
         .as_ref()
         .and_then(|kopia| kopia.extend_locks_seconds);
+    let fingerprint = repository.fingerprint();
     let applied = log_error(repository.apply_parameters());
     // Existing locks must not lapse because a parameter was rejected.
     let extended = timeout.map_or(Ok(None), |seconds| {
@@ -31,6 +32,9 @@ pub(crate) fn run(
         snapshots,
         expiring: log_error(expiring(repository, &spec.cluster, &listing)).ok(),
         index_blobs: log_error(repository.index_blobs()).ok().flatten(),
+        // Later probes accept this fingerprint, so it must describe the state that the steps above checked.
+        fingerprint: fingerprint
+            .filter(|before| result.is_ok() && repository.fingerprint().as_ref() == Some(before)),
         protected_until: result.clone().ok().flatten(),
         parameters_refused: result.err().map(|error| {
             shortened(&if spec.central {

@@ -1,7 +1,7 @@
 //! Reads the job spec, opens the repository and dispatches to the requested operation.
 //!
-//! Only a bootstrap without a recorded unique id may create a repository. Every other operation first checks
-//! the repository's unique id.
+//! Only a bootstrap without a recorded unique id may create a repository. Every other operation that opens
+//! the repository first checks its unique id.
 
 use crate::settings::Settings;
 use crate::{
@@ -149,6 +149,10 @@ fn try_perform(
         env!("CARGO_PKG_VERSION")
     ));
     std::thread::sleep(settings.connect_delay);
+    if spec.operation == Operation::Probe {
+        let fingerprint = engine.fingerprint(&at);
+        return Ok(OperationResult::Probed { fingerprint });
+    }
     if let (Operation::Restore { item }, Location::Directory(directory)) = (&spec.operation, &at)
         && item.check_repository
     {
@@ -231,6 +235,9 @@ fn dispatch(
         .collect();
     match &spec.operation {
         Operation::Bootstrap { create: _ } => bootstrap::run(repository, spec, created),
+        Operation::Probe => Ok(OperationResult::Probed {
+            fingerprint: repository.fingerprint(),
+        }),
         Operation::Backup { items } => backup::run(repository, spec.repository.engine, &spec.cluster, items),
         Operation::DeleteBatch {
             members,

@@ -55,6 +55,8 @@ pub struct Context {
     pub locks: Locks,
     /// The backups that wait for `maxConcurrentJobs`.
     pub waiting_backups: crate::jobs::driver::limits::WaitList,
+    /// When a Job last used each repository successfully.
+    pub last_success: crate::jobs::driver::last_success::LastSuccess,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
@@ -90,6 +92,7 @@ impl Context {
             queues: Queues::default(),
             locks: Locks::default(),
             waiting_backups: Default::default(),
+            last_success: Default::default(),
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),
             hooks: Default::default(),

@@ -121,6 +121,14 @@ pub enum OperationResult {
         /// Number of active kopia index blobs, if known.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         index_blobs: Option<u64>,
+        /// The fingerprint of the configuration that this run checked. Absent if the next probe must connect fully.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        fingerprint: Option<String>,
+    },
+    /// A health probe finished.
+    Probed {
+        /// Hash of the files that hold the repository's ID, keys and parameters. Absent if they are unreadable.
+        fingerprint: Option<String>,
     },
     /// Snapshots were taken. Only the first is included; all are logged as JSON lines.
     BackedUp {
@@ -317,6 +325,7 @@ impl Outcome {
             } => result_codes::read(result_codes, members),
             OperationResult::None
             | OperationResult::Bootstrapped { .. }
+            | OperationResult::Probed { .. }
             | OperationResult::BackedUp { .. }
             | OperationResult::Listed { .. }
             | OperationResult::Restore(_)
@@ -383,6 +392,7 @@ mod tests {
                 parameters_refused: Some("€".repeat(REASON_LIMIT)),
                 protected_until: Some(Timestamp::MAX),
                 index_blobs: Some(u64::MAX),
+                fingerprint: Some("f".repeat(64)),
             },
         };
         let text = outcome.encode();

@@ -163,6 +163,8 @@ pub enum Operation {
         /// Whether an absent repository may be created. Never true once a unique id was recorded.
         create: bool,
     },
+    /// Read the repository's fingerprint without opening it (`docs/design/engines.md#health-probes`).
+    Probe,
     /// Take snapshots, in this order, in one process.
     Backup {
         /// The sources to back up. A Snapshot's backup Job has exactly one.

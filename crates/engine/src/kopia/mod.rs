@@ -15,6 +15,7 @@ mod classify;
 mod command;
 mod foreign_objects;
 mod format;
+mod format_blob;
 #[cfg(test)]
 mod fuzz_tests;
 mod incomplete;
@@ -37,7 +38,6 @@ mod source_check;
 pub(crate) mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
-mod unique_id;
 mod verify;
 
 use crate::{
@@ -158,6 +158,10 @@ impl Engine for Kopia {
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
+
+    fn fingerprint(&self, at: &Location) -> Option<String> {
+        format_blob::fingerprint(at)
+    }
 }
 
 /// kopia's error when `repository create` finds existing objects.
@@ -273,7 +277,7 @@ impl Connection {
     }
 
     fn read_unique_id(&self, context: &str) -> Result<String, EngineError> {
-        unique_id::read(&self.at).map_or_else(|| self.status(context, CommandPhase::Connecting), Ok)
+        format_blob::unique_id(&self.at).map_or_else(|| self.status(context, CommandPhase::Connecting), Ok)
     }
 
     fn status(&self, context: &str, phase: CommandPhase) -> Result<String, EngineError> {
@@ -300,7 +304,7 @@ impl Connection {
 
     /// Re-reads the unique id to detect a replaced repository.
     fn check_unique_id(&self, context: &str) -> Result<(), EngineError> {
-        if unique_id::read(&self.at).is_some_and(|now| now == self.unique_id) {
+        if format_blob::unique_id(&self.at).is_some_and(|now| now == self.unique_id) {
             return Ok(());
         }
         self.check_status(context)
@@ -548,6 +552,10 @@ fn validate(request: &BackupRequest) -> Result<(), EngineError> {
 impl Repository for Connection {
     fn unique_id(&self) -> &str {
         &self.unique_id
+    }
+
+    fn fingerprint(&self) -> Option<String> {
+        format_blob::fingerprint(&self.at)
     }
 
     fn list(&self) -> Result<Listing, EngineError> {

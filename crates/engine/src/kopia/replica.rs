@@ -7,7 +7,7 @@
 use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use super::foreign_objects::is_kopia_blob;
-use super::{Connection, IDS_PER_CALL, Kopia, check_directory, layout, output, unique_id};
+use super::{Connection, IDS_PER_CALL, Kopia, check_directory, format_blob, layout, output};
 use crate::{EngineError, ErrorClass, Listing, Location, Password, Repository, SYSTEM_DIRECTORIES};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -201,7 +201,7 @@ impl<'a> Replica<'a> {
 
 /// Explains why the source's password does not open `copy`. The unique ID is not encrypted.
 fn other_password(copy: &Connection) -> EngineError {
-    let content = match unique_id::read(&copy.at) {
+    let content = match format_blob::unique_id(&copy.at) {
         Some(id) if id != copy.unique_id => return occupied(&copy.at, "another repository"),
         Some(_) => "a copy with another password than the source",
         None => "a copy with another password than the source, or an unrelated repository",

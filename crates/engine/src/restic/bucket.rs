@@ -4,14 +4,17 @@
 //! succeeds on servers that support `If-None-Match`.
 
 use super::layout::{self, Contents, LOCKS};
+use super::listing::CONCURRENT_READS;
 use super::tree_cache::TreeCache;
 use crate::{EngineError, ErrorClass, Location, backend::auth};
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use parking_lot::Mutex;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
@@ -19,12 +22,17 @@ use tokio::runtime::{Builder, Runtime};
 /// Maximum time that a creation may take between writing its key and its config.
 const CREATION_GRACE: SignedDuration = SignedDuration::from_hours(1);
 
+/// Maximum total size of the index files that an operation keeps in memory.
+const INDEX_CACHE_BYTES: u64 = 16 << 20;
+
 /// A blocking client for one bucket and prefix.
 pub(super) struct Client {
     store: Box<dyn ObjectStore>,
     runtime: Runtime,
     directory: Path,
     pub(super) at: Location,
+    /// Index files by id, during [`Self::with_cached_index`].
+    index_files: Mutex<BTreeMap<Id, Bytes>>,
 }
 
 impl fmt::Debug for Client {
@@ -55,6 +63,7 @@ impl Client {
             runtime,
             directory,
             at: at.clone(),
+            index_files: Mutex::default(),
         })
     }
 
@@ -82,6 +91,38 @@ impl Client {
         self.runtime
             .block_on(found.try_collect())
             .map_err(|cause| backend_error("Cannot list the prefix `{key}`.", directory, cause))
+    }
+
+    /// Downloads the smallest index files concurrently, and serves them from memory while `work` runs.
+    ///
+    /// Each backup adds an index file. rustic reads one per CPU at a time, and a backup loads the index twice. The files
+    /// never change and rustic still lists them, so the index stays current. rustic also repeats a failed download.
+    pub(super) fn with_cached_index<T>(&self, work: impl FnOnce() -> T) -> T {
+        let directory = self.child(FileType::Index.dirname());
+        let mut files = self.list(&directory, |meta| meta.size).unwrap_or_default();
+        files.sort_by_key(|(_, size)| *size);
+        let smallest = files.into_iter().scan(INDEX_CACHE_BYTES, |room, (id, size)| {
+            *room = room.checked_sub(size)?;
+            Some(id)
+        });
+        let download = |id: Id| async move {
+            let content = self
+                .store
+                .get(&self.key(FileType::Index, &id))
+                .await?
+                .bytes()
+                .await?;
+            // The response may share a much larger network buffer.
+            Ok::<_, Error>((id, Bytes::copy_from_slice(&content)))
+        };
+        let downloads = futures::stream::iter(smallest)
+            .map(download)
+            .buffer_unordered(CONCURRENT_READS);
+        *self.index_files.lock() = self.runtime.block_on(downloads.try_collect()).unwrap_or_default();
+        let result = work();
+        // A cached file must not hide damage from a later check.
+        self.index_files.lock().clear();
+        result
     }
 
     fn put(&self, key: &Path, payload: PutPayload, mode: PutMode) -> RusticResult<()> {
@@ -279,6 +320,11 @@ impl ReadBackend for StrictBucket {
     }
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
+        if tpe == FileType::Index
+            && let Some(content) = self.client.index_files.lock().get(id)
+        {
+            return Ok(content.clone());
+        }
         let key = self.client.key(tpe, id);
         self.get(&key, None)
             .map_err(|cause| backend_error("The object `{key}` cannot be read.", &key, cause))

@@ -7,8 +7,8 @@ use crate::{Listing, SnapshotInfo};
 use rayon::prelude::*;
 use std::collections::BTreeSet;
 
-/// Snapshot files are small, so the storage's latency and not the CPU limits a listing.
-const CONCURRENT_READS: usize = 16;
+/// The number of small files that are read at the same time. The storage's latency, not the CPU, limits such reads.
+pub(super) const CONCURRENT_READS: usize = 16;
 
 /// Reads every listed snapshot, and lists again whenever one disappeared before it was read.
 pub(super) fn read_all<I, E>(

@@ -143,6 +143,10 @@ impl Engine for Restic {
             Ok(opened)
         })
     }
+
+    fn fingerprint(&self, at: &Location) -> Option<String> {
+        Storage::at("cannot probe the repository", at).ok()?.fingerprint()
+    }
 }
 
 fn unopened(backend: Arc<dyn WriteBackend>) -> RusticResult<rustic_core::Repository<()>> {
@@ -280,7 +284,7 @@ impl Connection {
             ids.map(BTreeSet::from_iter).map_err(|e| failed(context, &e))
         };
         let before = index_files()?;
-        let result = catch_panic(context, read);
+        let result = self.storage.with_cached_index(|| catch_panic(context, read));
         let found_damage = match &result {
             Ok(value) => !is_complete(value),
             Err(error) => error.class() == ErrorClass::Damaged,
@@ -343,6 +347,10 @@ impl Repository for Connection {
         &self.unique_id
     }
 
+    fn fingerprint(&self) -> Option<String> {
+        self.storage.fingerprint()
+    }
+
     fn list(&self) -> Result<Listing, EngineError> {
         const CONTEXT: &str = "cannot list snapshots";
         catch_panic(CONTEXT, || {
@@ -369,7 +377,8 @@ impl Repository for Connection {
             return Ok(());
         }
         self.with_lock(backup::CONTEXT, LockPurpose::Backup, |writer| {
-            self.back_up_all(writer, requests, taken)
+            self.storage
+                .with_cached_index(|| self.back_up_all(writer, requests, taken))
         })
     }
 

@@ -5,7 +5,7 @@ use super::layout::{self, Contents};
 use super::local::{self, StrictLocal};
 use crate::{EngineError, ErrorClass, Location};
 use jiff::Timestamp;
-use rustic_core::{Id, RusticResult, WriteBackend};
+use rustic_core::{FileType, Id, RusticResult, WriteBackend};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,6 +29,25 @@ impl Storage {
             Self::Directory(root) => Arc::new(StrictLocal::new(root)?),
             Self::Bucket(client) => Arc::new(StrictBucket::new(Arc::clone(client))),
         })
+    }
+
+    /// Implements [`crate::Engine::fingerprint`]. The name of a key file is the hash of its content.
+    pub(super) fn fingerprint(&self) -> Option<String> {
+        let backend = self.backend().ok()?;
+        let config = backend.read_full(FileType::Config, &Id::default()).ok()?;
+        let mut keys = backend.list(FileType::Key).ok()?;
+        keys.sort();
+        let mut parts = vec![config.to_vec()];
+        parts.extend(keys.iter().map(|id| id.to_hex().as_str().as_bytes().to_vec()));
+        Some(crate::fingerprint(&parts))
+    }
+
+    /// Runs `work` with the small index files of a bucket in memory.
+    pub(super) fn with_cached_index<T>(&self, work: impl FnOnce() -> T) -> T {
+        match self {
+            Self::Directory(_) => work(),
+            Self::Bucket(client) => client.with_cached_index(work),
+        }
     }
 
     /// Classifies the contents of the location.

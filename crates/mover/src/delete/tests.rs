@@ -171,6 +171,7 @@ fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<Stri
         } => Some(result_codes::read(&result_codes, count).unwrap()),
         OperationResult::None
         | OperationResult::Bootstrapped { .. }
+        | OperationResult::Probed { .. }
         | OperationResult::BackedUp { .. }
         | OperationResult::Listed { .. }
         | OperationResult::Restore(_)

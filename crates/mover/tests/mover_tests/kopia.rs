@@ -91,6 +91,7 @@ fn creates_backs_up_and_deletes() {
         parameters_refused: None,
         protected_until: None,
         index_blobs: Some(1),
+        fingerprint: fixture.run(Operation::Probe).fingerprint(),
     };
     assert_eq!((again.code, &again.outcome().result), (Some(0), &empty));
     assert_eq!(again.outcome().unique_id, fixture.unique_id);
@@ -174,6 +175,8 @@ fn bootstrap_survives_parameter_and_policy_errors() {
         parameters_refused: Some(why),
         protected_until: None,
         index_blobs: _,
+        // The next probe retries the parameters.
+        fingerprint: None,
     } = &run.outcome().result
     else {
         panic!("{}", run.message);

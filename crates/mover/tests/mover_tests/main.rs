@@ -13,6 +13,7 @@ mod operations;
 mod pins;
 mod privileged;
 mod replication;
+mod requests;
 mod restic_locks;
 mod restores;
 mod support;

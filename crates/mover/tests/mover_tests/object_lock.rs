@@ -144,7 +144,9 @@ fn kopia_governance_locks_can_be_disabled() {
     bucket.connect(true);
     let until = bucket.set_retention("GOVERNANCE", 24).unwrap();
     bucket.client.assert_data_is_locked("GOVERNANCE", until);
+    let locked = bucket.run(Operation::Probe, None).fingerprint().unwrap();
     assert_eq!(bucket.set_retention("none", 0), None);
+    assert_ne!(bucket.run(Operation::Probe, None).fingerprint().unwrap(), locked);
     let lock = bucket.client.s3("GET", "/a/kopia.blobcfg?retention=", &[]);
     assert!(lock.is_err(), "{lock:?}");
 }

@@ -41,6 +41,7 @@ fn bootstrap_creates_once_then_connects() {
         parameters_refused: None,
         protected_until: None,
         index_blobs: None,
+        fingerprint: first.fingerprint(),
     };
     assert_eq!((first.code, &first.outcome().result), (Some(0), &created));
     fixture.back_up_all(&first.outcome().unique_id);
@@ -52,6 +53,7 @@ fn bootstrap_creates_once_then_connects() {
         parameters_refused: None,
         protected_until: None,
         index_blobs: None,
+        fingerprint: first.fingerprint(),
     };
     assert_eq!((second.code, &second.outcome().result), (Some(0), &connected));
     assert_eq!(first.outcome().unique_id, second.outcome().unique_id);

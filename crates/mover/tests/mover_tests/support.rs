@@ -50,6 +50,15 @@ impl Run {
         self.outcome().error.as_ref().map_or("", |e| &e.message)
     }
 
+    pub fn fingerprint(&self) -> Option<String> {
+        match &self.outcome().result {
+            OperationResult::Bootstrapped { fingerprint, .. } | OperationResult::Probed { fingerprint } => {
+                fingerprint.clone()
+            }
+            _ => panic!("not the result of a bootstrap or a probe: {}", self.message),
+        }
+    }
+
     pub fn result_codes(&self) -> &str {
         match &self.outcome().result {
             OperationResult::Batch { result_codes, .. } => result_codes,

@@ -92,7 +92,7 @@ table! {
 impl Profile {
     pub fn of(operation: &Operation) -> Self {
         match operation {
-            Operation::Bootstrap { .. } => BOOTSTRAP,
+            Operation::Bootstrap { .. } | Operation::Probe => BOOTSTRAP,
             Operation::List { .. } => LIST,
             Operation::Verify { .. } => VERIFY,
             Operation::Pin { .. } => PIN,

@@ -66,6 +66,7 @@ impl Reconciler<'_> {
             return Ok(());
         }
         let output = jobs::driver::output::read(&ctx.client, &batch.job).await?;
+        ctx.last_success.record(ctx, &batch.job, &output);
         let mut outcome = BatchOutcome::Failed;
         match interpret(batch.members.len(), &batch.unique_id, &output) {
             JobOutcome::Repository { reason, message } => {

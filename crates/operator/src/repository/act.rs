@@ -9,8 +9,8 @@ use crate::cache::views::RepositoryView;
 use crate::catalog;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, MoverJob, Owner, StartError, UNEXPECTED_RESULT, short_hash};
-use crate::repository_state::access;
 use crate::repository_state::scan::{self, ScanRequest};
+use crate::repository_state::{access, status};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
 use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats};
@@ -37,7 +37,15 @@ pub async fn apply(
             report::write(ctx, facts, reason, &message, now, |_| {}).await?;
             (None, delay.map_or(Next::Settled, Next::from))
         }
-        RepositoryStep::Connect { create } => (None, connect(ctx, facts, create, now).await?),
+        RepositoryStep::Connect { create } => (
+            None,
+            connect(ctx, facts, Operation::Bootstrap { create }, now).await?,
+        ),
+        RepositoryStep::Probe => (None, connect(ctx, facts, Operation::Probe, now).await?),
+        RepositoryStep::Probed { unchanged } => {
+            record_probe(ctx, facts, unchanged, now).await?;
+            (facts.bootstrap.clone(), Next::Settled)
+        }
         RepositoryStep::DeleteJob(job) => (Some(*job), Next::Settled),
         RepositoryStep::Record(connection) => {
             record_connection(ctx, facts, connection, now).await?;
@@ -67,11 +75,11 @@ fn mover(ctx: &Context, view: &RepositoryView, op: &str, operation: Operation) -
 async fn connect(
     ctx: &Context,
     facts: &RepositoryFacts,
-    create: bool,
+    operation: Operation,
     now: Timestamp,
 ) -> Result<Next, Error> {
     let view = &facts.view;
-    let mut mover = mover(ctx, view, names::OP_BOOTSTRAP, Operation::Bootstrap { create });
+    let mut mover = mover(ctx, view, names::OP_BOOTSTRAP, operation);
     let bootstrap = view.spec.bootstrap.as_ref();
     mover.backoff_limit = bootstrap
         .and_then(|b| b.failure_policy.as_ref()?.backoff_limit)
@@ -170,6 +178,8 @@ async fn record_connection(
             // A slow repository keeps its extended deadline.
             deadline_seconds: status.connection.as_ref().and_then(|c| c.deadline_seconds),
             settings_hash: Some(facts.inputs.clone()),
+            connected_at: Some(health::whole_seconds(now)),
+            fingerprint: connection.fingerprint,
         });
         health::reached(status, view, now);
         object_lock::record(status, view, connection.protected_until);
@@ -184,6 +194,27 @@ async fn record_connection(
     })
     .await?;
     health::report_success(ctx, view, view.status.phase == Some(RepositoryPhase::Degraded)).await;
+    Ok(())
+}
+
+/// Records a fingerprint comparison. After a mismatch, a full connection is due at once and finds the cause.
+async fn record_probe(
+    ctx: &Context,
+    facts: &RepositoryFacts,
+    unchanged: bool,
+    now: Timestamp,
+) -> Result<(), Error> {
+    status::update(ctx, &facts.view, |status| {
+        if unchanged {
+            status.health.get_or_insert_default().last_probe_at = Some(health::whole_seconds(now));
+        } else {
+            status.connection.get_or_insert_default().connected_at = None;
+        }
+    })
+    .await?;
+    if unchanged {
+        ctx.metrics.probe_succeeded(&facts.view.key);
+    }
     Ok(())
 }
 
@@ -219,6 +250,8 @@ async fn record_failure(
             next_attempt_at: Some(retry_at),
             deadline_seconds: (deadline > access::initial_deadline(view)).then_some(deadline),
             settings_hash: Some(facts.inputs.clone()),
+            connected_at: None,
+            fingerprint: None,
         });
         health::not_reached(status, view, (reason, message), now);
     })

@@ -1,16 +1,16 @@
 //! Chooses the next step for a repository: connect, probe, scan or wait. Performs no I/O.
 
-use super::object_lock;
 use super::observe::RepositoryFacts;
+use super::probe;
 use super::reason::RepositoryReason;
 use crate::cache::views::{JobState, RepositoryView};
 use crate::jobs::{MoverJob, NoResult, UNEXPECTED_RESULT};
-use crate::repository_state::access::{deadline, probe};
+use crate::repository_state::access::{self, deadline};
 use crate::repository_state::scan::{NextScan, ScanRequest, next_scan};
 use holdfast_api::names;
 use holdfast_api::repository::{Catalog, RepositoryPhase};
 use holdfast_core::backoff;
-use holdfast_core::repository::health::{self, Due, Probe};
+use holdfast_core::repository::health::{self, Due};
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
 use jiff::{SignedDuration, Timestamp};
 
@@ -53,10 +53,17 @@ pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhas
 pub enum RepositoryStep {
     /// Set the conditions and requeue after the delay, if any.
     Report(RepositoryReason, String, Option<SignedDuration>),
-    /// Create the bootstrap Job, which also serves as the health probe.
+    /// Create the bootstrap Job, which connects fully.
     Connect {
         /// Whether the Job may create the repository.
         create: bool,
+    },
+    /// Create a bootstrap Job that only reads the repository's fingerprint.
+    Probe,
+    /// Record the result of a [`Self::Probe`] Job, then delete the Job.
+    Probed {
+        /// Whether the Job read the recorded fingerprint.
+        unchanged: bool,
     },
     /// Delete an outdated bootstrap Job.
     DeleteJob(Box<MoverJob>),
@@ -82,6 +89,7 @@ pub struct Connection {
     /// Set if the Job extended the object locks.
     pub protected_until: Option<Timestamp>,
     pub index_blobs: Option<u64>,
+    pub fingerprint: Option<String>,
 }
 
 pub const CONNECTED: &str = "The repository is connected.";
@@ -146,8 +154,9 @@ fn decide_connected(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     let (None, RepositoryStep::Report(reason, message, delay)) = (&facts.list, &step) else {
         return step;
     };
-    match due(facts, probe(&facts.view), now) {
-        Due::Now => RepositoryStep::Connect { create: false },
+    match probe::due(facts, now) {
+        Due::Now if probe::connects_fully(&facts.view, now) => RepositoryStep::Connect { create: false },
+        Due::Now => RepositoryStep::Probe,
         Due::Never => step,
         Due::At(at) => {
             let wait = at.duration_since(now);
@@ -168,20 +177,8 @@ fn keep_state(view: &RepositoryView, failures: u32, delay: SignedDuration) -> Re
 /// Connectivity failures are tolerated up to the probe threshold. A definite error, such as a wrong password,
 /// is not.
 fn is_usable(view: &RepositoryView, failures: u32) -> bool {
-    failures == 0 || (failed_reason(view).is_unreachable() && health::is_usable(probe(view), failures))
-}
-
-fn due(facts: &RepositoryFacts, probe: Probe, now: Timestamp) -> Due {
-    let view = &facts.view;
-    let known = view.status.health.clone().unwrap_or_default();
-    let requested = view.annotation(names::REVERIFY_REQUESTED_AT);
-    let requested = requested.is_some() && requested != known.reverify_honored.as_deref();
-    health::due(
-        object_lock::ensure_probes(view, probe),
-        known.last_probe_at,
-        requested,
-        now,
-    )
+    failures == 0
+        || (failed_reason(view).is_unreachable() && health::is_usable(access::probe(view), failures))
 }
 
 fn decide_bootstrap(
@@ -194,7 +191,7 @@ fn decide_bootstrap(
     if stale || job.job.metadata.deletion_timestamp.is_some() {
         return RepositoryStep::DeleteJob(Box::new(job.clone()));
     }
-    let retry_at = health::next_attempt(probe(&facts.view), failures.saturating_add(1), now);
+    let retry_at = health::next_attempt(access::probe(&facts.view), failures.saturating_add(1), now);
     if job.is_finished() {
         return bootstrap_result(facts, job, retry_at);
     }
@@ -221,6 +218,10 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
     if let Some(failure) = outcome.error {
         return failed(reason_of(failure.class), failure.message);
     }
+    if let OperationResult::Probed { fingerprint } = &outcome.result {
+        let unchanged = fingerprint.is_some() && fingerprint.as_deref() == probe::fingerprint(&facts.view);
+        return RepositoryStep::Probed { unchanged };
+    }
     let (
         OperationResult::Bootstrapped {
             created,
@@ -229,6 +230,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
             parameters_refused,
             protected_until,
             index_blobs,
+            fingerprint,
         },
         Some(unique_id),
     ) = (outcome.result, outcome.unique_id)
@@ -250,6 +252,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
         parameters_error: parameters_refused,
         protected_until,
         index_blobs,
+        fingerprint,
     })
 }
 

@@ -12,7 +12,7 @@ use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 
-fn whole_seconds(now: Timestamp) -> Timestamp {
+pub fn whole_seconds(now: Timestamp) -> Timestamp {
     Timestamp::from_second(now.as_second()).unwrap_or(now)
 }
 

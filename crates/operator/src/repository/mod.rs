@@ -11,6 +11,7 @@ mod index_blobs;
 mod managed_maintenance;
 mod object_lock;
 mod observe;
+mod probe;
 mod reason;
 mod report;
 mod sharing;
@@ -35,6 +36,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let Some(view) = view else {
         ctx.metrics.forget_repository(key);
         ctx.metrics.object_lock(key, None);
+        ctx.last_success.forget(key);
         return Ok(Next::Settled);
     };
     let view = crate::repository_state::acknowledgement::reject_initial(ctx, view).await?;

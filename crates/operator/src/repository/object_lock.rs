@@ -14,7 +14,8 @@ use jiff::{SignedDuration, Timestamp};
 pub const EXTENSION_SECONDS: u32 = 3_600;
 const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
 
-fn configured(view: &RepositoryView) -> Option<(&'static str, SignedDuration)> {
+/// The lock mode and period, if the spec turns on Object Lock.
+pub fn configured(view: &RepositoryView) -> Option<(&'static str, SignedDuration)> {
     view.spec.parameters.as_ref()?.object_lock()
 }
 

@@ -8,6 +8,7 @@ use crate::repository_state::access::allows;
 use holdfast_api::names;
 use holdfast_api::repository::{Engine, RepositorySpec};
 use holdfast_runtime::read::find;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ pub struct RepositoryFacts {
     /// Whether the bootstrap pod is waiting for its volumes.
     pub mounting: bool,
     pub list: Option<MoverJob>,
+    /// When a trusted Job last used the repository successfully.
+    pub last_success: Option<Timestamp>,
     /// Other writable objects that point to the same physical repository. Empty for a read-only object.
     pub shared_with: Vec<String>,
     /// Other objects whose key prefix overlaps with this one.
@@ -96,6 +99,7 @@ pub async fn facts(
         },
         bootstrap,
         list: find_job(ctx, &view, names::OP_LIST).await?,
+        last_success: ctx.last_success.get(&view.key),
         inputs: inputs_hash(&view.spec, &secret_versions)?,
         blocked,
         shared_with: shared.iter().map(|other| other.key.to_string()).collect(),

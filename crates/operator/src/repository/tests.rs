@@ -41,6 +41,7 @@ fn facts(spec: Value, status: Value) -> RepositoryFacts {
         bootstrap: None,
         mounting: false,
         list: None,
+        last_success: None,
         shared_with: Vec::new(),
         volume_at_risk: None,
         overlaps: Vec::new(),
@@ -74,6 +75,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
             parameters_refused: None,
             protected_until: None,
             index_blobs: None,
+            fingerprint: None,
         },
         Some(_) => OperationResult::None,
     };
@@ -99,6 +101,8 @@ fn reported_reason(step: &RepositoryStep) -> Option<RepositoryReason> {
             Some(*reason)
         }
         RepositoryStep::Connect { .. }
+        | RepositoryStep::Probe
+        | RepositoryStep::Probed { .. }
         | RepositoryStep::DeleteJob(_)
         | RepositoryStep::Record(_)
         | RepositoryStep::Failed(..)

@@ -385,7 +385,7 @@ fn restic_discovers_the_region_and_explains_a_wrong_one() {
 }
 
 #[test]
-fn restic_backup_downloads_each_snapshot_file_once() {
+fn restic_backup_downloads_each_snapshot_and_index_file_once() {
     let fixture = Fixture::new();
     let mut local = Restic.create(&fixture.repository(), &password()).unwrap();
     // rustic itself reads the parent snapshot again.
@@ -399,12 +399,19 @@ fn restic_backup_downloads_each_snapshot_file_once() {
     let location = Location::S3(bucket(server, "repository", ""));
     let mut repository = Restic.open(&location, &password()).unwrap();
     repository.list_before_backup(&oldest.source).unwrap();
+    let index_file = fs::read_dir(fixture.repository().join("index")).unwrap().next();
+    let index_id = index_file.unwrap().unwrap().file_name().into_string().unwrap();
+    fs::write(fixture.source().join("added"), "new data").unwrap();
     back_up(&fixture, repository.as_mut(), &["new"]);
     assert_eq!(repository.list_after_backup().unwrap().snapshots.len(), 3);
-    assert_eq!(
-        paths.try_iter().filter(|path| path.contains(&oldest.id)).count(),
-        1
-    );
+    let requested = Vec::from_iter(paths.try_iter());
+    for id in [&oldest.id, &index_id] {
+        assert_eq!(
+            requested.iter().filter(|path| path.contains(id)).count(),
+            1,
+            "{id}"
+        );
+    }
 
     local.delete(std::slice::from_ref(&oldest.id)).unwrap();
     assert!(!repository.list().unwrap().contains(&oldest.id));

@@ -146,6 +146,8 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         &mover.repository,
         mover.overrides.as_ref(),
     );
+    let labels = job.metadata.labels.get_or_insert_default();
+    labels.insert(names::REPOSITORY_UID_LABEL.into(), mover.repository.uid().into());
     let annotations = job.metadata.annotations.get_or_insert_default();
     annotations.insert(names::SETTINGS_HASH.into(), hash);
     if let Some(seconds) = mover.startup_seconds {

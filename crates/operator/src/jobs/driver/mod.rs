@@ -1,5 +1,6 @@
 //! Takes an existing Job to its end: keeps it up to date while it runs, then records its result and cleans up.
 
+pub mod last_success;
 pub(super) mod lifecycle;
 pub mod limits;
 pub(super) mod lost_node;

@@ -178,6 +178,7 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
     super::stuck::detect(&mut observed, &pods, ctx.clock.now());
     if observed.is_finished() {
         log_details(&observed.job, &observed.output);
+        ctx.last_success.record(ctx, &observed.job, &observed.output);
     }
     Ok(observed)
 }

@@ -9,10 +9,12 @@ use crate::jobs::pod_fields::{merge, policy_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
 use holdfast_operator::backup::exec::{Command, ExecError};
+use holdfast_operator::backup::hooks::watch_volume_snapshots;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
 use holdfast_runtime::clock::Clock;
 use holdfast_runtime::leader::Leadership;
+use holdfast_runtime::queue::Next;
 use holdfast_runtime::write::Writer;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -146,6 +148,30 @@ async fn application_resumes_as_soon_as_the_volume_snapshot_is_taken() {
     test.fixture.complete_backup("a").await;
     assert_eq!(test.settle().await, "freeze thaw");
     assert_eq!(test.condition("HooksSucceeded").0, "True");
+}
+
+/// No worker runs, so no poll can requeue the Snapshot. The clock is simulated.
+#[tokio::test(start_paused = true)]
+async fn pause_ends_on_the_event_of_the_volume_snapshot() {
+    let test = Test::freezing("Snapshot");
+    assert_eq!(test.settle().await, "freeze");
+    let Fixture { server, ctx } = test.fixture;
+    let ctx = Arc::new(ctx);
+    tokio::spawn(watch_volume_snapshots(Arc::clone(&ctx)));
+    let queue = &ctx.queues.snapshots;
+    let reconcile_queued = async || {
+        while let Ok(key) = tokio::time::timeout(Duration::from_millis(100), queue.take()).await {
+            reconcile_snapshot(&ctx, &key).await.unwrap();
+            queue.done(key, Next::Settled);
+        }
+        test.commands.lock().unwrap().last().unwrap().args.join(" ")
+    };
+    assert_eq!(reconcile_queued().await, "freeze");
+    server.edit(SNAPSHOT, |s| {
+        s["status"] = json!({ "creationTime": "2026-01-01T00:00:00Z" })
+    });
+    server.notify();
+    assert_eq!(reconcile_queued().await, "thaw");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! Tests connecting to a repository: deadlines, failure conditions and periodic scans.
 
 pub mod managed_maintenance;
+mod probes;
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};

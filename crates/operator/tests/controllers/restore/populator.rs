@@ -33,7 +33,7 @@ async fn create_pvc(fixture: &Fixture, name: &str, restore: Option<&str>, phase:
 }
 
 #[tokio::test]
-async fn finished_populator_lists_pvcs_only_when_a_pvc_names_it() {
+async fn finished_populator_makes_no_requests_until_a_pvc_names_it() {
     let fixture = Fixture::new(10);
     fixture.run("a");
     let object = json!({
@@ -49,9 +49,10 @@ async fn finished_populator_lists_pvcs_only_when_a_pvc_names_it() {
     assert_eq!(next.unwrap(), Next::Settled, "no timer requeues the Restore");
 
     let lists = fixture.server.reads(PVCS);
+    let requests = fixture.server.request_count();
     create_pvc(&fixture, "plain", None, "Pending").await;
     create_pvc(&fixture, "unrelated", Some("other"), "Pending").await;
-    assert_eq!(fixture.server.reads(PVCS), lists);
+    assert_eq!(fixture.server.request_count(), requests);
 
     create_pvc(&fixture, "second", Some("back"), "Pending").await;
     assert_eq!(fixture.server.reads(PVCS), lists + 1);

@@ -1,0 +1,97 @@
+//! Reads the blobs that describe a repository without a kopia process, which would download every index.
+//!
+//! This is only a shortcut. If it gives no result or an unexpected one, the caller asks kopia, which reports the cause.
+
+use crate::Location;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use object_store::ObjectStoreExt as _;
+use object_store::path::Path;
+use serde::Deserialize;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+/// The blob with the unique id in plain JSON, and the keys and parameters, which the password encrypts.
+const FORMAT_BLOB: &str = "kopia.repository";
+/// The blob with the Object Lock settings. Old repositories lack it.
+const RETENTION_BLOB: &str = "kopia.blobcfg";
+/// Short, because a connected kopia can report the id in about the same time.
+const ID_TIMEOUT: Duration = Duration::from_secs(2);
+const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The id as `kopia repository status` prints it. `None` after any error, and for storage that only kopia can read.
+pub(super) fn unique_id(at: &Location) -> Option<String> {
+    parse(&read(at, FORMAT_BLOB, ID_TIMEOUT)?)
+}
+
+/// Implements [`crate::Engine::fingerprint`].
+pub(super) fn fingerprint(at: &Location) -> Option<String> {
+    let at = at.with_region();
+    let format = read(&at, FORMAT_BLOB, FINGERPRINT_TIMEOUT).filter(|blob| parse(blob).is_some())?;
+    let retention = read(&at, RETENTION_BLOB, FINGERPRINT_TIMEOUT)?;
+    Some(crate::fingerprint(&[format, retention]))
+}
+
+/// The content of a blob, which is empty if the blob does not exist.
+fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
+    if at.point_in_time().is_some() {
+        return None;
+    }
+    let Some(root) = at.directory() else {
+        // A new thread can start a runtime whatever the caller's thread runs.
+        return thread::scope(|scope| scope.spawn(|| download(at, blob, timeout)).join()).ok()?;
+    };
+    match fs::read(root.join(format!("{blob}.f"))) {
+        Ok(content) => Some(content),
+        Err(error) => (error.kind() == io::ErrorKind::NotFound).then(Vec::new),
+    }
+}
+
+fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
+    let name = format!("{}{blob}", at.prefix());
+    let key = Path::parse(&name).ok()?;
+    // Parsing drops a leading slash, which would name the blob of another repository.
+    if key.to_string() != name {
+        return None;
+    }
+    let store = at.object_store().ok()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .ok()?;
+    let get = async { store.get(&key).await?.bytes().await };
+    let response = runtime.block_on(async { tokio::time::timeout(timeout, get).await });
+    // Dropping the runtime would wait for a DNS query that hangs.
+    runtime.shutdown_background();
+    match response.ok()? {
+        Ok(content) => Some(content.to_vec()),
+        Err(error) => matches!(error, object_store::Error::NotFound { .. }).then(Vec::new),
+    }
+}
+
+fn parse(blob: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Format {
+        #[serde(rename = "uniqueID")]
+        unique_id: String,
+    }
+    let format: Format = serde_json::from_slice(blob).ok()?;
+    let id = BASE64_STANDARD.decode(format.unique_id).ok()?;
+    let digits: Vec<String> = id.iter().map(|byte| format!("{byte:02x}")).collect();
+    (!digits.is_empty()).then(|| digits.concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_is_hexadecimal_or_unknown() {
+        assert_eq!(
+            parse(br#"{"tool":"x","uniqueID":"AAr/"}"#).as_deref(),
+            Some("000aff")
+        );
+        for blob in ["", "{}", r#"{"uniqueID":""}"#, r#"{"uniqueID":"?"}"#] {
+            assert_eq!(parse(blob.as_bytes()), None, "{blob}");
+        }
+    }
+}
