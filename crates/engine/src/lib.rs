@@ -19,6 +19,7 @@ pub mod kopia;
 mod request;
 pub mod restic;
 mod restore;
+pub mod savings;
 mod selection;
 pub mod survey;
 

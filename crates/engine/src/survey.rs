@@ -1,13 +1,13 @@
 //! Scans a source before its backup for what a restore has to know in advance: who owns the files, and how much room
-//! their holes save. Read errors are left for the engine to report.
+//! holes and compression save. Read errors are left for the engine to report.
 
 use crate::SYSTEM_DIRECTORIES;
 use crate::kopia::source_scan;
+use crate::savings::Savings;
 use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::work::EngineKind;
 use ignore::gitignore::Gitignore;
 use rayon::prelude::*;
-use rustix::fs::{Mode, OFlags, SeekFrom, seek};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -16,8 +16,6 @@ use std::path::{Path, PathBuf};
 
 /// The unit of allocation, in bytes, of common filesystems. Network filesystems report their transfer size instead.
 pub const BLOCK: u64 = 4096;
-/// Restic leaves a hole only for a chunk that has nothing but zeros, so it fills up to 512 KiB at each end of a hole.
-const RESTIC_HOLE_MARGIN: u64 = 1 << 20;
 
 /// The bytes that a file of `size` bytes occupies if it has no holes.
 #[must_use]
@@ -67,8 +65,7 @@ impl Owners {
 #[derive(Debug, Default)]
 pub struct Survey {
     pub owners: Owners,
-    /// The bytes by which a sparse restore by this engine is smaller than the [`dense_size`] of the files.
-    pub unallocated: u64,
+    pub savings: Savings,
 }
 
 impl Survey {
@@ -87,7 +84,7 @@ impl Survey {
                 .map(|path| Self::directory(&path, &rules, engine))
                 .collect();
             for (found, subdirectories) in scanned {
-                survey.unallocated = survey.unallocated.saturating_add(found.unallocated);
+                survey.savings += found.savings;
                 for (owner, count) in found.owners.0 {
                     *survey.owners.0.entry(owner).or_default() += count;
                 }
@@ -111,39 +108,9 @@ impl Survey {
             if found.is_dir() {
                 subdirectories.push(path);
             } else {
-                survey.unallocated = survey
-                    .unallocated
-                    .saturating_add(unallocated(&path, &found, engine));
+                survey.savings += Savings::of(&path, &found, engine);
             }
         }
         (survey, subdirectories)
     }
-}
-
-/// Includes what the filesystem saves by compression, which it would save again.
-fn unallocated(path: &Path, file: &Metadata, engine: EngineKind) -> u64 {
-    let saved = dense_size(file.len()).saturating_sub(allocated(file));
-    match engine {
-        EngineKind::Kopia => saved,
-        EngineKind::Restic if saved == 0 => 0,
-        EngineKind::Restic => saved.saturating_sub(filled_by_restic(path, file.len())) / file.nlink().max(1),
-    }
-}
-
-/// The bytes of a file's holes that a Restic restore writes as zeros.
-fn filled_by_restic(path: &Path, size: u64) -> u64 {
-    // The application may have put a symlink or a named pipe in its place.
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    let Ok(file) = rustix::fs::open(path, flags, Mode::empty()) else {
-        return size;
-    };
-    let mut filled = 0;
-    let mut offset = 0;
-    while let Ok(hole) = seek(&file, SeekFrom::Hole(offset))
-        && hole < size
-    {
-        offset = seek(&file, SeekFrom::Data(hole)).unwrap_or(size).max(hole + 1);
-        filled += RESTIC_HOLE_MARGIN.min(offset - hole);
-    }
-    filled
 }

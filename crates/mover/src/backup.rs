@@ -184,7 +184,8 @@ fn request(engine: EngineKind, cluster: &str, item: &BackupItem) -> Result<Backu
     if let Some(mut metadata) = metadata {
         let survey = Survey::of(root, item.options.ignore.as_deref().unwrap_or_default(), engine);
         metadata.owners = survey.owners.most_common();
-        metadata.unallocated = Some(survey.unallocated);
+        metadata.unallocated = Some(survey.savings.holes);
+        metadata.compressed = Some(survey.savings.compressed);
         tags.extend([metadata.tag()]);
     }
     Ok(BackupRequest {

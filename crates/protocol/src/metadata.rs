@@ -113,6 +113,8 @@ pub struct BackupMetadata {
     pub access: Option<String>,
     /// The bytes of the files that need no room if they are restored as sparse files. Set by the mover.
     pub unallocated: Option<u64>,
+    /// The bytes that the source's filesystem saved by compressing the files. Set by the mover.
+    pub compressed: Option<u64>,
     /// The owners and groups of the files, the most common first. Set by the mover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<BackupUser>,
@@ -141,6 +143,7 @@ impl BackupMetadata {
             application: None,
             access: None,
             unallocated: None,
+            compressed: None,
             owners: Vec::new(),
             volume: None,
             run: None,

@@ -145,7 +145,10 @@ impl<'a> Comparison<'a> {
 
     fn compare(&mut self, path: &Path, info: FileInfo) -> Result<(), Failed> {
         let size = match info.kind {
-            FileKind::File(_) if info.hard_link.is_some_and(|link| !self.hard_links.insert(link)) => 0,
+            FileKind::File(_) if info.hard_link.is_some_and(|link| !self.hard_links.insert(link)) => {
+                self.room.link();
+                0
+            }
             FileKind::File(size) => dense_size(size),
             FileKind::Directory => BLOCK,
             FileKind::Symlink | FileKind::Special => 0,

@@ -3,18 +3,22 @@
 
 mod compare;
 mod room;
+mod volume;
 
 use crate::access;
 use crate::restore::rejected;
 use crate::run::Failed;
 use compare::Comparison;
 use holdfast_core::units;
+use holdfast_engine::savings::Savings;
 use holdfast_engine::survey::BLOCK;
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem};
 use holdfast_protocol::work::EngineKind;
+use room::Room;
 use std::path::Path;
+use volume::{Compression, Volume};
 
 /// How a restore treats the files that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,8 +41,8 @@ pub(crate) fn check(
     engine: EngineKind,
 ) -> Result<Method, Failed> {
     let to = Path::new(&item.to);
-    let free = free_bytes(to);
-    let recorded = BackupMetadata::from_tags(&snapshot.tags).and_then(|tag| tag.unallocated);
+    let volume = Volume::at(to);
+    let recorded = recorded_savings(snapshot);
     if access::list_target(to)?
         .iter()
         .all(|name| access::is_system_directory(name))
@@ -47,7 +51,8 @@ pub(crate) fn check(
             return Err(access::unwritable(to, Path::new("")));
         }
         // Another tool's snapshot may have holes, and an attempt on an empty volume risks nothing.
-        if item.options.existing == Existing::Reject && (recorded.is_none() || certainly_fits(snapshot, free))
+        if item.options.existing == Existing::Reject
+            && (recorded.is_none() || certainly_fits(snapshot, volume))
         {
             return Ok(Method::Overwrite);
         }
@@ -62,39 +67,85 @@ pub(crate) fn check(
     let options = item.options;
     // kopia does not leave holes in a file that it renames.
     let renames = engine == EngineKind::Kopia && (options.atomic || options.ignore_errors);
-    let holes = recorded.filter(|_| options.sparse && !renames).unwrap_or(0);
-    let may_delete_first = options.delete_extra && item.paths.is_empty() && !renames && can_delete_files;
-    let overwriting = room.to_overwrite(if options.existing == Existing::Reject {
-        holes
-    } else {
-        0
-    });
-    // Overwriting is preferred, because a failure then leaves more of the files.
-    let (method, needed) = if may_delete_first && (overwriting > free || room.is_sparse(holes)) {
-        (Method::DeleteFirst, room.after_deleting(holes))
-    } else {
-        (Method::Overwrite, overwriting)
+    let mut savings = recorded.unwrap_or_default();
+    savings.compressed = room.share_of(
+        savings.compressed,
+        snapshot.sizes.map_or(0, |sizes| sizes.size_bytes),
+    );
+    let estimate = Estimate {
+        room,
+        volume,
+        savings,
+        sparse: options.sparse && !renames,
+        existing: options.existing,
     };
-    if needed > free {
-        return Err(no_room(needed, free, engine));
+    let may_delete_first = options.delete_extra && item.paths.is_empty() && !renames && can_delete_files;
+    let method = if may_delete_first {
+        estimate.best_method()
+    } else {
+        Method::Overwrite
+    };
+    if estimate.bytes(method) > volume.free_bytes {
+        return Err(no_room(estimate.bytes(method), volume.free_bytes, engine));
+    }
+    if estimate.room.inodes() > volume.free_inodes {
+        return Err(no_inodes(estimate.room.inodes(), volume.free_inodes));
     }
     Ok(method)
 }
 
-/// A filesystem that reports no size has no limit.
-fn free_bytes(to: &Path) -> u64 {
-    let volume = rustix::fs::statvfs(to).ok().filter(|volume| volume.f_blocks > 0);
-    volume.map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
+/// The savings in the snapshot's tag. Another tool's snapshot records none.
+fn recorded_savings(snapshot: &SnapshotInfo) -> Option<Savings> {
+    let tag = BackupMetadata::from_tags(&snapshot.tags)?;
+    Some(Savings {
+        holes: tag.unallocated?,
+        compressed: tag.compressed.unwrap_or(0),
+    })
+}
+
+/// The inputs that determine how much of a volume a restore needs.
+struct Estimate {
+    room: Room,
+    volume: Volume,
+    savings: Savings,
+    /// Whether the engine leaves holes where it overwrites nothing.
+    sparse: bool,
+    existing: Existing,
+}
+
+impl Estimate {
+    /// The free bytes that `method` needs.
+    fn bytes(&self, method: Method) -> u64 {
+        let keeps_holes = self.sparse && (method == Method::DeleteFirst || self.existing == Existing::Reject);
+        let holes = if keeps_holes { self.savings.holes } else { 0 };
+        let compressed = match self.volume.compression {
+            Compression::Supported => self.savings.compressed,
+            Compression::Unknown if keeps_holes => self.savings.compressed,
+            Compression::Unknown | Compression::Unsupported => 0,
+        };
+        self.room.bytes(method, holes.saturating_add(compressed))
+    }
+
+    /// Prefers overwriting, because a failure then leaves more of the files.
+    fn best_method(&self) -> Method {
+        let needs_holes = self.sparse && self.room.is_sparse(self.savings.holes);
+        if needs_holes || self.bytes(Method::Overwrite) > self.volume.free_bytes {
+            Method::DeleteFirst
+        } else {
+            Method::Overwrite
+        }
+    }
 }
 
 /// Spares most restores into a new volume from reading all directories twice.
-fn certainly_fits(snapshot: &SnapshotInfo, free: u64) -> bool {
+fn certainly_fits(snapshot: &SnapshotInfo, volume: Volume) -> bool {
     snapshot.sizes.is_some_and(|sizes| {
         let files = sizes
             .files_new
             .saturating_add(sizes.files_modified)
             .saturating_add(sizes.files_unchanged);
-        sizes.size_bytes.saturating_add(files.saturating_mul(2 * BLOCK)) <= free
+        sizes.size_bytes.saturating_add(files.saturating_mul(2 * BLOCK)) <= volume.free_bytes
+            && files.saturating_mul(2) <= volume.free_inodes
     })
 }
 
@@ -112,4 +163,60 @@ fn no_room(needed: u64, free: u64, engine: EngineKind) -> Failed {
         (needed - free).div_ceil(1 << 20)
     );
     rejected(Rejection::TargetUnsuitable, message)
+}
+
+fn no_inodes(needed: u64, free: u64) -> Failed {
+    let message = format!(
+        "the target volume has too few inodes: the restore needs {needed} more than it frees, but only {free} are \
+         available. Nothing was written. Expand the PVC, or restore into a larger one with `kubectl holdfast restore \
+         --to` (spec.target.pvc)"
+    );
+    rejected(Rejection::TargetUnsuitable, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A restore of `written` bytes from a snapshot of 1000 bytes that occupied 400.
+    fn compressed(written: u64, compression: Compression, free_bytes: u64) -> Estimate {
+        let mut room = Room::new(0);
+        room.create(written);
+        Estimate {
+            savings: Savings {
+                holes: 0,
+                compressed: room.share_of(600, 1000),
+            },
+            room,
+            volume: Volume {
+                free_bytes,
+                free_inodes: u64::MAX,
+                compression,
+            },
+            sparse: true,
+            existing: Existing::Replace,
+        }
+    }
+
+    #[test]
+    fn compressed_files_are_deleted_first_only_if_overwriting_may_not_fit() {
+        for (compression, free, method, needed) in [
+            (Compression::Supported, 500, Method::Overwrite, 400),
+            (Compression::Unknown, 1000, Method::Overwrite, 1000),
+            (Compression::Unknown, 500, Method::DeleteFirst, 400),
+            (Compression::Unsupported, 500, Method::DeleteFirst, 1000),
+        ] {
+            let estimate = compressed(1000, compression, free);
+            assert_eq!(estimate.best_method(), method, "{compression:?}");
+            assert_eq!(estimate.bytes(method), needed, "{compression:?}");
+        }
+    }
+
+    #[test]
+    fn selected_paths_compress_like_the_whole_snapshot() {
+        assert_eq!(
+            compressed(100, Compression::Supported, 50).bytes(Method::Overwrite),
+            40
+        );
+    }
 }

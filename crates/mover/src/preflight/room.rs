@@ -1,5 +1,6 @@
-//! Adds up the room that a restore needs and frees. All amounts are in bytes.
+//! Adds up the bytes and inodes that a restore needs and frees.
 
+use super::Method;
 use holdfast_engine::survey::allocated;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -10,6 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 #[derive(Debug, Default)]
 struct Freed {
     bytes: u64,
+    inodes: u64,
     deleted_names: HashMap<u64, u64>,
 }
 
@@ -23,6 +25,7 @@ impl Freed {
             }
         }
         self.bytes = self.bytes.saturating_add(allocated(file));
+        self.inodes += 1;
     }
 }
 
@@ -30,6 +33,10 @@ impl Freed {
 pub(super) struct Room {
     /// The size of everything that is written, without holes.
     written: u64,
+    /// The number of entries that are written.
+    entries: u64,
+    /// The number of written entries that are hard links to an earlier one.
+    links: u64,
     /// The part of `written` that takes the place of overwritten files. A file that shrinks may be written last, so it
     /// makes no room for others.
     reused: u64,
@@ -50,6 +57,12 @@ impl Room {
 
     pub(super) fn create(&mut self, size: u64) {
         self.written = self.written.saturating_add(size);
+        self.entries += 1;
+    }
+
+    /// Counts a written entry as a hard link, which needs no inode.
+    pub(super) fn link(&mut self) {
+        self.links += 1;
     }
 
     /// Counts an entry that is deleted before any file is written.
@@ -79,17 +92,28 @@ impl Room {
         holes > self.written / 10
     }
 
-    /// The free room that [`super::Method::Overwrite`] needs at its peak.
-    pub(super) fn to_overwrite(&self, holes: u64) -> u64 {
-        let copies: u64 = self.largest_copies.iter().map(|Reverse(size)| size).sum();
-        let growth = self.written.saturating_sub(holes).saturating_sub(self.reused);
-        growth.saturating_add(copies).saturating_sub(self.deleted.bytes)
+    /// The part of `saved` that falls to the written files, if a whole snapshot of `total` bytes saves that much.
+    pub(super) fn share_of(&self, saved: u64, total: u64) -> u64 {
+        let share = u128::from(saved) * u128::from(self.written.min(total)) / u128::from(total.max(1));
+        share.try_into().unwrap_or(saved)
     }
 
-    /// The free room that [`super::Method::DeleteFirst`] needs.
-    pub(super) fn after_deleting(&self, holes: u64) -> u64 {
-        self.written
-            .saturating_sub(holes)
-            .saturating_sub(self.deleted_or_overwritten.bytes)
+    /// The free bytes that `method` needs at its peak, if holes and compression save `saved` bytes.
+    pub(super) fn bytes(&self, method: Method, saved: u64) -> u64 {
+        let stored = self.written.saturating_sub(saved);
+        match method {
+            Method::Overwrite => {
+                let copies: u64 = self.largest_copies.iter().map(|Reverse(size)| size).sum();
+                let growth = stored.saturating_sub(self.reused);
+                growth.saturating_add(copies).saturating_sub(self.deleted.bytes)
+            }
+            Method::DeleteFirst => stored.saturating_sub(self.deleted_or_overwritten.bytes),
+        }
+    }
+
+    /// The free inodes that the restore needs at its peak.
+    pub(super) fn inodes(&self) -> u64 {
+        let created = self.entries + self.largest_copies.len() as u64;
+        created.saturating_sub(self.links + self.deleted_or_overwritten.inodes)
     }
 }

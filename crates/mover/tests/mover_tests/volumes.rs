@@ -41,6 +41,7 @@ on_both_engines!(
     hard_links_are_restored_or_refused_before_deleting,
     sparse_files_are_rolled_back_sparsely,
     merge_that_does_not_fit_is_refused,
+    restore_needs_the_inodes_that_it_does_not_free,
     directory_in_place_of_a_file_is_refused,
     dry_run_changes_nothing,
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
@@ -460,6 +461,19 @@ fn merge_that_does_not_fit_is_refused(fixture: &Fixture, _: &TakenSnapshot) {
     fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
     let item = named(fixture, &taken, "r", Existing::Replace, &["large"]);
     assert_refused(fixture, item, Rejection::TargetUnsuitable);
+    succeed(fixture, rollback(fixture, &taken));
+}
+
+fn restore_needs_the_inodes_that_it_does_not_free(fixture: &Fixture, _: &TakenSnapshot) {
+    let volume = SmallVolume::at(fixture.path("target"));
+    volume.resize("4m,nr_inodes=50");
+    for number in 0..30 {
+        fs::write(fixture.path(&format!("source/old-{number}")), "").unwrap();
+        fs::write(fixture.path(&format!("target/new-{number}")), "").unwrap();
+    }
+    let taken = back_up(fixture, "many");
+    let merge = named(fixture, &taken, "r", Existing::Replace, &[]);
+    assert_refused(fixture, merge, Rejection::TargetUnsuitable);
     succeed(fixture, rollback(fixture, &taken));
 }
 
