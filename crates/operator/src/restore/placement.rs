@@ -27,7 +27,7 @@ pub async fn apply(
     if !colocation::is_enabled(mover) || !pvcs::follows_consumer(ctx, pvc).await? {
         return Ok(());
     }
-    if let Some(pod) = workloads.consumer(&pvc.name).await? {
+    if let Some(pod) = workloads.consumer(&pvc.name, mover).await? {
         follow_pod(mover, &pod);
         let claims = pod
             .volumes

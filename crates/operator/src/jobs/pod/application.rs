@@ -2,6 +2,7 @@
 //!
 //! Tenants control their pods, so the result is untrusted and may name root.
 
+use crate::jobs::Mover;
 use holdfast_api::names;
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::workload::{container_user, file_access, is_from_claim_template};
@@ -99,7 +100,10 @@ impl Workloads {
     }
 
     /// A pod that uses or waits for `pvc`, or else one that a Deployment or StatefulSet would create.
-    pub(crate) async fn consumer(&self, pvc: &str) -> Result<Option<PodSpec>, kube::Error> {
+    ///
+    /// Pod admission has not checked a template, and does not apply the tenant's rules in the operator's namespace. A
+    /// central `mover` therefore gets only the volumes of a template.
+    pub(crate) async fn consumer(&self, pvc: &str, mover: &Mover) -> Result<Option<PodSpec>, kube::Error> {
         if let Some(&pod) = self.using(pvc).await?.first() {
             return Ok(Some(pod.clone()));
         }
@@ -108,7 +112,14 @@ impl Workloads {
             .await?
             .into_iter()
             .filter_map(|pod| pod.spec);
-        Ok(planned.find(|pod| volumes_of(pod, pvc).next().is_some()))
+        let found = planned.find(|pod| volumes_of(pod, pvc).next().is_some());
+        Ok(found.map(|pod| match mover.central {
+            Some(_) => PodSpec {
+                volumes: pod.volumes,
+                ..PodSpec::default()
+            },
+            None => pod,
+        }))
     }
 
     /// The user of the application that writes to `pvc`. `None` if there is none, or if nothing is known about it.

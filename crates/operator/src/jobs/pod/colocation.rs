@@ -133,7 +133,11 @@ pub async fn inherit_tolerations(
     mover: &mut Mover,
     pvc: &str,
 ) -> Result<(), kube::Error> {
-    if let Some(tolerations) = workloads.consumer(pvc).await?.and_then(|pod| pod.tolerations) {
+    if let Some(tolerations) = workloads
+        .consumer(pvc, mover)
+        .await?
+        .and_then(|pod| pod.tolerations)
+    {
         mover
             .settings
             .tolerations

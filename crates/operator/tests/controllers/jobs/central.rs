@@ -394,6 +394,29 @@ async fn tenant_chooses_only_the_user_and_groups_of_a_central_pod() {
 }
 
 #[tokio::test]
+async fn central_job_takes_its_placement_from_a_pod_but_not_from_a_template() {
+    let pod = json!({ "spec": {
+        "containers": [], "nodeSelector": { "chosen": "yes" }, "tolerations": [{ "key": "chosen" }],
+        "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "copy" } }],
+    } });
+    let deployment = json!({ "spec": { "selector": {}, "template": pod } });
+    for (path, workload, follows) in [
+        ("/api/v1/namespaces/backup/pods", pod, true),
+        ("/apis/apps/v1/namespaces/backup/deployments", deployment, false),
+    ] {
+        let fixture = restoring(json!({ "pvc": { "name": "copy", "storageClassName": "local" } }));
+        let class = json!({ "provisioner": "csi", "volumeBindingMode": "WaitForFirstConsumer" });
+        put(&fixture, "/apis/storage.k8s.io/v1/storageclasses", "local", class);
+        put(&fixture, path, "app", workload);
+        let (_, job) = start(&fixture, names::OP_RESTORE).await;
+        let spec = &job["spec"]["template"]["spec"];
+        for field in ["affinity", "tolerations"] {
+            assert_eq!(spec[field].to_string().contains("chosen"), follows, "{spec}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn unsupported_or_foreign_source_gets_no_job() {
     let volume = format!("{VOLUMES}/v");
     let capabilities =
