@@ -60,11 +60,7 @@ pub async fn written(
         publish_result(ctx, facts, RestoreReason::MetadataNotRestored, cause, now).await;
     }
     // The Job owns the prime PVC, so it must not expire before the volume is rebound.
-    if let Some(job) = facts
-        .job
-        .as_ref()
-        .filter(|_| !facts.rebinds() || written.failed.is_some())
-    {
+    if let Some(job) = facts.job.as_ref().filter(|_| !facts.rebinds()) {
         jobs::set_ttl(ctx, &job.job).await?;
     }
     Ok(Next::Settled)
@@ -161,7 +157,7 @@ pub async fn end(
     Ok(Next::Settled)
 }
 
-/// Gives a TTL to the Jobs that an interrupted [`end`] left behind. They would keep their prime PVCs, which use quota.
+/// Gives a TTL to the Jobs that an interrupted [`end`] left behind.
 pub async fn expire_jobs(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
     if !matches!(
         facts.phase(),

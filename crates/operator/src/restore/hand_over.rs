@@ -4,6 +4,8 @@
 use super::decide::{POLL_INTERVAL, RestoreStep};
 use super::observe::{RestoreFacts, Target};
 use super::pvcs::Pvc;
+use crate::cache::views::JobView;
+use holdfast_api::names;
 use holdfast_core::restore::RestoreReason;
 
 /// Returns a step if the target or the prime PVC cannot receive the data.
@@ -122,6 +124,17 @@ pub fn accepts_incomplete(facts: &RestoreFacts) -> bool {
             .options
             .iter()
             .any(|options| options.ignore_errors == Some(true))
+}
+
+/// Whether `job` keeps the prime PVC of a finished Restore. Kubernetes deletes a PVC only after the pods that mounted it.
+pub fn is_left_over(facts: &RestoreFacts, job: &JobView) -> bool {
+    // Only the pod's log lists all files that are missing from a volume that was handed over incomplete.
+    let needs_log = accepts_incomplete(facts) && facts.volume().is_some();
+    facts.has_ended()
+        && facts.rebinds()
+        && !needs_log
+        && job.label(names::OP_LABEL) == Some(names::OP_RESTORE)
+        && job.metadata.deletion_timestamp.is_none()
 }
 
 /// The recorded PersistentVolume, or else the volume of the prime PVC.

@@ -57,14 +57,28 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts) -> Result<(), StartErro
         pvc.owner_references_mut().extend(facts.view.owner_ref(&()));
     }
     let advice = if facts.prime_pvc.is_some() && facts.central.is_none() {
-        " A ResourceQuota also counts the temporary PVC until the restore ends. Raise the quota, or delete this \
-         Restore, create the PVC yourself and restore into it."
+        quota_remedy(facts)
     } else {
-        ""
+        String::new()
     };
     let api = ctx.api(&pvc.namespace().unwrap_or_default());
     let result = ctx.writer.create(&api, &pvc).await;
-    result.map(drop).map_err(|error| not_created(&pvc, error, advice))
+    result
+        .map(drop)
+        .map_err(|error| not_created(&pvc, error, &advice))
+}
+
+/// What to do if a ResourceQuota has room for the prime PVC, but not also for the target PVC.
+fn quota_remedy(facts: &RestoreFacts) -> String {
+    // A new volume may be writable only with the fsGroup, which an existing PVC does not get by default.
+    let status = facts.view.status.as_ref();
+    let group = status.and_then(|status| status.user.as_ref()?.fs_group);
+    let setting = group.map(|group| format!(" and spec.mover.podSecurityContext.fsGroup: {group}"));
+    format!(
+        " A ResourceQuota also counts the temporary PVC until the restore ends. Raise the quota. Alternatively, delete \
+         this Restore, create the PVC yourself, and create the Restore again with spec.target.pvcRef{}.",
+        setting.unwrap_or_default()
+    )
 }
 
 /// Blocks the Restore if the API server refused to create `pvc`.

@@ -30,7 +30,7 @@ pub struct RestoreFacts {
     pub owning_namespace: Option<String>,
     /// The Job of the current stage.
     pub job: Option<MoverJob>,
-    /// Unfinished Jobs from an earlier generation or of a finished Restore.
+    /// Obsolete Jobs that still run or hold a volume.
     pub leftovers: Vec<Arc<JobView>>,
     /// The repository stored on the target PVC, if any.
     pub stored_repository: Option<RepositoryKey>,
@@ -348,7 +348,9 @@ fn leftovers(ctx: &Context, facts: &RestoreFacts) -> Vec<Arc<JobView>> {
     let wanted = (!facts.has_ended()).then(|| job::current(&facts.view));
     let mut all = Owner::of(&*facts.view).jobs(ctx);
     all.retain(|job| {
-        job::is_left_over(job, wanted.as_deref()) || super::central::is_left_over(ctx, job, wanted.as_deref())
+        job::is_left_over(job, wanted.as_deref())
+            || super::central::is_left_over(ctx, job, wanted.as_deref())
+            || super::hand_over::is_left_over(facts, job)
     });
     all
 }

@@ -269,7 +269,10 @@ pub fn denied_remedy(facts: &RestoreFacts) -> String {
             .to_owned();
     }
     let alternative = match facts.view.spec.target.pvc_ref {
-        Some(_) => " Without root, restore into a new PVC.",
+        Some(_) => {
+            " Without root, restore into a new PVC, or set spec.mover.podSecurityContext.fsGroup if this \
+            PVC is empty."
+        }
         None => "",
     };
     format!(

@@ -49,6 +49,12 @@ pub async fn bind(fixture: &Fixture) {
     fixture.reconcile_restore().await;
 }
 
+/// Whether the Job that owns the prime PVC has not been deleted.
+fn keeps_job(fixture: &Fixture) -> bool {
+    let job = fixture.server.get(&format!("{JOBS}/back-restore"));
+    job.is_some_and(|job| job["metadata"]["deletionTimestamp"].is_null())
+}
+
 fn restoring(pvc: &str, spec: Value) -> Fixture {
     let fixture = Fixture::new(10);
     fixture.restore_of(spec);
@@ -78,11 +84,12 @@ async fn failed_restore_leaves_no_pvc_unless_it_ignores_errors() {
             .get(TARGET)
             .map(|pvc| pvc["status"]["phase"].clone());
         assert_eq!(phase, ignores.then(|| json!("Bound")));
+        assert_eq!(keeps_job(&fixture), ignores);
     }
 }
 
 #[tokio::test]
-async fn prime_pvc_expires_if_the_operator_stops_after_recording_the_result() {
+async fn prime_pvc_is_released_if_the_operator_stops_after_recording_the_result() {
     let fixture = restoring("new", json!({}));
     let job = format!("{JOBS}/back-restore");
     fixture.writing_job().await;
@@ -92,7 +99,7 @@ async fn prime_pvc_expires_if_the_operator_stops_after_recording_the_result() {
         .server
         .edit(&restore_path(), |r| r["status"]["phase"] = json!("Failed"));
     fixture.reconcile_restore().await;
-    assert!(fixture.server.get(&job).unwrap()["spec"]["ttlSecondsAfterFinished"].is_number());
+    assert!(!keeps_job(&fixture));
 }
 
 #[tokio::test]

@@ -217,6 +217,45 @@ async fn new_pvc_waits_for_quota_and_is_never_offered_to_a_provisioner() -> Resu
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
+async fn tight_quota_is_freed_by_a_failed_restore_and_has_a_remedy_without_root() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let s = Scenario::with_repository(&lab, "tight-quota", None).await?;
+    s.back_up("one", POLICY).await?;
+    // The volumes of this class belong to root.
+    let target = json!({ "pvc": { "name": "copy", "storageClassName": "holdfast-csi" } });
+    let mut failing = newest(&s, target.clone());
+    failing["metadata"]["name"] = json!("failing");
+    failing["spec"]["selection"] = json!({ "paths": ["absent"] });
+    lab.create(failing).await?;
+    wait_for_reason(&lab, &s.namespace, "failing", "OperationFailed").await?;
+    super::no_primes(&lab, &s.namespace).await?;
+
+    run(&s, "kubectl create quota pvcs --hard=persistentvolumeclaims=3").await?;
+    lab.create(newest(&s, target)).await?;
+    let group: u32 = eventually("the Restore to name the remedy", || async {
+        let restore = run(&s, "kubectl get kopiarestore/back -o json").await?;
+        let (_, rest) = restore
+            .split_once("podSecurityContext.fsGroup: ")
+            .context("no remedy")?;
+        Ok(rest.split('.').next().unwrap_or_default().parse()?)
+    })
+    .await?;
+    run(&s, "kubectl delete kopiarestore/back").await?;
+    let mut pvc = objects::pvc(&s.namespace, "copy");
+    pvc["spec"]["storageClassName"] = json!("holdfast-csi");
+    eventually("the quota to admit the PVC", || async {
+        Ok(lab.create(pvc.clone()).await?)
+    })
+    .await?;
+    let mut again = newest(&s, json!({ "pvcRef": { "name": "copy" } }));
+    again["spec"]["mover"] = json!({ "podSecurityContext": { "fsGroup": group } });
+    lab.create(again).await?;
+    completed(&lab, &s.namespace, "back").await?;
+    s.end().await
+}
+
+#[tokio::test]
 #[ignore = "slow, needs cluster"]
 async fn populator_pvc_that_was_bound_empty_is_an_error() -> Result<()> {
     let lab = Lab::for_test().await?;
