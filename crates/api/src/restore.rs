@@ -150,15 +150,14 @@ pub struct RestoreTarget {
 }
 
 /// Read-only access to the snapshots of a source.
-#[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Browse {
-    /// SHA-256 of a secret token, in lowercase hexadecimal. If set, the operator starts a pod that serves the backup's
-    /// files by port-forward to clients that have the token. The operator deletes the Restore when this session is idle,
-    /// or after an hour. If unset, the Restore only finds the snapshot and records it in `status.resolved`.
+    /// SHA-256 of a secret token, in lowercase hexadecimal. The operator starts a pod that serves the backup's files by
+    /// port-forward to clients that have the token. The operator deletes the Restore when this session is idle, or after
+    /// an hour.
     #[schemars(length(min = 64, max = 64))]
-    pub token_hash: Option<String>,
+    pub token_hash: String,
 }
 
 /// A PVC to create.

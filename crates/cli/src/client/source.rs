@@ -341,7 +341,7 @@ mod tests {
     fn binned_snapshot_yields_a_valid_restore() {
         let mut spec = of_entry(&crate::fixtures::entry("x", 1, |_| {}), None).spec;
         assert_eq!(spec["source"]["identity"]["snapshotID"], "id-x");
-        spec["target"] = json!({ "browse": {} });
+        spec["target"] = json!({ "pvcRef": { "name": "data" } });
         assert_eq!(
             holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
             []
@@ -378,7 +378,7 @@ mod tests {
             spec["mover"]["podSecurityContext"],
             json!({ "supplementalGroups": [2000] })
         );
-        spec["target"] = json!({ "browse": {} });
+        spec["target"] = json!({ "pvcRef": { "name": "data" } });
         assert_eq!(
             holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
             []

@@ -198,11 +198,7 @@ async fn record_resolved(
     };
     report::write(ctx, facts, |status| {
         status.resolved = Some(resolved);
-        // After a lookup, `status.job.namespace` tells the plugin that the repository uses central movers.
-        status.job = status
-            .job
-            .take()
-            .filter(|job| facts.browses() && job.namespace.is_some());
+        status.job = None;
         status.attempts = None;
         status.next_attempt_at = None;
         if !facts.populates() && !facts.browses() {
@@ -340,7 +336,7 @@ fn set_started(
     status.job = Some(mover.status());
     status.next_attempt_at = None;
     let Some(pvc) = target else {
-        let message = match session::token_hash(&facts.view) {
+        let message = match facts.view.spec.target.browse {
             Some(_) => format!("Job {key} runs the browse session."),
             None => format!("Job {key} is searching the repository for the snapshot."),
         };

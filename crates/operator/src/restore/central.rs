@@ -54,7 +54,7 @@ pub fn reject(facts: &RestoreFacts) -> Option<RestoreStep> {
     }
     let message = "Central movers cannot restore block volumes (volumeMode: Block). Nothing was written. Ask an \
         administrator to restore it through a repository without spec.execution.";
-    (!facts.browses() && (facts.reads_block_volume() || facts.targets_block_volume()))
+    (facts.reads_block_volume() || facts.targets_block_volume())
         .then(|| RestoreStep::Fail(RestoreReason::TargetUnsuitable, message.to_owned()))
 }
 

@@ -225,7 +225,7 @@ fn query_result(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     };
     let found = found.map(|found| job::resolved(&found, query.repository.as_ref(), job, now));
     // The restore Job also finds a known snapshot whose ID has changed.
-    if let Some(mut known) = query.known.clone().filter(|_| !facts.browses()) {
+    if let Some(mut known) = query.known.clone() {
         if let Some(found) = found {
             known.backup_user = found.backup_user;
             known.application_user = found.application_user;
@@ -262,7 +262,7 @@ fn query_result(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
 
 /// An empty newest snapshot after ones with data is probably of a volume that was waiting for its restore.
 fn reject_empty_snapshot(facts: &RestoreFacts, found: &ResolvedRestore) -> Option<RestoreStep> {
-    let is_empty = found.size_bytes == Some(0) && !allows_empty(facts) && !facts.browses();
+    let is_empty = found.size_bytes == Some(0) && !allows_empty(facts);
     let time = found.larger_snapshot_time.filter(|_| is_empty)?;
     let problem = format!(
         "The newest snapshot is empty, but the snapshot of {time} has data. Nothing was written. To restore \
@@ -377,8 +377,9 @@ fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, own: u64) -> Restor
 
 fn write(facts: &RestoreFacts, resolved: &ResolvedRestore, now: Timestamp) -> RestoreStep {
     if facts.browses() {
-        let message = "The snapshot is in status.resolved. Nothing was restored.";
-        return RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into());
+        let message =
+            "The Snapshot does not record its source, so it cannot be browsed. Name its policy instead.";
+        return RestoreStep::Fail(RestoreReason::RestoreFailed, message.into());
     }
     if facts.is_written() {
         return hand_over::complete(facts).unwrap_or_else(|| conclude(facts));

@@ -151,7 +151,7 @@ pub fn mover(
     if target.is_none() {
         mover.active_deadline_seconds = RESOLVE_DEADLINE_SECONDS;
     }
-    if super::session::token_hash(restore).is_some() {
+    if restore.spec.target.browse.is_some() {
         mover.active_deadline_seconds = holdfast_protocol::browse::LIFETIME_SECONDS;
         mover.run_once();
     }

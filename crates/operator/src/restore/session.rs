@@ -23,12 +23,6 @@ const IDLE_SECONDS_ON_PVC: u64 = 120;
 /// The age up to which a failed session stays, so that the plugin can read the cause.
 const FAILED_LIFETIME_SECONDS: i64 = 300;
 
-/// Set if the Restore is a session.
-#[must_use]
-pub fn token_hash(restore: &Restore) -> Option<&str> {
-    restore.spec.target.browse.as_ref()?.token_hash.as_deref()
-}
-
 /// The operation of a Restore's first Job.
 #[must_use]
 pub fn operation(
@@ -37,11 +31,10 @@ pub fn operation(
     view: &RepositoryView,
     mut wanted: SnapshotQuery,
 ) -> Operation {
-    let Some(token_hash) = token_hash(restore) else {
-        wanted.selection = match (&restore.spec.selection, &restore.spec.target.browse) {
-            (Some(selection), _) => selection.paths.clone(),
-            (None, None) => vec!["/".to_owned()],
-            (None, Some(_)) => Vec::new(),
+    let Some(browse) = &restore.spec.target.browse else {
+        wanted.selection = match &restore.spec.selection {
+            Some(selection) => selection.paths.clone(),
+            None => vec!["/".to_owned()],
         };
         return Operation::Resolve { wanted };
     };
@@ -52,7 +45,7 @@ pub fn operation(
     let namespace = ObjectKey::of(restore).namespace;
     let on_pvc = view.storage().pvc_name().is_some();
     let session = Session {
-        token_hash: token_hash.to_owned(),
+        token_hash: browse.token_hash.clone(),
         port: PORT,
         idle_seconds: if on_pvc { IDLE_SECONDS_ON_PVC } else { IDLE_SECONDS },
         // Only a Restore with `source.identity` can read every snapshot of an identity.
@@ -95,7 +88,7 @@ fn decide(facts: &RestoreFacts, allowed: bool, now: Timestamp) -> Verdict {
 
 /// Ends a session that is idle, failed, too old or no longer allowed. `None` if the reconcile should continue.
 pub async fn supervise(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Option<Next>, Error> {
-    if token_hash(&facts.view).is_none() {
+    if !facts.browses() {
         return Ok(None);
     }
     let namespace = ObjectKey::of(&*facts.view).namespace;

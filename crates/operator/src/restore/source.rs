@@ -113,9 +113,8 @@ pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<
 
 pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<Source, Error> {
     // A session also serves the recycle bin, which a namespace's consent does not cover.
-    if super::session::token_hash(restore).is_some() && namespace(restore) != ObjectKey::of(restore).namespace
-    {
-        let message = "spec.target.browse.tokenHash requires a source in the Restore's own namespace. Create the \
+    if restore.spec.target.browse.is_some() && namespace(restore) != ObjectKey::of(restore).namespace {
+        let message = "spec.target.browse requires a source in the Restore's own namespace. Create the \
             Restore in the source's namespace.";
         return Ok(Source::Rejected(RestoreReason::InvalidSpec, message.into()));
     }
@@ -267,7 +266,7 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     });
     // The cache shows an undelete at once, so the wait needs no Jobs. A browse session also serves the bin.
     let waits = !binned.is_empty()
-        && super::session::token_hash(restore).is_none()
+        && restore.spec.target.browse.is_none()
         && !allows_empty(restore)
         && view
             .is_some_and(|view| !binned::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned));

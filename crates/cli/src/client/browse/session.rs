@@ -102,7 +102,7 @@ impl<'a> Sessions<'a> {
             .target
             .browse
             .as_ref()
-            .and_then(|browse| browse.token_hash.clone());
+            .map(|browse| browse.token_hash.clone());
         let age = restore
             .creation_timestamp()
             .map(|time| Timestamp::now().duration_since(time.0));

@@ -377,7 +377,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
     list.extend([
         of_restore("spec.source.fromPolicy", json!({ "name": "p" })),
         of_restore("spec.target.populator", json!({})),
-        of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "browse": {} }, "options": {} })),
+        of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "browse": { "tokenHash": "0".repeat(64) } }, "options": {} })),
         of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "populator": {} }, "dryRun": true })),
         of_restore(
             "spec.source",
