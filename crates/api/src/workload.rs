@@ -3,7 +3,7 @@
 use crate::names;
 use crate::restore::RecordedUser;
 use holdfast_core::restore::FileAccess;
-use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus};
+use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus, Volume};
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,11 +60,25 @@ pub fn file_access<'a>(
     }
 }
 
+/// The pod's volumes that refer to the PVC named `pvc`.
+pub fn volumes_of<'a>(pod: &'a PodSpec, pvc: &'a str) -> impl Iterator<Item = &'a Volume> {
+    pod.volumes.iter().flatten().filter(move |volume| {
+        let mut claims = volume.persistent_volume_claim.iter();
+        claims.any(|claim| claim.claim_name == pvc)
+    })
+}
+
+/// Whether the pod has the PVC named `pvc` as a volume.
+#[must_use]
+pub fn uses_pvc(pod: &PodSpec, pvc: &str) -> bool {
+    volumes_of(pod, pvc).next().is_some()
+}
+
 fn writes(pod: &PodSpec, container: &Container, pvc: &str) -> bool {
-    pod.volumes.iter().flatten().any(|volume| {
+    volumes_of(pod, pvc).any(|volume| {
         let mut claims = volume.persistent_volume_claim.iter();
         let mut mounts = container.volume_mounts.iter().flatten();
-        claims.any(|claim| claim.claim_name == pvc && claim.read_only != Some(true))
+        claims.any(|claim| claim.read_only != Some(true))
             && mounts.any(|mount| mount.name == volume.name && mount.read_only != Some(true))
     })
 }

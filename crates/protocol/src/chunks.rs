@@ -4,7 +4,7 @@
 //! [`Assembly`] returns the listing only if every chunk arrived and the digest matches the Job's termination
 //! message. An identical duplicate chunk is harmless; a differing one invalidates the scan.
 
-use crate::metadata::BackupMetadata;
+use crate::metadata::{BackupMetadata, has_label_syntax, is_label_value};
 use crate::work::Source;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -75,19 +75,12 @@ pub struct ListedMetadata {
 impl From<BackupMetadata> for ListedMetadata {
     /// Drops malformed names, for which the API server would reject the snapshot's object.
     fn from(tag: BackupMetadata) -> Self {
-        let is_name = |text: &str, limit: usize| {
-            let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
-            text.len() <= limit
-                && text.starts_with(is_alphanumeric)
-                && text.ends_with(is_alphanumeric)
-                && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
-        };
         let volume = tag.volume.unwrap_or_default();
         Self {
-            pvc: tag.pvc.filter(|name| is_name(name, 253)),
+            pvc: tag.pvc.filter(|name| name.len() <= 253 && has_label_syntax(name)),
             capacity: volume.capacity,
             class: volume.storage_class_name,
-            run: tag.run.filter(|id| is_name(id, 63)),
+            run: tag.run.filter(|id| is_label_value(id)),
             safety: tag.safety,
             inconsistent: tag.inconsistent,
         }

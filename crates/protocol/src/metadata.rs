@@ -16,6 +16,20 @@ pub const GROUPS_LIMIT: usize = 16;
 /// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
 pub const OWNERS_LIMIT: usize = 6;
 
+/// Whether `text` is a valid, non-empty value of a Kubernetes label.
+#[must_use]
+pub fn is_label_value(text: &str) -> bool {
+    text.len() <= 63 && has_label_syntax(text)
+}
+
+/// Whether `text` has the syntax of a non-empty label value, whatever its length.
+pub(crate) fn has_label_syntax(text: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
+}
+
 /// The user and groups that a backup or an application ran with.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result};
 use futures::{AsyncBufReadExt as _, TryStreamExt as _};
 use holdfast_api::names;
+use holdfast_api::workload::uses_pvc;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt as _;
@@ -81,10 +82,5 @@ pub async fn pods_using(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Po
 
 /// Whether one of the pod's volumes is one of the PVCs.
 pub fn has_volume(pod: &PodSpec, pvcs: &[&str]) -> bool {
-    let mut claims = pod
-        .volumes
-        .iter()
-        .flatten()
-        .flat_map(|volume| &volume.persistent_volume_claim);
-    claims.any(|claim| pvcs.contains(&claim.claim_name.as_str()))
+    pvcs.iter().any(|pvc| uses_pvc(pod, pvc))
 }

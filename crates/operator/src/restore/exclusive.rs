@@ -5,7 +5,8 @@ use super::decide::RestoreStep;
 use super::observe::RestoreFacts;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::jobs::pod::application::{phase, volumes_of};
+use crate::jobs::pod::application::phase;
+use holdfast_api::workload::uses_pvc;
 use holdfast_api::{Restore, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
@@ -36,8 +37,7 @@ pub async fn conflicting_pod(ctx: &Context, facts: &RestoreFacts) -> Result<Opti
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
     let pods = read::list(&api, &no_movers).await?;
     let found = pods.iter().find(|pod| {
-        !matches!(phase(pod), "Succeeded" | "Failed")
-            && pod.spec.iter().any(|spec| volumes_of(spec, pvc).next().is_some())
+        !matches!(phase(pod), "Succeeded" | "Failed") && pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
     });
     Ok(found.map(|pod| pod.name_any()))
 }

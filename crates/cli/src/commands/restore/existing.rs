@@ -3,7 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use holdfast_api::workload::is_block;
+use holdfast_api::workload::{is_block, volumes_of};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -185,12 +185,7 @@ impl ExistingPvc<'_> {
 /// A `subPath` of the PVC that the pod mounts, and that is one of `paths` or inside one.
 fn restored_sub_path<'a>(pod: &'a Pod, pvc: &str, paths: &[String]) -> Option<&'a str> {
     let spec = pod.spec.as_ref()?;
-    let is_pvc = |name: &str| {
-        let named = spec.volumes.iter().flatten().filter(|volume| volume.name == name);
-        named
-            .flat_map(|volume| &volume.persistent_volume_claim)
-            .any(|claim| claim.claim_name == pvc)
-    };
+    let is_pvc = |name: &str| volumes_of(spec, pvc).any(|volume| volume.name == name);
     let relative = |path: &str| {
         PathBuf::from_iter(
             Path::new(path)

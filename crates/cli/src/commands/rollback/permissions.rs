@@ -43,14 +43,20 @@ pub async fn check_admission(
     workloads: &[Workload],
     plan: &RollbackPlan,
 ) -> Result<()> {
+    let mut backups = Vec::new();
     for manifest in plan.safety_backups() {
         if objects::find::<Snapshot>(connection, name_of(manifest))
             .await?
             .is_none()
         {
-            check_quota(connection).await?;
-            runs::create::<Snapshot>(connection, manifest, true).await?;
+            backups.push(manifest);
         }
+    }
+    if !backups.is_empty() {
+        check_quota(connection).await?;
+    }
+    for manifest in backups {
+        runs::create::<Snapshot>(connection, manifest, true).await?;
     }
     for manifest in plan.restores() {
         if objects::find::<Restore>(connection, name_of(manifest))

@@ -5,6 +5,7 @@ use crate::context::{Context, Error};
 use crate::jobs::short_hash;
 use holdfast_api::hooks::{HooksStatus, WorkloadExec};
 use holdfast_api::names::OP_LABEL;
+use holdfast_api::workload::uses_pvc;
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -65,7 +66,7 @@ fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
 }
 
 fn mounts(pod: &Pod, pvc: &str) -> bool {
-    claims(pod).any(|claim| claim == pvc)
+    pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
 }
 
 /// Whether the pod has its own counterpart of `pvc`. StatefulSets and database operators name a replica's PVCs after

@@ -5,11 +5,11 @@
 use crate::jobs::Mover;
 use holdfast_api::names;
 use holdfast_api::restore::RecordedUser;
-use holdfast_api::workload::{container_user, file_access, is_from_claim_template};
+use holdfast_api::workload::{container_user, file_access, is_from_claim_template, uses_pvc, volumes_of};
 use holdfast_core::restore::FileAccess;
 use holdfast_runtime::read;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec};
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
 use tokio::sync::OnceCell;
@@ -94,9 +94,7 @@ impl Workloads {
     /// The pods that have `pvc` as a volume.
     pub(crate) async fn using(&self, pvc: &str) -> Result<Vec<&PodSpec>, kube::Error> {
         let specs = self.pods().await?.iter().flat_map(|pod| &pod.spec);
-        Ok(specs
-            .filter(|spec| volumes_of(spec, pvc).next().is_some())
-            .collect())
+        Ok(specs.filter(|spec| uses_pvc(spec, pvc)).collect())
     }
 
     /// A pod that uses or waits for `pvc`, or else one that a Deployment or StatefulSet would create.
@@ -112,7 +110,7 @@ impl Workloads {
             .await?
             .into_iter()
             .filter_map(|pod| pod.spec);
-        let found = planned.find(|pod| volumes_of(pod, pvc).next().is_some());
+        let found = planned.find(|pod| uses_pvc(pod, pvc));
         Ok(found.map(|pod| match mover.central {
             Some(_) => PodSpec {
                 volumes: pod.volumes,
@@ -186,17 +184,6 @@ impl Workloads {
 pub(crate) fn phase(pod: &Pod) -> &str {
     let status = pod.status.as_ref();
     status.and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
-}
-
-/// The pod's volumes that refer to `pvc`.
-pub(crate) fn volumes_of<'a>(pod: &'a PodSpec, pvc: &'a str) -> impl Iterator<Item = &'a Volume> {
-    let volumes = pod.volumes.iter().flatten();
-    volumes.filter(move |volume| {
-        volume
-            .persistent_volume_claim
-            .iter()
-            .any(|claim| claim.claim_name == pvc)
-    })
 }
 
 /// A container that mounts a PVC.

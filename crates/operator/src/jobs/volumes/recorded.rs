@@ -8,7 +8,7 @@ use crate::jobs::pod::colocation::SELECTED_NODE;
 use holdfast_api::names;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::RecordedVolume;
-use holdfast_protocol::metadata::SourceVolume;
+use holdfast_protocol::metadata::{SourceVolume, is_label_value};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::ObjectMeta;
 
@@ -57,18 +57,10 @@ pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) 
 /// One invalid label would make the API server reject the PVC.
 fn is_label(key: &str, value: &str) -> bool {
     let is_key = match key.split_once('/') {
-        Some((prefix, name)) => is_name(prefix) && is_value(name),
-        None => is_value(key),
+        Some((prefix, name)) => is_name(prefix) && is_label_value(name),
+        None => is_label_value(key),
     };
-    is_key && (value.is_empty() || is_value(value))
-}
-
-fn is_value(text: &str) -> bool {
-    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
-    text.len() <= 63
-        && text.starts_with(is_alphanumeric)
-        && text.ends_with(is_alphanumeric)
-        && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
+    is_key && (value.is_empty() || is_label_value(value))
 }
 
 /// Whether the label marks Holdfast's temporary volumes.

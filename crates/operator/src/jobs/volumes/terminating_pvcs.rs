@@ -5,8 +5,8 @@
 //! also reclaims its volume, so that retries cannot pile up retained volumes between two garbage collections.
 
 use crate::context::{Context, Error};
-use crate::jobs::pod::application::volumes_of;
 use holdfast_api::names;
+use holdfast_api::workload::uses_pvc;
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
@@ -64,11 +64,7 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
         let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &movers).await?;
         let blocks = |pod: &&Pod| {
             let mut local = pvcs.iter().filter(|pvc| pvc.namespace == namespace);
-            local.any(|pvc| {
-                pod.spec
-                    .iter()
-                    .any(|spec| volumes_of(spec, &pvc.name).next().is_some())
-            })
+            local.any(|pvc| pod.spec.iter().any(|spec| uses_pvc(spec, &pvc.name)))
         };
         let owners = pods.iter().filter(blocks).flat_map(|pod| pod.owner_references());
         let owners = BTreeSet::from_iter(owners.map(|owner| owner.uid.as_str()));
