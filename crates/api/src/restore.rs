@@ -38,8 +38,8 @@ pub struct RestoreSpec {
     pub target: RestoreTarget,
     /// Restores only these files or directories. By default, the whole snapshot is restored.
     pub selection: Option<Selection>,
-    /// Repository to read. Required with `source.identity`. With `source.fromPolicy`, overrides the policy's
-    /// repository. With `source.snapshotRef`, must be the Snapshot's repository.
+    /// The repository that holds the snapshot. This field is required with `source.identity`. With `source.fromPolicy`,
+    /// it overrides the policy's repository. With `source.snapshotRef`, it must name the Snapshot's repository.
     pub repository: Option<RepositoryRef>,
     /// How files are written. By default, the restore fails if the target is not empty.
     pub options: Option<RestoreOptions>,

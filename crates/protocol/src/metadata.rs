@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 const TAG: &str = "kopiur-meta";
 const SCHEMA: u32 = 1;
-/// Maximum size of a [`SourceVolume`] in bytes of JSON, so that a result fits [`crate::MESSAGE_LIMIT`].
+/// Maximum size of a [`SourceVolume`] in bytes of JSON, so that a Job's result fits in the pod's termination message.
 const VOLUME_LIMIT: usize = 1_300;
-/// Maximum number of supplemental groups per user, so that a result fits [`crate::MESSAGE_LIMIT`].
+/// Maximum number of supplemental groups per user, so that a Job's result fits in the pod's termination message.
 pub const GROUPS_LIMIT: usize = 16;
 /// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
 pub const OWNERS_LIMIT: usize = 6;
@@ -85,7 +85,8 @@ impl SourceVolume {
         self.volume_mode.as_deref() == Some("Block")
     }
 
-    /// Drops labels until the size is within the limit. The longest go first, because selectors and Helm use short ones.
+    /// Removes labels until these settings fit in the pod's termination message. The longest labels are removed first,
+    /// because selectors and Helm use short ones.
     #[must_use]
     pub fn truncated(mut self) -> Self {
         let mut labels = Vec::from_iter(std::mem::take(&mut self.labels));

@@ -1,5 +1,7 @@
-//! Limits the values that a CRD's spec accepts. The limits follow from a field's name and type, so that a new field has
-//! them too, unless it declares its own. They are OpenAPI keywords, which do not count toward the CEL cost limit.
+//! Adds default limits, such as `maxLength` and `pattern`, to the fields of a CRD's spec.
+//!
+//! A field's name and type determine its default limits, and a limit that the field declares takes precedence. The limits
+//! are OpenAPI keywords instead of CEL rules, so they do not count toward the API server's CEL cost budget.
 
 use serde_json::{Value, json};
 
