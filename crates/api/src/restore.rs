@@ -43,8 +43,9 @@ pub struct RestoreSpec {
     pub repository: Option<RepositoryRef>,
     /// How files are written. By default, the restore fails if the target is not empty.
     pub options: Option<RestoreOptions>,
-    /// Run the checks that precede a restore, and write nothing. The Restore completes if they pass. Requires
-    /// `target.pvcRef`, which may be in use. A block or ReadWriteOncePod volume is checked only if no pod uses it.
+    /// Run the checks that precede a restore, and write nothing. The Restore completes if they pass. The target must be
+    /// `pvc`, which is not created, or `pvcRef`, which may be in use. A block or ReadWriteOncePod volume is checked only
+    /// if no pod uses it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// Behaviour if no snapshot matches.

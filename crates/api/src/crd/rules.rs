@@ -465,8 +465,8 @@ pub const RESTORE: &[Rule] = rules! {
     "spec" {
         "!has(self.target.browse) || !(has(self.selection) || has(self.options))"
             => "spec.target.browse writes no files: remove spec.selection and spec.options",
-        "!has(self.dryRun) || !self.dryRun || has(self.target.pvcRef)"
-            => "spec.dryRun checks an existing PVC: set spec.target.pvcRef, or remove the field",
+        "!has(self.dryRun) || !self.dryRun || has(self.target.pvc) || has(self.target.pvcRef)"
+            => "spec.dryRun checks one PVC: set spec.target.pvc or spec.target.pvcRef, or remove the field",
         "!has(self.source.identity) || has(self.repository)"
             => "spec.repository is required with source.identity: name the repository",
         "self == oldSelf || (has(self.target.populator) && has(oldSelf.target.populator))"

@@ -95,18 +95,17 @@ pub fn differences(check: &Restore, source: &Source) -> Vec<String> {
             "The policy excludes {rules} from backups, so those files are {effect}."
         ));
     }
-    if let Some(status) = &check.status
-        && let Some(uid) = status
-            .user
-            .as_ref()
-            .and_then(|user| user.uid)
-            .filter(|uid| *uid != 0)
-        && let Some(resolved) = &status.resolved
-        && resolved.owners.iter().any(|owner| owner.uid != Some(uid))
-    {
-        sentences.push(format!("Owners change: user {uid} gets all restored files."));
-    }
+    sentences.extend(owner_change(check));
     sentences
+}
+
+/// A sentence that names the new owner of the files, if the Restore does not keep their owners.
+pub fn owner_change(restore: &Restore) -> Option<String> {
+    let status = restore.status.as_ref()?;
+    let uid = status.user.as_ref()?.uid.filter(|uid| *uid != 0)?;
+    let owners = &status.resolved.as_ref()?.owners;
+    let changes = owners.iter().any(|owner| owner.uid != Some(uid));
+    changes.then(|| format!("Owners change: user {uid} gets all restored files."))
 }
 
 /// The `ignoreRules` of the backup's policy, comma-separated. A safety backup excludes nothing.

@@ -248,14 +248,11 @@ async fn start(
         Err(StartError::Failed(error)) => return Err(error),
     };
     if target.is_some() && checks::skips_target(facts, &workloads).await? {
-        return finish::end(
-            ctx,
-            facts,
-            RestoreReason::RestoreSucceeded,
-            checks::TARGET_SKIPPED,
-            now,
-        )
-        .await;
+        if report::write(ctx, facts, |status| status.user = user).await? {
+            return Ok(Next::Settled);
+        }
+        let reason = RestoreReason::RestoreSucceeded;
+        return finish::end(ctx, facts, reason, checks::TARGET_SKIPPED, now).await;
     }
     let key = mover.key();
     let status = facts.view.status.clone().unwrap_or_default();

@@ -8,13 +8,13 @@ use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::restore::RestoreResult;
 
 pub const PASSED: &str = "The checks passed. Nothing was written, because spec.dryRun is set.";
-pub const TARGET_SKIPPED: &str = "The snapshot exists and the restore has a user. The target was not checked, because \
-    only one pod can use it. Nothing was written, because spec.dryRun is set.";
+pub const TARGET_SKIPPED: &str = "The snapshot exists and the restore has a user. The volume was not checked, because \
+    it does not exist yet or only one pod can use it. Nothing was written, because spec.dryRun is set.";
 
-/// Whether this is a dry run whose Job cannot share the target with the pod that uses it.
+/// Whether this is a dry run whose Job cannot mount the target, because the PVC is new or another pod has it exclusively.
 pub async fn skips_target(facts: &RestoreFacts, workloads: &Workloads) -> Result<bool, kube::Error> {
     let Target::Existing(Some(pvc)) = &facts.target else {
-        return Ok(false);
+        return Ok(facts.view.spec.dry_run);
     };
     let mut modes = pvc
         .object

@@ -100,14 +100,14 @@ pub fn complete(facts: &RestoreFacts) -> Option<RestoreStep> {
 pub fn leave_empty(facts: &RestoreFacts) -> RestoreStep {
     let step = match &facts.target {
         Target::Existing(_) | Target::Unread => None,
-        Target::New(None) => Some(RestoreStep::CreatePvc),
+        Target::New(None) => (!facts.view.spec.dry_run).then_some(RestoreStep::CreatePvc),
         Target::New(Some(_)) => check_target(facts),
         Target::Populate(_) if facts.prime_pvc.is_none() && facts.volume().is_none() => {
             check_target(facts).or(Some(RestoreStep::CreatePrime))
         }
         Target::Populate(_) => complete(facts),
     };
-    let result = if facts.rebinds() {
+    let result = if facts.rebinds() && !facts.view.spec.dry_run {
         "the volume is empty"
     } else {
         "the target is unchanged"

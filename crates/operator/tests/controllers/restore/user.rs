@@ -237,6 +237,38 @@ async fn dry_run_cannot_change_a_pvc_in_use() {
 }
 
 #[tokio::test]
+async fn dry_run_of_a_new_pvc_reports_the_user_and_omissions_and_creates_nothing() {
+    for has_snapshot in [true, false] {
+        let fixture = Fixture::new(10);
+        fixture.restore_of(json!({ "dryRun": true, "policy": { "onMissingSnapshot": "Continue" } }));
+        fixture.server.edit(&restore_path(), |r| {
+            r["spec"]["target"] = json!({ "pvc": { "name": "new" } })
+        });
+        let job = if has_snapshot {
+            select(
+                &fixture,
+                json!({ "owners": [{ "uid": 5 }], "omitted": "sockets" }),
+            )
+            .await
+        } else {
+            fixture.reconcile_restore().await;
+            finish(&fixture, json!({ "resolved": { "of_identity": 0 } })).await
+        };
+        assert_eq!(job, None);
+        let status = fixture.server.get(&restore_path()).unwrap()["status"].take();
+        assert_eq!(status["phase"], "Completed", "{status}");
+        assert_eq!(status["user"]["uid"] == 5, has_snapshot);
+        assert_eq!(status["resolved"]["omitted"] == "sockets", has_snapshot);
+        assert_eq!(
+            fixture
+                .server
+                .get("/api/v1/namespaces/backup/persistentvolumeclaims/new"),
+            None
+        );
+    }
+}
+
+#[tokio::test]
 async fn policy_reports_a_backup_that_needs_root_until_the_namespace_allows_it() {
     let fixture = Fixture::new(10);
     fixture.backup_job(json!({}), json!({})).await;

@@ -25,7 +25,7 @@ use crate::terminal::{output, prompt, restore_check, scan, submit, transcript};
 /// Shows the plan, asks, creates the Restores and waits for them.
 ///
 /// # Errors
-/// Creates nothing if there is no backup or the user declines. Fails with [`Code::Partial`] if a PVC stays missing,
+/// Creates no PVC if there is no backup or the user declines. Fails with [`Code::Partial`] if a PVC stays missing,
 /// unless the user chose to leave it out.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
@@ -41,6 +41,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             manifests.push(manifest(connection, args, &step.choice).await?);
         }
         return flags.preview::<Restore>(connection, &manifests).await;
+    }
+    if !args.yes {
+        check(connection, args, &plan).await?;
     }
     confirm(&mut plan.steps, args.yes)?;
     let mut problems = plan.left_out(namespace);
@@ -87,6 +90,32 @@ async fn read_backups(connection: &Connection, args: &Args) -> Result<Vec<Snapsh
         names::SCAN_REQUESTED_AT
     );
     Ok(all)
+}
+
+/// Runs each Restore as a dry run, and prints why it would be refused or how its files would differ from the originals.
+async fn check(connection: &Connection, args: &Args, plan: &RecoveryPlan<'_>) -> Result<()> {
+    let mut manifests = Vec::new();
+    for step in plan.candidates() {
+        manifests.push(manifest(connection, args, &step.choice).await?);
+    }
+    let checks = restore_check::dry_run(connection, &manifests, args.flags.deadline()).await?;
+    for (step, check) in plan.candidates().zip(&checks) {
+        match restore_check::refusal(check, step.choice.pvc) {
+            Some(refusal) => transcript::warn(&refusal),
+            None => warn_about_differences(check, step.choice.pvc),
+        }
+    }
+    Ok(())
+}
+
+fn warn_about_differences(restore: &Restore, pvc: &str) {
+    let sentences = [
+        restore_check::omissions(restore),
+        restore_check::owner_change(restore),
+    ];
+    for sentence in sentences.into_iter().flatten() {
+        transcript::warn(&format!("PVC {pvc}: {sentence}"));
+    }
 }
 
 /// Asks about each doubtful PVC, and then about the whole plan. `--yes` answers only the last question.
@@ -147,9 +176,7 @@ async fn restore(
                 problems.push(refusal);
                 continue;
             }
-            if let Some(sentence) = restore_check::omissions(&restore) {
-                transcript::warn(&format!("PVC {pvc}: {sentence}"));
-            }
+            warn_about_differences(&restore, pvc);
         }
         restores.push(restore);
     }

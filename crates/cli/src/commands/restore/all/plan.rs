@@ -51,6 +51,7 @@ impl<'a> RecoveryPlan<'a> {
         let steps = Vec::from_iter(recovery::choose(all, at).into_iter().map(|choice| {
             let running = restores.iter().find(|restore| {
                 restore.spec.target.pvc.iter().any(|new| new.name == choice.pvc)
+                    && !restore.spec.dry_run
                     && restore.outcome().is_none()
                     && restore.metadata.deletion_timestamp.is_none()
             });
@@ -75,6 +76,13 @@ impl<'a> RecoveryPlan<'a> {
         }
     }
 
+    /// The steps that create a PVC if the user agrees.
+    pub fn candidates(&self) -> impl Iterator<Item = &RecoveryStep<'a>> {
+        self.steps
+            .iter()
+            .filter(|step| matches!(step.action, Action::Restore | Action::Ask))
+    }
+
     /// A table of the steps, and the remarks on them. `class` replaces the recorded StorageClasses.
     pub fn describe(&self, namespace: &str, class: Option<&str>) -> String {
         let columns = [
@@ -90,14 +98,13 @@ impl<'a> RecoveryPlan<'a> {
             columns.map(|heading| (heading, true)),
             self.steps.iter().map(|step| step.row(class)),
         );
-        for step in self
-            .steps
-            .iter()
-            .filter(|step| matches!(step.action, Action::Restore | Action::Ask))
-        {
+        for step in self.candidates() {
             for remark in step.choice.remarks() {
                 text.push_str(&format!("{}: {}\n", step.choice.pvc, printable(&remark)));
             }
+        }
+        if self.candidates().next().is_some() {
+            text.push_str("Unless the namespace allows root Jobs, all files of a PVC get one owner.\n");
         }
         if self.steps.iter().any(|step| step.action == Action::Exists) {
             text.push_str(&format!(

@@ -126,6 +126,13 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
         "Not restored: index, pages",
     )
     .await?;
+    user.expect(
+        "restore --all --user 4321",
+        4,
+        "PVC pages: Owners change: user 4321",
+    )
+    .await?;
+    assert_eq!(kubectl(&scenario, "get pvc -o name").await?, "");
 
     let protect = "protect index pages --name wiki --yes";
     user.expect("restore --all --yes --timeout 5m", 0, protect)
