@@ -14,7 +14,7 @@ mod generate;
 use std::process::ExitCode;
 
 use clap::Parser;
-use holdfast_devcluster::{self as cluster, cargo, image, paths, progress, sh};
+use holdfast_devcluster::{self as cluster, image, paths, progress, sh};
 use xtask::deploy;
 
 /// Development commands of Holdfast.

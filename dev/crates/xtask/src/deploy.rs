@@ -127,7 +127,7 @@ pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> R
 }
 
 /// Writes the images to `directory`, given the binaries of [`PACKAGES`].
-pub fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
+fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
     let mut images = Vec::new();
     for (package, program) in PACKAGES.into_iter().zip(programs) {
         let mut content = Content::program(program)?;
@@ -195,28 +195,11 @@ pub fn load(running: &Running, images: &Images) -> Result<()> {
 
 /// Installs or upgrades the chart and waits until the operator is ready.
 pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[String]) -> Result<()> {
-    install_chart(
-        workspace,
-        &workspace.join("charts/holdfast"),
-        kubeconfig,
-        images,
-        set,
-    )
-}
-
-/// Like [`install`], with the chart in the directory `chart`.
-pub fn install_chart(
-    workspace: &Path,
-    chart: &Path,
-    kubeconfig: &Path,
-    images: &Images,
-    set: &[String],
-) -> Result<()> {
     let helm = cluster::helm(workspace)?;
     let step = ProgressStep::start("installing the chart");
     let mut command = cmd(&helm, ["upgrade", "--install", "holdfast"]);
     command
-        .arg(chart)
+        .arg(workspace.join("charts/holdfast"))
         .arg(format!("--kubeconfig={}", kubeconfig.display()))
         .args(["--namespace", NAMESPACE, "--create-namespace"])
         .arg(format!(

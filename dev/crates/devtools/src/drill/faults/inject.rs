@@ -28,7 +28,7 @@ const OUTAGE: Duration = Duration::from_secs(20);
 /// A fault that the drill can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
-    /// `helm upgrade` from an earlier release.
+    /// `helm upgrade` replaces the operator's pods with those of the same build.
     Upgrade,
     /// The API server is down for two minutes.
     ApiServerDown,
@@ -105,23 +105,20 @@ fn leader(env: &Environment<'_>) -> Result<Value> {
 
 fn upgrade(workload: &Workload<'_>) -> Result<()> {
     let env = workload.env;
-    let is_previous = |pod: &Value| text(&pod["spec"]["containers"][0]["image"]).contains("/previous/");
-    ensure!(is_previous(&leader(env)?), "the earlier release is not running");
-    env.install()?;
-    eventually("the new release leads", || {
+    let old = env.operator_pods()?;
+    let is_old = |pod: &Value| old.iter().any(|old| name(old) == name(pod));
+    env.install("upgraded")?;
+    eventually("a new replica leads", || {
         ensure!(
-            !env.operator_pods()?.iter().any(is_previous),
+            !env.operator_pods()?.iter().any(is_old),
             "an old replica is still running"
         );
         leader(env)
     })?;
     let is_deletion = |pod: &Value| pod["metadata"]["labels"][names::OP_LABEL] == names::OP_DELETE_BATCH;
     ensure!(
-        workload
-            .movers()?
-            .iter()
-            .any(|pod| is_previous(pod) && is_deletion(pod)),
-        "the earlier release's delete Job ended before the upgrade did"
+        workload.movers()?.iter().any(is_deletion),
+        "the delete Job ended before the upgrade did"
     );
     Ok(())
 }

@@ -3,7 +3,6 @@
 
 mod inject;
 mod invariants;
-mod previous;
 mod proxy;
 mod repository;
 pub(super) mod soak;
@@ -23,7 +22,7 @@ use super::s3::S3;
 use super::site::Site;
 use super::{Context, items, name, text};
 use crate::bench::audit;
-use crate::cluster::{self, Process};
+use crate::cluster::Process;
 use crate::deploy;
 use crate::progress::print_line;
 
@@ -37,7 +36,7 @@ pub(super) fn run(context: &Context, named: &[Fault], keep: bool) -> Result<()> 
         named
     };
     let upgrade = faults.contains(&Fault::Upgrade);
-    let env = Environment::start(context, upgrade, keep)?;
+    let env = Environment::start(context, keep)?;
     let mut run = Run::start(&env, upgrade)?;
     for &fault in faults.iter().filter(|fault| **fault != Fault::Upgrade) {
         run.round(fault);
@@ -56,12 +55,8 @@ struct Environment<'a> {
 }
 
 impl<'a> Environment<'a> {
-    /// Reuses a running cluster, unless the earlier release has to be installed.
-    fn start(context: &'a Context, previous_release: bool, keep: bool) -> Result<Self> {
-        if previous_release {
-            previous::ensure_available(&context.workspace)?;
-            cluster::down(&context.workspace, CLUSTER)?;
-        }
+    /// Installs the chart in the drill's cluster, which is reused if it is running.
+    fn start(context: &'a Context, keep: bool) -> Result<Self> {
         let audit = context.workspace.join("target/drill-faults-audit");
         let mut flags = audit::flags(&audit)?;
         // The watch cache would hide a compaction from the operator.
@@ -75,11 +70,7 @@ impl<'a> Environment<'a> {
         };
         env.storage
             .expose_through(&env.site, env.proxy.listen(env.storage.address)?)?;
-        if previous_release {
-            previous::install(context, &env.site)?;
-        } else {
-            env.install()?;
-        }
+        env.install("installed")?;
         env.site.kubectl(
             "default",
             &[
@@ -92,12 +83,16 @@ impl<'a> Environment<'a> {
         Ok(env)
     }
 
-    fn install(&self) -> Result<()> {
+    /// Installs or upgrades the chart. A new `revision` replaces the operator's pods.
+    fn install(&self, revision: &str) -> Result<()> {
         deploy::install(
             &self.context.workspace,
             &self.site.running.kubeconfig(),
             &self.context.images,
-            &[super::site::NO_BIN.to_owned()],
+            &[
+                super::site::NO_BIN.to_owned(),
+                format!("podAnnotations.revision={revision}"),
+            ],
         )
     }
 

@@ -21,7 +21,7 @@ const MAX_GROWTH_DESCRIPTORS: f64 = 8.0;
 
 pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bool) -> Result<()> {
     print_line(format!("soaking for {minutes} minutes with --seed {seed}"));
-    let env = Environment::start(context, true, keep)?;
+    let env = Environment::start(context, keep)?;
     let mut run = Run::start(&env, true)?;
     let started = Instant::now();
     let mut memory = Vec::new();
