@@ -18,6 +18,10 @@ use crate::client::{MANAGER, pods, snapshots};
 
 /// An object that runs once.
 pub trait Run: Object + Serialize {
+    /// Whether the Job's log is still available after the run has failed.
+    fn keeps_log(&self) -> bool {
+        true
+    }
     fn conditions(&self) -> &[Condition];
     /// Whether the run succeeded; `None` until it ends.
     fn outcome(&self) -> Option<bool>;
@@ -104,6 +108,12 @@ impl Run for Snapshot {
 
 impl Run for Restore {
     conditions_from_status!();
+
+    /// The operator deletes a failed Job to release its temporary PVC.
+    fn keeps_log(&self) -> bool {
+        let target = self.status.as_ref().and_then(|status| status.target.as_ref());
+        target.is_none_or(|target| target.pvc_prime.is_none())
+    }
 
     fn outcome(&self) -> Option<bool> {
         match self.status.as_ref()?.phase? {

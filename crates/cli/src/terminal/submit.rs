@@ -94,6 +94,7 @@ impl Flags {
                         transcript::warn(&printable(&failed.message));
                     }
                 }
+                Some(false) if !object.keeps_log() => errors.push(format!("{title} failed: {message}")),
                 Some(false) => errors.push(format!(
                     "{title} failed: {message}\nSee the log: kubectl holdfast logs {title} -n {}",
                     object.namespace().unwrap_or_default()

@@ -200,7 +200,8 @@ impl Problem<'_> {
             Remedy::NewPrivilegedRestore => vec![self.restore(true)],
             Remedy::ReadLogs => match self.kind {
                 "BackupStore" => vec![self.operator_logs()],
-                "Snapshot" | "Restore" => vec![format!("kubectl holdfast logs {this}")],
+                "Snapshot" => vec![format!("kubectl holdfast logs {this}")],
+                "Restore" => vec![format!("kubectl describe {this}")],
                 _ => vec![format!("kubectl holdfast logs {this}"), annotate(this, names::RUN_REQUESTED, NOW, "runs again")],
             },
             Remedy::ReadOperatorLogs => vec![self.operator_logs()],
