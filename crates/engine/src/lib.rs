@@ -284,6 +284,17 @@ pub trait Repository: Send {
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError>;
 
+    /// Like [`Self::restore`], for a snapshot that [`Self::list`] has just returned. The engine may skip its own listing.
+    fn restore_listed(
+        &self,
+        snapshot: &SnapshotInfo,
+        to: &Path,
+        options: &RestoreOptions,
+        meter: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        self.restore(&snapshot.id, to, options, meter)
+    }
+
     /// Calls `visit` for each entry in a snapshot's root, and in the directories for which it returns true.
     /// File contents are not read.
     ///

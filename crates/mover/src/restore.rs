@@ -102,7 +102,9 @@ fn restore_files(
         let marker = marker.clone();
         ProgressCounter::before_writing(move || marker.create())
     };
-    let restored = match with_progress(&meter, client, || repository.restore(id, to, &options, &meter)) {
+    let restored = match with_progress(&meter, client, || {
+        repository.restore_listed(snapshot, to, &options, &meter)
+    }) {
         Ok(restored) => restored,
         Err(error) if !meter.has_started_writing() => {
             let is_rejected = error.class() == holdfast_engine::ErrorClass::Failed && !item.paths.is_empty();

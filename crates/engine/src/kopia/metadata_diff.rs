@@ -11,10 +11,11 @@ use crate::selection::Selectable;
 use crate::{Attribute, EngineError, Existing, Mismatch, RestoreOptions};
 use jiff::Timestamp;
 use serde::Deserialize;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum number of kopia invocations. Each directory level needs at least one.
@@ -25,6 +26,32 @@ const MAX_DIRECTORIES: usize = 500;
 const MAX_FILES: u64 = 50_000;
 /// Limit for the whole comparison, which delays an otherwise finished restore.
 const TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+/// Maximum bytes in a [`DirectoryCache`].
+const CACHE_BYTES: usize = 4 << 20;
+
+/// kopia's output for the first batches of directories that a connection reads, by their object IDs. The checks of a
+/// restore walk the same directories several times, and an ID is a hash of the contents.
+#[derive(Default)]
+pub(super) struct DirectoryCache(Mutex<HashMap<String, Vec<u8>>>);
+
+impl DirectoryCache {
+    fn get_or_read(
+        &self,
+        ids: String,
+        read: impl FnOnce() -> Result<Vec<u8>, EngineError>,
+    ) -> Result<Vec<u8>, EngineError> {
+        let mut batches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(output) = batches.get(&ids) {
+            return Ok(output.clone());
+        }
+        let output = read()?;
+        if batches.values().chain([&output]).map(Vec::len).sum::<usize>() <= CACHE_BYTES {
+            batches.insert(ids, output.clone());
+        }
+        Ok(output)
+    }
+}
 
 /// A kopia directory object.
 #[derive(Debug, Deserialize)]
@@ -250,11 +277,13 @@ impl Connection {
             [_] => &["show"],
             _ => &["content", "show"],
         };
-        let ids = directories.iter().map(|directory| directory.id.as_str());
-        let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().copied().chain(ids));
+        let ids = Vec::from_iter(directories.iter().map(|directory| directory.id.as_str()));
+        let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().chain(&ids));
         call.timeout = Some(timeout);
-        let displayed = self.session.run_checked(&call)?;
-        let records = serde_json::Deserializer::from_slice(&displayed.stdout).into_iter();
+        let displayed = self
+            .directories
+            .get_or_read(ids.join(" "), || Ok(self.session.run_checked(&call)?.stdout))?;
+        let records = serde_json::Deserializer::from_slice(&displayed).into_iter();
         let records: Vec<Directory> = records
             .collect::<Result<_, _>>()
             .map_err(|cause| failed(&cause.to_string()))?;

@@ -114,6 +114,7 @@ pub struct Connection {
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
+    directories: metadata_diff::DirectoryCache,
 }
 
 impl Engine for Kopia {
@@ -222,6 +223,7 @@ impl Connection {
             backup_progress: None,
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
+            directories: metadata_diff::DirectoryCache::default(),
         })
     }
 
@@ -668,7 +670,23 @@ impl Repository for Connection {
         options: &RestoreOptions,
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        self.restore_to(id, to, options, meter)
+        let listing = self.list()?;
+        let missing = || EngineError::not_restored(format!("there is no readable snapshot `{id}`"));
+        self.restore_to(listing.find(id).ok_or_else(missing)?, to, options, meter)
+    }
+
+    fn restore_listed(
+        &self,
+        snapshot: &SnapshotInfo,
+        to: &Path,
+        options: &RestoreOptions,
+        meter: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        // Before files are deleted or a whole volume is marked as incomplete, a new listing must show the snapshot.
+        if options.delete_extra || options.paths.is_empty() {
+            return self.restore(&snapshot.id, to, options, meter);
+        }
+        self.restore_to(snapshot, to, options, meter)
     }
 
     fn track_backups(&mut self, counter: ProgressCounter) {

@@ -1,17 +1,17 @@
 //! Restores a Kopia snapshot into a directory with `kopia snapshot restore`.
 //!
-//! Only an id from a fresh listing is restored, because kopia treats any other string as an object id.
+//! Only an id from a listing is restored, because kopia treats any other string as an object id.
 
 use super::classify::{CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
-use super::{Connection, cache, output};
+use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
 use crate::files::{FileInfo, FileKind};
 use crate::selection::{Selectable, Selection, make_writable, set_access};
 use crate::{
-    EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored,
-    SYSTEM_DIRECTORIES, Skipped,
+    EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored,
+    SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
@@ -172,17 +172,13 @@ struct RestoreSource<'a> {
 impl Connection {
     pub(super) fn restore_to(
         &self,
-        id: &str,
+        snapshot: &SnapshotInfo,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        let listing = self.list()?;
-        let Some(snapshot) = listing.find(id).filter(|_| output::is_manifest_id(id)) else {
-            return Err(EngineError::not_restored(format!(
-                "there is no readable snapshot `{id}`"
-            )));
-        };
+        let id = &snapshot.id;
+        check_manifest_ids(CONTEXT, std::slice::from_ref(id))?;
         let sizes = snapshot.sizes.unwrap_or_default();
         let files = sizes.files_new.saturating_add(sizes.files_unchanged);
         let bytes = sizes.size_bytes;
