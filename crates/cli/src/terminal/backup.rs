@@ -21,8 +21,8 @@ use crate::terminal::output::cell;
 use crate::terminal::submit::{self, Flags};
 use crate::terminal::transcript;
 
-/// Seconds to wait for the operator to prune the Snapshots that a backup displaces.
-const PRUNE_WAIT: u32 = 10;
+/// How long to wait for the operator to prune the Snapshots that a backup displaces.
+const PRUNE_WAIT: Duration = Duration::from_secs(10);
 
 /// Waiting ends after this many consecutive checks find an error. Errors that the operator retries get one retry.
 const BLOCKED_CHECKS: u32 = 5;
@@ -190,23 +190,21 @@ fn displaced<'a>(
 }
 
 /// Returns the candidates that the operator deletes. It may keep one, for example because the source shrank.
-async fn pruned<'a>(connection: &Connection, mut candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
+async fn pruned<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
+    let started = tokio::time::Instant::now();
     let mut pruned = Vec::new();
-    for _ in 0..PRUNE_WAIT {
-        for snapshot in std::mem::take(&mut candidates) {
-            let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
-            let found = api.get_opt(&snapshot.name_any()).await;
-            if found.is_ok_and(|found| found.is_none_or(|found| found.metadata.deletion_timestamp.is_some()))
-            {
+    for snapshot in candidates {
+        let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
+        while let Ok(found) = api.get_opt(&snapshot.name_any()).await {
+            let Some(kept) = found.filter(|found| found.metadata.deletion_timestamp.is_none()) else {
                 pruned.push(snapshot);
-            } else {
-                candidates.push(snapshot);
+                break;
+            };
+            if started.elapsed() >= PRUNE_WAIT {
+                break;
             }
+            objects::changed(&api, &kept, Duration::from_secs(1)).await;
         }
-        if candidates.is_empty() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
     }
     pruned
 }

@@ -1,6 +1,6 @@
 //! Asks the operator whether restores would work, and describes what they would not bring back.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_api::Restore;
@@ -15,8 +15,8 @@ use crate::client::source::Source;
 use crate::client::text::printable;
 use crate::terminal::submit;
 
-/// Polls, one per second, that may find an error before a command gives up. The operator retries meanwhile.
-const MAX_BLOCKED_POLLS: u32 = 25;
+/// How long an error may block a run before a command gives up. The operator retries meanwhile.
+const MAX_BLOCKED: Duration = Duration::from_secs(25);
 
 /// Whether the object cannot run until someone names a user or allows root.
 pub fn needs_user(object: &impl Run) -> bool {
@@ -32,10 +32,12 @@ pub async fn wait_unless_blocked<K: Run>(
     object: K,
     deadline: Option<Instant>,
 ) -> Result<K> {
-    let mut polls = 0;
+    let mut blocked = Duration::ZERO;
+    let mut blocked_at: Option<tokio::time::Instant> = None;
     let is_blocked = |object: &K| {
-        polls += u32::from(runs::obstacle(object.conditions()).is_some());
-        needs_user(object) || polls > MAX_BLOCKED_POLLS
+        blocked += blocked_at.map(|time| time.elapsed()).unwrap_or_default();
+        blocked_at = runs::obstacle(object.conditions()).map(|_| tokio::time::Instant::now());
+        needs_user(object) || blocked >= MAX_BLOCKED
     };
     submit::wait_unless(connection, object, deadline, false, is_blocked).await
 }

@@ -188,7 +188,7 @@ pub async fn wait<K: Run>(
     wait_unless(connection, object, deadline, verbose, |_| false).await
 }
 
-/// Like [`wait`], but returns the unfinished object as soon as `gives_up` is true. It is asked once per second.
+/// Like [`wait`], but returns the unfinished object as soon as `gives_up` is true. It is asked at least once per second.
 pub async fn wait_unless<K: Run>(
     connection: &Connection,
     mut object: K,
@@ -230,7 +230,7 @@ pub async fn wait_unless<K: Run>(
             }
             show_bytes(&bar, done, total, estimate.flatten())?;
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        objects::changed(&api, &object, Duration::from_secs(1)).await;
         match api.get_opt(&object.name_any()).await {
             Ok(found) => {
                 let same = found.filter(|found| found.uid() == object.uid());
