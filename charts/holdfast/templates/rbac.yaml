@@ -60,7 +60,7 @@ rules:
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list]
+    verbs: [get, list, watch]
   # Find the user of a stopped application, which its backup runs as, and the nodes that it can use.
   - apiGroups: [apps]
     resources: [deployments, statefulsets]

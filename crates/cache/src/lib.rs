@@ -306,6 +306,14 @@ impl Cache {
         self.read().jobs.get(key).cloned()
     }
 
+    /// The keys that a change of this Job requeues.
+    #[must_use]
+    pub fn affected_by(&self, job: &JobView) -> BTreeSet<Dirty> {
+        let mut dirty = BTreeSet::new();
+        self.read().job_changed(job, &mut dirty);
+        dirty
+    }
+
     /// Jobs that carry the owner label with this UID.
     #[must_use]
     pub fn jobs_of(&self, owner_uid: &str) -> Vec<Arc<JobView>> {

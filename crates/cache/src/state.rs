@@ -842,7 +842,7 @@ impl State {
     }
 
     /// Requeues the objects named in a Job's annotations.
-    fn job_changed(&self, job: &JobView, dirty: &mut BTreeSet<Dirty>) {
+    pub(super) fn job_changed(&self, job: &JobView, dirty: &mut BTreeSet<Dirty>) {
         let mut key = job.key();
         // The owner of a central Job is in another namespace. A forged label only causes a reconcile.
         if let Some(tenant) = job.label(names::TENANT_LABEL) {

@@ -63,6 +63,8 @@ pub struct Context {
     pub bin_reviews: Mutex<HashMap<String, Review>>,
     /// The backup hooks that this process is running.
     pub hooks: crate::backup::exec::HookRunner,
+    /// Notified whenever a backup uses a VolumeSnapshot, which shows that the optional CRD is installed.
+    pub volume_snapshot_used: tokio::sync::Notify,
 }
 
 impl Context {
@@ -96,6 +98,7 @@ impl Context {
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),
             hooks: Default::default(),
+            volume_snapshot_used: Default::default(),
             client,
             settings,
             leadership,

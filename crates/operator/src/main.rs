@@ -121,6 +121,8 @@ fn start_backup(
     );
     tasks.service("detection of other operators", detection);
     tasks.append(controllers::watch::start(ctx, |ctx, dirty| ctx.queues.add(dirty)));
+    let pods = holdfast_operator::jobs::driver::completion::watch_pods(Arc::clone(ctx));
+    tasks.service("mover pod watch", pods);
     tasks.append(controllers::start(ctx, end));
 }
 

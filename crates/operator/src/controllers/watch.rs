@@ -51,10 +51,8 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
     });
     feed(Kind::Pvc).start::<PersistentVolumeClaim>(&mut tasks, |o| Observed::pvc(ObjectKey::of(&*o), &o));
-    if !ctx.settings.hook_namespaces.is_empty() {
-        let watch = crate::backup::hooks::watch_volume_snapshots(Arc::clone(ctx));
-        tasks.service("VolumeSnapshot watch", watch);
-    }
+    let watch = crate::backup::hooks::watch_volume_snapshots(Arc::clone(ctx));
+    tasks.service("VolumeSnapshot watch", watch);
     tasks
 }
 

@@ -317,7 +317,8 @@ fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<Stri
     running.iter().find_map(|job| {
         let name = job.annotation(names::JOB_OWNER)?;
         let snapshot = ctx.cache.snapshot(&ObjectKey::new(&namespace, name))?;
-        (snapshot.recorded_pvc() == Some(pvc) && !jobs::Source::is_staged(&snapshot)).then(|| name.to_owned())
+        let is_reading = snapshot.snapshot_id().is_none() && !jobs::Source::is_staged(&snapshot);
+        (is_reading && snapshot.recorded_pvc() == Some(pvc)).then(|| name.to_owned())
     })
 }
 

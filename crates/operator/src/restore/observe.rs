@@ -6,6 +6,7 @@ use super::source::{self, Source};
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
+use crate::jobs::driver::completion::is_completing;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, blocked};
 use crate::repository_state::access;
@@ -218,7 +219,7 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<RestoreFacts, Er
         prime_pvc: None,
         conflicting_pod: None,
     };
-    facts.leftovers = leftovers(ctx, &facts);
+    facts.leftovers = Box::pin(leftovers(ctx, &facts)).await?;
     if !facts.spec_errors.is_empty() || (facts.has_ended() && !facts.populates()) {
         return Ok(facts);
     }
@@ -344,15 +345,18 @@ pub(super) fn target_names(restore: &Restore) -> Vec<String> {
     populated.into_iter().chain([job::target(restore)]).collect()
 }
 
-fn leftovers(ctx: &Context, facts: &RestoreFacts) -> Vec<Arc<JobView>> {
+async fn leftovers(ctx: &Context, facts: &RestoreFacts) -> Result<Vec<Arc<JobView>>, Error> {
     let wanted = (!facts.has_ended()).then(|| job::current(&facts.view));
-    let mut all = Owner::of(&*facts.view).jobs(ctx);
-    all.retain(|job| {
-        job::is_left_over(job, wanted.as_deref())
-            || super::central::is_left_over(ctx, job, wanted.as_deref())
-            || super::hand_over::is_left_over(facts, job)
-    });
-    all
+    let mut leftovers = Vec::new();
+    for job in Owner::of(&*facts.view).jobs(ctx) {
+        if super::central::is_left_over(ctx, &job, wanted.as_deref())
+            || super::hand_over::is_left_over(facts, &job)
+            || (job::is_left_over(&job, wanted.as_deref()) && !is_completing(ctx, &job).await?)
+        {
+            leftovers.push(job);
+        }
+    }
+    Ok(leftovers)
 }
 
 /// The start of `waitTimeout`: the creation of the Restore or of the populated PVC, whichever is later.

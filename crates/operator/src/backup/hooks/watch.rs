@@ -1,4 +1,4 @@
-//! Watches the temporary VolumeSnapshots, so that a paused application resumes as soon as they are taken.
+//! Watches the temporary VolumeSnapshots, so that a paused application resumes and a backup starts without delay.
 
 use crate::cache::keys::ObjectKey;
 use crate::context::Context;
@@ -10,8 +10,10 @@ use kube::api::{Api, DynamicObject};
 use kube::runtime::{WatchStreamExt, watcher};
 use std::sync::Arc;
 
-/// Requeues the Snapshots that wait for a VolumeSnapshot whenever it changes. Caches nothing and never returns.
+/// Requeues the Snapshots that wait for a VolumeSnapshot whenever it changes. Starts to watch when the first backup
+/// uses one. Caches nothing and never returns.
 pub async fn watch_volume_snapshots(ctx: Arc<Context>) {
+    ctx.volume_snapshot_used.notified().await;
     let api = Api::<DynamicObject>::all_with(ctx.client.clone(), &staging::volume_snapshots());
     let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
     let config = holdfast_runtime::watch::config(ctx.settings.streaming_lists).labels(&managed);

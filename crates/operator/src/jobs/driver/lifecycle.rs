@@ -3,7 +3,7 @@
 //! An existing Job is never overwritten, so repeating a start is harmless.
 
 use super::output::{self, Output};
-use super::stuck;
+use super::{completion, stuck};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::credentials::projection::ProjectedSecret;
@@ -21,6 +21,8 @@ use kube::api::{Patch, PropagationPolicy};
 use serde_json::{Value, json};
 
 const DEFAULT_TTL_SECONDS: i32 = 3600;
+/// The time that a Job gets to complete after its container has succeeded.
+const COMPLETION_SECONDS: i64 = 60;
 
 /// Projects the credentials if requested, takes the repository lock and creates the Job. Returns the Job's UID,
 /// also if an earlier reconcile created it. The caller of a delete batch must already hold the lock.
@@ -254,10 +256,20 @@ pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
     }
     let mut change = json!({ "spec": { "ttlSecondsAfterFinished": seconds } });
     if stuck::ended_early(job) || !job.is_terminal() {
-        // Makes the Job controller stop the pod and finish the Job.
-        change["spec"]["activeDeadlineSeconds"] = json!(1);
+        change["spec"]["activeDeadlineSeconds"] = json!(final_deadline(ctx, job).await?);
     }
     patch(ctx, job, change).await
+}
+
+/// The `activeDeadlineSeconds` that makes the Job controller end an unfinished Job whose result is recorded.
+async fn final_deadline(ctx: &Context, job: &JobView) -> Result<i64, Error> {
+    if !completion::is_completing(ctx, job).await? {
+        return Ok(1);
+    }
+    // Stopping the Job now would delete its pod and log. The deadline is for a pod that is replaced at the last moment.
+    let created = job.metadata.creation_timestamp.as_ref();
+    let age = created.map_or(0, |time| ctx.clock.now().duration_since(time.0).as_secs());
+    Ok(age.max(0) + COMPLETION_SECONDS)
 }
 
 async fn patch(ctx: &Context, job: &JobView, change: Value) -> Result<(), Error> {

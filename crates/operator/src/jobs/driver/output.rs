@@ -101,7 +101,7 @@ pub fn failure_reason(class: FailureClass) -> Reason {
 pub struct MoverJob {
     /// The cached Job.
     pub job: Arc<JobView>,
-    /// The state, which is also final if only sidecars are left or the startup deadline has passed.
+    /// The state, which is also final if the Job is about to complete, only sidecars are left or the startup deadline has passed.
     pub state: JobState,
     /// The newest result. An unfinished Job can have one from a failed attempt.
     pub output: Output,

@@ -1,7 +1,7 @@
 //! Handles Jobs that would otherwise stay unfinished until their deadline: the pod cannot start, its node is lost, or
 //! an injected sidecar keeps running after the backup or restore container has exited.
 
-use super::lost_node;
+use super::{completion, lost_node};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::operation::Profile;
@@ -28,17 +28,21 @@ fn end_early(observed: &mut MoverJob, succeeded: bool) {
     observed.state = observed.job.state();
 }
 
-/// Whether only the operator considers the Job finished, so that it still has to be stopped.
+/// Whether only the operator considers the Job finished, so that it may still have to be stopped.
 pub fn ended_early(job: &JobView) -> bool {
     let mut conditions = job.status.iter().flat_map(|status| &status.conditions);
     conditions.any(|c| c.reason.as_deref() == Some(ENDED_EARLY))
 }
 
-/// Marks an unfinished Job as finished if only sidecars are left, its node is lost or its startup deadline has passed.
+/// Marks an unfinished Job as finished if it is about to complete, only sidecars are left, its node is lost or its
+/// startup deadline has passed.
 pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     let job = &observed.job;
     if job.is_terminal() || job.spec.suspend == Some(true) || job.metadata.deletion_timestamp.is_some() {
         return;
+    }
+    if completion::is_imminent(job, pods) {
+        return end_early(observed, true);
     }
     if let Some(code) = pods.iter().find_map(exit_code_behind_sidecar) {
         return end_early(observed, code == 0);

@@ -197,6 +197,7 @@ impl CsiCopy {
         let source = json!({ "persistentVolumeClaimName": self.pvc });
         let spec = json!({ "source": source, "volumeSnapshotClassName": class });
         let snapshot = ensure(ctx, owner, &volume_snapshots(), spec).await?;
+        ctx.volume_snapshot_used.notify_one();
         let name = snapshot.name_any();
         let status = &snapshot.data["status"];
         if status["readyToUse"] == true {

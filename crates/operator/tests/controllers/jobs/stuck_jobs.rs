@@ -196,6 +196,57 @@ async fn backup_result_is_recorded_while_a_sidecar_runs() {
     }
 }
 
+/// Takes a finished Job back to the moment at which its container has just exited, with its pod in this phase.
+fn before_completion(fixture: &Fixture, job: &str, phase: &str) {
+    fixture
+        .server
+        .edit(job, |job| job["status"] = json!({ "active": 1 }));
+    let pod = format!("{}-x", job.replace(JOBS, "/api/v1/namespaces/backup/pods"));
+    fixture
+        .server
+        .edit(&pod, |pod| pod["status"]["phase"] = json!(phase));
+}
+
+#[track_caller]
+fn assert_left_to_complete(fixture: &Fixture, job: &str) {
+    let job = fixture.server.get(job).unwrap();
+    assert!(job["metadata"]["deletionTimestamp"].is_null());
+    assert!(job["spec"]["activeDeadlineSeconds"].as_i64().unwrap() >= 60);
+}
+
+#[tokio::test]
+async fn only_a_successful_backup_is_recorded_before_its_job_ends() {
+    for (exit_ok, pod_phase, expected) in [
+        (true, "Running", "Succeeded"),
+        (false, "Running", "Running"),
+        (true, "Failed", "Running"),
+    ] {
+        let (fixture, job) = start(KINDS[0], json!({})).await;
+        fixture.end(&job, &backup_result(), exit_ok);
+        before_completion(&fixture, &job, pod_phase);
+        assert_eq!(reconcile(&fixture, KINDS[0]).await["phase"], expected);
+        assert_left_to_complete(&fixture, &job);
+    }
+}
+
+#[tokio::test]
+async fn restore_completes_before_its_jobs_and_keeps_their_logs() {
+    let (fixture, _) = start(KINDS[1], json!({})).await;
+    fixture.finish_restore_job(json!({ "restored": { "snapshot_id": "k", "files": 1, "bytes": 100 } }));
+    let jobs = fixture.server.under(JOBS);
+    assert_eq!(jobs.len(), 2);
+    for (job, _) in &jobs {
+        before_completion(&fixture, job, "Running");
+    }
+    for _ in 0..2 {
+        reconcile(&fixture, KINDS[1]).await;
+    }
+    assert_eq!(reconcile(&fixture, KINDS[1]).await["phase"], "Completed");
+    for (job, _) in &jobs {
+        assert_left_to_complete(&fixture, job);
+    }
+}
+
 #[tokio::test]
 async fn delete_result_is_recorded_while_a_sidecar_runs() {
     let fixture = Fixture::new(10);

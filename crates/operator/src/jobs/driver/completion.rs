@@ -1,0 +1,76 @@
+//! Takes the result of a backup or restore as soon as its container has exited with code 0
+//! (`docs/design/backups.md#early-results`). Kubernetes marks the Job as complete about two seconds later.
+
+use super::output;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use futures::StreamExt;
+use holdfast_api::decode::Decoded;
+use holdfast_api::names;
+use holdfast_runtime::watch;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::runtime::WatchStreamExt;
+use std::sync::Arc;
+
+/// The operations that users wait for. Their Jobs stay after the result is recorded, and so keep their locks until they end.
+const OPERATIONS: [&str; 3] = [names::OP_BACKUP, names::OP_RESOLVE, names::OP_RESTORE];
+
+/// Whether a backup, lookup or restore Job has done its work in one of its `pods`, and will complete on its own.
+pub(super) fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
+    job.label(names::OP_LABEL)
+        .is_some_and(|label| OPERATIONS.contains(&label))
+        && pods.iter().any(has_succeeded)
+        && pods.iter().all(|pod| has_succeeded(pod) || has_failed(pod))
+}
+
+/// Whether a backup, lookup or restore Job has done its work and will complete on its own. Lists the Job's pods.
+pub async fn is_completing(ctx: &Context, job: &JobView) -> Result<bool, Error> {
+    Ok(is_imminent(job, &output::pods(&ctx.client, job).await?))
+}
+
+/// Whether the pod's only container has exited with code 0. An evicted or deleted pod counts as failed regardless.
+fn has_succeeded(pod: &Pod) -> bool {
+    let containers = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.container_statuses.as_deref());
+    let Some([only]) = containers else {
+        return false;
+    };
+    let terminated = only.state.as_ref().and_then(|state| state.terminated.as_ref());
+    terminated.is_some_and(|state| state.exit_code == 0)
+        && !has_failed(pod)
+        && pod.metadata.deletion_timestamp.is_none()
+}
+
+fn has_failed(pod: &Pod) -> bool {
+    pod.status
+        .iter()
+        .any(|status| status.phase.as_deref() == Some("Failed"))
+}
+
+/// Requeues a Snapshot or Restore when the container of its Job succeeds. Caches nothing and never returns.
+pub async fn watch_pods(ctx: Arc<Context>) {
+    let selector = format!("{} in ({})", names::OP_LABEL, OPERATIONS.join(","));
+    let config = watch::config(ctx.settings.streaming_lists).labels(&selector);
+    let events = watch::stream::<Pod>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
+    let mut changes = events.applied_objects().boxed();
+    while let Some(change) = changes.next().await {
+        match change {
+            Ok(Decoded(Ok(pod))) if has_succeeded(&pod) => requeue(&ctx, &pod),
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, "cannot watch mover pods; retrying"),
+        }
+    }
+}
+
+fn requeue(ctx: &Context, pod: &Pod) {
+    for owner in pod.owner_references() {
+        let key = ObjectKey::new(pod.namespace().unwrap_or_default(), &owner.name);
+        if let Some(job) = ctx.cache.job(&key).filter(|job| !job.is_terminal()) {
+            ctx.queues.add(ctx.cache.affected_by(&job));
+        }
+    }
+}
