@@ -432,6 +432,24 @@ fn restore_skips_times_and_modes_on_request() {
 
 #[test]
 #[ignore = "needs kopia"]
+fn restore_of_one_file_repeats_no_kopia_command() {
+    let fixture = fixture();
+    let mut item = restore_item(&fixture, &fixture.back_up(0..1)[0], Existing::Replace);
+    item.paths = vec!["a".to_owned()];
+    fs::create_dir_all(fixture.path("target")).unwrap();
+    let calls = fixture.path("calls");
+    let run = fixture.run_wrapped(
+        &format!("echo \"$*\" >> '{}'", calls.display()),
+        Operation::Restore { item },
+    );
+    assert_eq!(run.class(), None, "{}", run.message);
+    let calls = fs::read_to_string(calls).unwrap();
+    // Connect, list, show the root directory, and restore.
+    assert_eq!(calls.lines().count(), 4, "{calls}");
+}
+
+#[test]
+#[ignore = "needs kopia"]
 fn throttle_applies_only_to_the_command_that_moves_data() {
     let fixture = fixture();
     let calls = fixture.path("calls");

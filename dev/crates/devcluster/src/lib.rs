@@ -287,6 +287,17 @@ impl Running {
         processes::at(Namespaces::Net(&self.paths.netns()), program)
     }
 
+    /// The host's end of the cluster's private link, where pods reach servers on the host.
+    pub fn gateway(&self) -> Result<std::net::Ipv4Addr> {
+        let mut ip = self.inside(Path::new("ip"));
+        let route = sh::run("read the default route", ip.args(["route", "show", "default"]))?;
+        Ok(route
+            .split_whitespace()
+            .nth(2)
+            .context("the node has no gateway")?
+            .parse()?)
+    }
+
     /// Starts a progress step labelled with the cluster's name.
     fn step(&self, operation: &str) -> ProgressStep {
         if self.paths.name == DEFAULT_CLUSTER {

@@ -1,8 +1,8 @@
 //! Runs SeaweedFS, a production S3 server, on the loopback interface for tests and benchmarks.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -18,6 +18,7 @@ pub struct Seaweed {
     process: Child,
     /// The S3 endpoint, which speaks plain HTTP.
     pub address: SocketAddr,
+    filer: SocketAddr,
     directory: tempfile::TempDir,
     _reservation: TcpListener,
 }
@@ -73,6 +74,7 @@ impl Seaweed {
         let mut server = Self {
             process,
             address,
+            filer,
             directory,
             _reservation: reservation,
         };
@@ -86,6 +88,13 @@ impl Seaweed {
             std::thread::sleep(Duration::from_millis(200));
         }
         Ok(server)
+    }
+
+    /// Stores an object in the bucket. `key` must need no percent-encoding.
+    pub fn put(&self, key: &str, contents: &[u8]) -> Result<()> {
+        let response = request(self.filer, "PUT", key, contents)?;
+        ensure!(response.contains(" 201 "), "cannot store {key}: {response}");
+        Ok(())
     }
 }
 
@@ -108,17 +117,20 @@ fn reserve_ports() -> Result<(TcpListener, Vec<u16>)> {
         .context("no free ports for SeaweedFS")
 }
 
+/// Sends a request for a key of the bucket to the filer, which needs no signature, and returns the response.
+fn request(filer: SocketAddr, method: &str, key: &str, body: &[u8]) -> std::io::Result<String> {
+    let length = body.len();
+    let head = format!(
+        "{method} /buckets/{BUCKET}/{key} HTTP/1.1\r\nHost: filer\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+    );
+    let mut filer = TcpStream::connect(filer)?;
+    filer.write_all(&[head.as_bytes(), body].concat())?;
+    std::io::read_to_string(filer)
+}
+
 /// Tries to create the bucket, which is a directory in the filer, and returns whether it exists.
 fn create_bucket(filer: SocketAddr) -> bool {
-    let response = TcpStream::connect(filer).and_then(|mut filer| {
-        write!(
-            filer,
-            "POST /buckets/{BUCKET}/ HTTP/1.1\r\nHost: filer\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-        )?;
-        let mut response = String::new();
-        filer.read_to_string(&mut response)?;
-        Ok(response)
-    });
+    let response = request(filer, "POST", "", &[]);
     // 409: already exists.
     response.is_ok_and(|response| [" 201 ", " 409 "].iter().any(|code| response.contains(code)))
 }

@@ -10,6 +10,7 @@ mod drill;
 #[cfg(test)]
 mod examples;
 mod generate;
+mod s3_proxy;
 
 use std::process::ExitCode;
 

@@ -1,12 +1,18 @@
 //! `cargo xtask bench data-path`: compares the time and memory of the mover, the program in Holdfast's backup and
-//! restore Jobs, with the restic and kopia CLIs. All programs run as local processes, so no cluster is needed.
+//! restore Jobs, with the restic and kopia CLIs. Only the parts that time the plugin's commands need a cluster.
 
 mod browse;
+mod commands;
 mod files;
+mod fixed_costs;
+mod history;
 mod process;
 mod repository;
+mod requests;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use holdfast_devcluster::seaweed::Seaweed;
@@ -22,9 +28,12 @@ use repository::{Client, Operation, PASSWORD, Repository, Setup};
 const FIRST_BACKUP: &str = "First backup";
 const FILES: u32 = 100_000;
 const LARGE_MEBIBYTES: u32 = 5 * 1024;
+const ENGINES: [(&str, EngineKind); 2] = [("restic", EngineKind::Restic), ("kopia", EngineKind::Kopia)];
+/// The delay of each S3 request in the parts `requests` and `commands`.
+const LATENCY: Duration = Duration::from_millis(50);
 
 /// Upper limits of the results.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
     /// Peak resident memory of the mover and its child processes.
@@ -34,6 +43,16 @@ pub struct Limits {
     seconds_floor: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     prefetched_restore_ratio: f64,
+    /// S3 requests of a periodic health probe.
+    probe_requests: f64,
+    /// S3 requests of a small Restic backup, relative to the CLI.
+    restic_request_ratio: f64,
+    /// S3 requests of a small Kopia backup, relative to the CLI.
+    kopia_request_ratio: f64,
+    /// Time of a small Restic backup, relative to the CLI.
+    restic_small_backup_ratio: f64,
+    /// Time of `backup` or `restore --path` of a tiny volume, relative to an empty Job.
+    command_ratio: f64,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -53,7 +72,7 @@ pub struct Args {
 
 /// Runs the selected parts. The Kopia parts need kopia.
 pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
-    for (name, engine) in [("restic", EngineKind::Restic), ("kopia", EngineKind::Kopia)] {
+    for (name, engine) in ENGINES {
         let parts = [
             (
                 format!("data-path/small-{name}-filesystem"),
@@ -66,21 +85,12 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             (format!("data-path/large-{name}"), Workload::LargeFile),
         ];
         for (part, workload) in parts.into_iter().filter(|(part, _)| harness.selected(part)) {
-            let Some(cli) = find_cli(engine)? else {
-                print_line(format!("{part} is skipped: kopia is not in PATH"));
-                continue;
-            };
             let parent = match workload {
                 Workload::SmallFiles { .. } => std::path::absolute(&args.scratch)?,
                 Workload::LargeFile => harness.workspace.join("target"),
             };
-            std::fs::create_dir_all(&parent)?;
-            let setup = Setup {
-                engine,
-                mover: harness.binary("holdfast-mover")?,
-                cli,
-                s3: None,
-                directory: tempfile::TempDir::with_prefix_in("bench-data-path-", parent)?,
+            let Some(setup) = set_up(harness, engine, &parent)? else {
+                continue;
             };
             let report = match workload {
                 Workload::SmallFiles { s3 } => small_files(setup, s3, args.files, harness.runs, limits),
@@ -89,7 +99,7 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             harness.defer_error(report.map(|report| harness.finish(&part, &report)).context(part));
         }
     }
-    Ok(())
+    fixed_costs::run(harness, limits, &std::path::absolute(&args.scratch)?)
 }
 
 #[derive(Clone, Copy)]
@@ -98,18 +108,35 @@ enum Workload {
     LargeFile,
 }
 
-fn find_cli(engine: EngineKind) -> Result<Option<PathBuf>> {
-    Ok(match engine {
+/// Finds the programs and creates a directory in `parent`. Returns `None` if the engine is Kopia and kopia is missing.
+fn set_up(harness: &Harness, engine: EngineKind, parent: &Path) -> Result<Option<Setup>> {
+    let cli = match engine {
         EngineKind::Restic => Some(cluster::tools::find("restic")?),
         EngineKind::Kopia => cluster::tools::kopia().ok(),
-    })
+    };
+    let Some(cli) = cli else {
+        print_line("a Kopia part is skipped: kopia is not in PATH");
+        return Ok(None);
+    };
+    std::fs::create_dir_all(parent)?;
+    Ok(Some(Setup {
+        engine,
+        mover: harness.binary("holdfast-mover")?,
+        cli,
+        s3: None,
+        directory: tempfile::TempDir::with_prefix_in("bench-data-path-", parent)?,
+    }))
+}
+
+fn start_s3(parent: &Path) -> Result<Seaweed> {
+    let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;
+    Seaweed::start_in(&weed, parent, PASSWORD)
 }
 
 fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
     let mut report = Report::default();
     if s3 {
-        let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;
-        setup.s3 = Some(Seaweed::start_in(&weed, setup.directory.path(), PASSWORD)?);
+        setup.s3 = Some(Rc::new(start_s3(setup.directory.path())?));
     }
     files::write_small(&setup.source(), count)?;
     for _ in 0..runs {
@@ -194,6 +221,7 @@ mod tests {
             seconds_ratio: 1.2,
             seconds_floor: 1.0,
             prefetched_restore_ratio: 0.33,
+            ..Limits::default()
         };
         for (mover, missed) in [(12.9, false), (13.1, true)] {
             let mut report = Report::default();

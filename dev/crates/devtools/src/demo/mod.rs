@@ -6,7 +6,7 @@
 mod application;
 mod incident;
 mod tenant;
-mod terminal;
+pub mod terminal;
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;

@@ -1,11 +1,11 @@
 //! An S3 server on the host's loopback interface, which survives the clusters of a drill and can be shared by them.
 
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::{fs, io, thread};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use holdfast_e2e::{objects, testkit::KEYS};
 use serde_json::{Value, json};
 
@@ -92,12 +92,7 @@ impl S3 {
 
     /// Like [`Self::expose`], with the Service leading to `server`, which may be a proxy.
     pub fn expose_through(&self, site: &Site<'_>, server: SocketAddr) -> Result<()> {
-        let mut ip = site.running.inside(Path::new("ip"));
-        let route = sh::run("read the default route", ip.args(["route", "show", "default"]))?;
-        let host = route
-            .split_whitespace()
-            .nth(2)
-            .context("the node has no gateway")?;
+        let host = site.running.gateway()?;
         let listener = TcpListener::bind((host, 0))?;
         let port = listener.local_addr()?.port();
         thread::spawn(move || {

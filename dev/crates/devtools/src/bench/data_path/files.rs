@@ -26,6 +26,14 @@ pub fn write_small(root: &Path, count: u32) -> Result<()> {
     Ok(())
 }
 
+/// Gives one file in the directory `root` 2 KiB of new contents.
+pub fn write_changing(root: &Path) -> Result<()> {
+    fs::create_dir_all(root)?;
+    let mut contents = [0; 2048];
+    File::open(RANDOM)?.read_exact(&mut contents)?;
+    Ok(fs::write(root.join("changing"), contents)?)
+}
+
 /// Writes one file into the directory `root`.
 pub fn write_large(root: &Path, mebibytes: u32) -> Result<()> {
     fs::create_dir_all(root)?;

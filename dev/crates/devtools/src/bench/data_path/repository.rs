@@ -4,11 +4,14 @@
 //! operation starts in an empty home directory, as a Job does.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::rc::Rc;
 
 use anyhow::{Result, ensure};
 use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{OperationResult, Outcome};
 use holdfast_protocol::work::EngineKind;
 use serde_json::{Value, json};
@@ -33,7 +36,7 @@ pub struct Setup {
     pub mover: PathBuf,
     pub cli: PathBuf,
     /// `None` selects the filesystem backend.
-    pub s3: Option<Seaweed>,
+    pub s3: Option<Rc<Seaweed>>,
     pub directory: TempDir,
 }
 
@@ -57,10 +60,12 @@ pub enum Operation {
     Restore,
 }
 
-/// A repository that one client uses.
+/// A repository and the client that currently uses it.
 pub struct Repository<'a> {
-    setup: &'a Setup,
-    client: Client,
+    pub setup: &'a Setup,
+    pub client: Client,
+    /// The address of the S3 server or its proxy. `None` selects the filesystem backend.
+    pub endpoint: Option<SocketAddr>,
     /// On S3, only the name is used, as the prefix.
     directory: TempDir,
     unique_id: Option<String>,
@@ -69,10 +74,16 @@ pub struct Repository<'a> {
 
 impl<'a> Repository<'a> {
     pub fn create(setup: &'a Setup, client: Client) -> Result<Self> {
+        Self::create_at(setup, client, setup.s3.as_ref().map(|server| server.address))
+    }
+
+    /// Creates a repository at an S3 endpoint, or without one in [`Self::path`].
+    pub fn create_at(setup: &'a Setup, client: Client, endpoint: Option<SocketAddr>) -> Result<Self> {
         let directory = TempDir::with_prefix_in("repository-", &setup.directory)?;
         let mut repository = Self {
             setup,
             client,
+            endpoint,
             directory,
             unique_id: None,
             snapshot_ids: Vec::new(),
@@ -99,7 +110,25 @@ impl<'a> Repository<'a> {
         Ok(usage)
     }
 
-    fn prefix(&self) -> String {
+    /// Runs the periodic health probe. Fails unless it finds the repository healthy.
+    pub fn probe(&mut self) -> Result<()> {
+        let home = TempDir::new_in(&self.setup.directory)?;
+        self.run_mover(home.path(), json!("probe"))?;
+        let result = read_outcome(home.path())?.result;
+        ensure!(
+            matches!(result, OperationResult::Probed { fingerprint: Some(_) }),
+            "the probe returned {result:?}"
+        );
+        Ok(())
+    }
+
+    /// The directory of a repository on the filesystem.
+    pub fn path(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// The prefix of a repository on S3, with a trailing slash.
+    pub fn prefix(&self) -> String {
         format!(
             "{}/",
             self.directory.path().file_name().unwrap_or_default().display()
@@ -108,14 +137,11 @@ impl<'a> Repository<'a> {
 
     /// The backup or restore request passed to the mover, with the operator's default options.
     fn mover_operation(&self, operation: Operation, target: &Path) -> Value {
-        let source = json!({ "username": "policy", "hostname": "namespace", "path": "/data" });
         let uid = format!("uid-{}", self.snapshot_ids.len());
         match operation {
-            Operation::Backup => json!({ "backup": { "items": [{
-                "uid": uid, "source": source, "readFrom": self.setup.source(),
-            }] } }),
+            Operation::Backup => json!({ "backup": { "items": [backup_item(&uid, &self.setup.source())] } }),
             Operation::Restore => json!({ "restore": { "item": {
-                "uid": uid, "source": source, "snapshotId": self.snapshot_ids.last(), "to": target,
+                "uid": uid, "source": source(), "snapshotId": self.snapshot_ids.last(), "to": target,
                 "options": {
                     "existing": "reject", "deleteExtra": false, "owners": true, "sparse": true, "strictMetadata": false,
                 },
@@ -124,9 +150,9 @@ impl<'a> Repository<'a> {
     }
 
     pub fn run_mover(&mut self, home: &Path, operation: Value) -> Result<Usage> {
-        let backend = match &self.setup.s3 {
+        let backend = match self.endpoint {
             Some(server) => json!({ "s3": {
-                "name": BUCKET, "prefix": self.prefix(), "endpoint": server.address, "disableTls": true,
+                "name": BUCKET, "prefix": self.prefix(), "endpoint": server, "disableTls": true,
             } }),
             None => json!({ "filesystem": { "path": self.directory.path() } }),
         };
@@ -153,7 +179,7 @@ impl<'a> Repository<'a> {
             // As in the mover image.
             .env("MALLOC_ARENA_MAX", "2");
         let usage = process::measure(vec![mover])?;
-        let outcome = Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?;
+        let outcome = read_outcome(home)?;
         ensure!(outcome.error.is_none(), "the mover failed: {:?}", outcome.error);
         self.unique_id = outcome.unique_id;
         if let OperationResult::BackedUp { first, .. } = outcome.result {
@@ -165,8 +191,8 @@ impl<'a> Repository<'a> {
     fn run_restic(&self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
         let mut restic = isolated(&self.setup.cli, home);
         restic.envs(SECRETS).args(["--quiet", "--repo"]);
-        match &self.setup.s3 {
-            Some(server) => restic.arg(format!("s3:http://{}/{BUCKET}/{}", server.address, self.prefix())),
+        match self.endpoint {
+            Some(server) => restic.arg(format!("s3:http://{server}/{BUCKET}/{}", self.prefix())),
             None => restic.arg(self.directory.path()),
         };
         match operation {
@@ -176,18 +202,20 @@ impl<'a> Repository<'a> {
         process::measure(vec![restic])
     }
 
-    fn run_kopia(&self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
-        let kopia = || {
-            let mut kopia = isolated(&self.setup.cli, home);
-            kopia.envs(SECRETS).env("KOPIA_CHECK_FOR_UPDATES", "false");
-            // The mover does not pay for maintenance or log files either.
-            kopia.args(["--no-progress", "--no-auto-maintenance", "--disable-file-logging"]);
-            kopia
-        };
-        let mut connect = kopia();
-        let mut transfer = kopia();
+    /// The kopia CLI, with its configuration in `home`.
+    pub fn kopia(&self, home: &Path) -> Command {
+        let mut kopia = isolated(&self.setup.cli, home);
+        kopia.envs(SECRETS).env("KOPIA_CHECK_FOR_UPDATES", "false");
+        // The mover does not pay for maintenance or log files either.
+        kopia.args(["--no-progress", "--no-auto-maintenance", "--disable-file-logging"]);
+        kopia
+    }
+
+    /// The command that connects the kopia CLI to the repository.
+    pub fn connect_kopia(&self, home: &Path) -> Command {
+        let mut connect = self.kopia(home);
         connect.args(["repository", "connect"]);
-        match &self.setup.s3 {
+        match self.endpoint {
             Some(server) => connect
                 .args([
                     "s3",
@@ -197,15 +225,34 @@ impl<'a> Repository<'a> {
                     "--prefix",
                     &self.prefix(),
                 ])
-                .arg(format!("--endpoint={}", server.address)),
+                .arg(format!("--endpoint={server}")),
             None => connect.args(["filesystem", "--path"]).arg(self.directory.path()),
         };
+        connect
+    }
+
+    fn run_kopia(&self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
+        let mut transfer = self.kopia(home);
         match operation {
             Operation::Backup => transfer.args(["snapshot", "create"]).arg(self.setup.source()),
             Operation::Restore => transfer.arg("restore").arg(self.setup.source()).arg(target),
         };
-        process::measure(vec![connect, transfer])
+        process::measure(vec![self.connect_kopia(home), transfer])
     }
+}
+
+fn source() -> Value {
+    json!({ "username": "policy", "hostname": "namespace", "path": "/data" })
+}
+
+/// A backup request for the mover. Like the operator's, it has the tag that makes the mover scan the files' owners.
+pub fn backup_item(uid: &str, read_from: &Path) -> Value {
+    let tags = Value::from_iter([BackupMetadata::new("data", BackupUser::default(), false).tag()]);
+    json!({ "uid": uid, "source": source(), "readFrom": read_from, "tags": tags })
+}
+
+fn read_outcome(home: &Path) -> Result<Outcome> {
+    Ok(Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?)
 }
 
 /// A command that keeps its configuration, cache and temporary files in `home`.

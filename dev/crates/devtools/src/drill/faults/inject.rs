@@ -13,13 +13,13 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Environment;
-use super::proxy::Mode;
 use super::workload::Workload;
 use crate::bench::audit::Recording;
 use crate::bench::etcd::Etcd;
 use crate::cluster::{self, Process};
 use crate::drill::{eventually, name, text};
 use crate::progress::print_line;
+use crate::s3_proxy::Mode;
 use crate::{deploy, sh};
 
 /// Longer than the retries of the Restic engine's S3 client.

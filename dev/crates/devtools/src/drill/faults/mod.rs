@@ -3,11 +3,11 @@
 
 mod inject;
 mod invariants;
-mod proxy;
 mod repository;
 pub(super) mod soak;
 mod workload;
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -16,7 +16,6 @@ use clap::ValueEnum as _;
 use serde_json::Value;
 
 pub use self::inject::Fault;
-use self::proxy::{Mode, Proxy};
 use self::workload::Workload;
 use super::s3::S3;
 use super::site::Site;
@@ -25,6 +24,7 @@ use crate::bench::audit;
 use crate::cluster::Process;
 use crate::deploy;
 use crate::progress::print_line;
+use crate::s3_proxy::{Mode, Proxy};
 
 const CLUSTER: &str = "drill-faults";
 
@@ -68,8 +68,10 @@ impl<'a> Environment<'a> {
             proxy: Proxy::default(),
             audit,
         };
-        env.storage
-            .expose_through(&env.site, env.proxy.listen(env.storage.address)?)?;
+        env.storage.expose_through(
+            &env.site,
+            env.proxy.listen(Ipv4Addr::LOCALHOST, env.storage.address)?,
+        )?;
         env.install("installed")?;
         env.site.kubectl(
             "default",

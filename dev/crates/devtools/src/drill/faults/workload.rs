@@ -14,10 +14,10 @@ use holdfast_e2e::objects;
 use serde_json::{Value, json};
 
 use super::Environment;
-use super::proxy::Mode;
 use super::repository::{KOPIA, only_file};
 use crate::drill::{condition, eventually, items, name, s3, text};
 use crate::progress::print_line;
+use crate::s3_proxy::Mode;
 
 const ACTIVE: [&str; 2] = ["restic", KOPIA];
 pub const HELD: &str = "held";

@@ -1,8 +1,8 @@
-//! An HTTP proxy in front of the drill's S3 server that delays, breaks or rejects requests.
+//! An HTTP proxy in front of an S3 server that counts, delays, breaks or rejects requests.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -59,6 +59,8 @@ impl Request {
 struct State {
     mode: Mode,
     affected: BTreeSet<Request>,
+    latency: Duration,
+    count: u32,
 }
 
 /// A handle to a proxy that runs until the process exits.
@@ -66,9 +68,21 @@ struct State {
 pub struct Proxy(Arc<Mutex<State>>);
 
 impl Proxy {
-    /// Starts forwarding to `server` and returns the proxy's loopback address.
-    pub fn listen(&self, server: SocketAddr) -> io::Result<SocketAddr> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
+    /// A proxy that delays every request by `latency`.
+    pub fn with_latency(latency: Duration) -> Self {
+        let proxy = Self::default();
+        proxy.state().latency = latency;
+        proxy
+    }
+
+    /// The number of requests since the previous call.
+    pub fn take_count(&self) -> u32 {
+        std::mem::take(&mut self.state().count)
+    }
+
+    /// Starts forwarding from a free port of `host` to `server`, and returns the proxy's address.
+    pub fn listen(&self, host: Ipv4Addr, server: SocketAddr) -> io::Result<SocketAddr> {
+        let listener = TcpListener::bind((host, 0))?;
         let address = listener.local_addr()?;
         let proxy = self.clone();
         thread::spawn(move || {
@@ -81,10 +95,9 @@ impl Proxy {
     }
 
     pub fn set(&self, mode: Mode) {
-        *self.state() = State {
-            mode,
-            affected: BTreeSet::new(),
-        };
+        let mut state = self.state();
+        state.mode = mode;
+        state.affected.clear();
     }
 
     /// The requests that the current mode has delayed, broken or rejected.
@@ -98,6 +111,9 @@ impl Proxy {
 
     /// Waits while the request is stalled, and returns the mode that then applies to the request.
     fn admit(&self, request: &Request) -> Mode {
+        self.state().count += 1;
+        let latency = self.state().latency;
+        thread::sleep(latency);
         loop {
             let mut state = self.state();
             let applies = match state.mode {
