@@ -431,14 +431,18 @@ impl Repository for Connection {
         use crate::files::CONTEXT;
         let id = parse_id(CONTEXT, &snapshot.id)?;
         catch_panic(CONTEXT, || {
-            self.visit_files(id, visit).map_err(|e| failed(CONTEXT, &e))
+            self.storage
+                .with_cached_index(|| self.visit_files(id, visit))
+                .map_err(|e| failed(CONTEXT, &e))
         })
     }
 
     fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {
         use crate::files::CONTEXT;
         let blobs = catch_panic(CONTEXT, || {
-            reader::Blobs::open(self).map_err(|e| failed(CONTEXT, &e))
+            self.storage
+                .with_cached_index(|| reader::Blobs::open(self))
+                .map_err(|e| failed(CONTEXT, &e))
         })?;
         Ok(Box::new(blobs))
     }

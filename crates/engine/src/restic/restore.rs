@@ -15,7 +15,7 @@ use crate::restore::{
     whole_seconds,
 };
 use crate::selection::{Selectable, Selection, make_writable};
-use crate::{EngineError, ErrorClass, Repository};
+use crate::{EngineError, ErrorClass};
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
     Credentials, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
@@ -98,7 +98,8 @@ impl Connection {
         progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         let name = super::hex(id);
-        if self.list()?.find(&name).is_none() {
+        self.check_unique_id(CONTEXT)?;
+        if !matches!(self.read(id), Some(Ok(_))) {
             return Err(EngineError::not_restored(format!(
                 "there is no readable snapshot `{name}`"
             )));
