@@ -149,8 +149,6 @@ pub struct MaintenanceStatus {
     pub full: Option<RunStatus>,
     /// Last run requested with the `run-requested` annotation.
     pub manual_run: Option<ManualRun>,
-    /// Size of the repository after the last run, in bytes.
-    pub stored_bytes: Option<i64>,
     /// UID of the Job whose result was recorded last, so that none is counted twice.
     pub last_recorded_job_uid: Option<String>,
     /// Generation most recently observed by the operator.

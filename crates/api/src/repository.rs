@@ -386,6 +386,8 @@ pub struct RepositoryStatus {
     pub resolved_credential_version: Option<String>,
     /// Last observed size of the repository.
     pub storage_stats: Option<StorageStats>,
+    /// Space that the repository occupies in storage. Each maintenance run measures it.
+    pub stored_size: Option<StoredSize>,
     /// State of mass-deletion protection.
     pub deletion_protection: Option<DeletionProtectionStatus>,
     /// Status of repository scans.
@@ -424,6 +426,18 @@ pub enum RepositoryPhase {
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
+}
+
+/// Space that a repository occupies in storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StoredSize {
+    /// Bytes after compression and deduplication.
+    #[serde(default)]
+    pub bytes: i64,
+    /// Time of the measurement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured_at: Option<Timestamp>,
 }
 
 /// Last observed size of a repository.

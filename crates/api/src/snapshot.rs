@@ -97,6 +97,8 @@ pub struct SnapshotStatus {
     pub timing: Option<Timing>,
     /// Size and file counts of the backup.
     pub stats: Option<Stats>,
+    /// Progress of the backup. Set only while it runs.
+    pub progress: Option<BackupProgress>,
     /// Values formatted for `kubectl get`. Do not parse them.
     pub display: Option<DisplayValues>,
     /// Job that runs the backup.
@@ -189,6 +191,18 @@ pub struct Timing {
     pub end_time: Option<Timestamp>,
     /// Duration in seconds.
     pub duration_seconds: Option<i64>,
+}
+
+/// Progress of a running backup.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupProgress {
+    /// Bytes of the source that were read or found unchanged so far.
+    #[serde(default)]
+    pub bytes_processed: i64,
+    /// Size of the source when the backup started, in bytes, if known.
+    pub bytes_total: Option<i64>,
 }
 
 /// Size and file counts of a backup.

@@ -71,6 +71,9 @@ pub struct SnapshotStatusView {
     /// Sizes and file counts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stats: Option<Stats>,
+    /// Progress of the running backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Box<holdfast_api::snapshot::BackupProgress>>,
     /// Why the backup failed. Write-only: not cached.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RunFailure>,

@@ -255,7 +255,8 @@ pub trait Repository: Send {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError>;
 
-    /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`.
+    /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`. The backup of
+    /// a block volume also adds the volume's size to the total.
     fn track_backups(&mut self, _counter: ProgressCounter) {}
 
     /// Deletes snapshots, ignoring absent and duplicate ids. Confirm with [`Repository::list`]: success is not

@@ -122,13 +122,13 @@ impl ProgressCounter {
         }))
     }
 
-    /// Total bytes to restore; 0 while unknown.
+    /// Total bytes to process; 0 while unknown.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.0.total.load(Ordering::Relaxed)
     }
 
-    /// Bytes written.
+    /// Bytes processed so far.
     #[must_use]
     pub fn done(&self) -> u64 {
         self.0.done.load(Ordering::Relaxed)
@@ -152,7 +152,8 @@ impl ProgressCounter {
         Ok(())
     }
 
-    pub(crate) fn add_total(&self, bytes: u64) {
+    /// Adds to the total bytes to process.
+    pub fn add_total(&self, bytes: u64) {
         self.0.total.fetch_add(bytes, Ordering::Relaxed);
     }
 

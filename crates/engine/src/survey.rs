@@ -65,6 +65,8 @@ impl Owners {
 #[derive(Debug, Default)]
 pub struct Survey {
     pub owners: Owners,
+    /// The logical size of the files in bytes.
+    pub bytes: u64,
     pub savings: Savings,
 }
 
@@ -84,6 +86,7 @@ impl Survey {
                 .map(|path| Self::directory(&path, &rules, engine))
                 .collect();
             for (found, subdirectories) in scanned {
+                survey.bytes = survey.bytes.saturating_add(found.bytes);
                 survey.savings += found.savings;
                 for (owner, count) in found.owners.0 {
                     *survey.owners.0.entry(owner).or_default() += count;
@@ -108,6 +111,7 @@ impl Survey {
             if found.is_dir() {
                 subdirectories.push(path);
             } else {
+                survey.bytes = survey.bytes.saturating_add(found.len());
                 survey.savings += Savings::of(&path, &found, engine);
             }
         }

@@ -4,10 +4,12 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
+use crate::post::ResultsClient;
+use crate::progress::with_progress;
 use crate::run::{Failed, failure, log};
 use holdfast_core::restore::{FileAccess, Users};
 use holdfast_engine::survey::Survey;
-use holdfast_engine::{BackupRequest, Listing, Repository, SnapshotInfo, TAG_OMITTED};
+use holdfast_engine::{BackupRequest, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
 use holdfast_protocol::work::{BackupItem, EngineKind, short_id};
@@ -27,6 +29,7 @@ pub(crate) fn run(
     engine: EngineKind,
     cluster: &str,
     items: &[BackupItem],
+    client: Option<Result<ResultsClient, String>>,
 ) -> Result<OperationResult, Failed> {
     reject_duplicates(items)?;
     let mut known: BTreeMap<String, SnapshotInfo> = BTreeMap::new();
@@ -47,6 +50,7 @@ pub(crate) fn run(
             known.insert(uid, snapshot);
         }
     }
+    let counter = ProgressCounter::default();
     let mut taken = 0;
     let mut first = None;
     let mut todo = Vec::new();
@@ -59,21 +63,13 @@ pub(crate) fn run(
                 ));
                 report(&item.uid, info, false, number == 0, &mut taken, &mut first);
             }
-            None => todo.push((number, request(engine, cluster, item)?)),
+            None => todo.push((number, request(engine, cluster, item, &counter)?)),
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
     let mut sources = BTreeSet::from_iter(before.snapshots.iter().map(|s| s.source.clone()));
-    let counter = holdfast_engine::ProgressCounter::default();
     repository.track_backups(counter.clone());
-    let log_progress = || {
-        log(&format!(
-            "{}{}",
-            holdfast_protocol::BACKUP_PROGRESS_PREFIX,
-            counter.done()
-        ))
-    };
-    let done = crate::ticker::run(log_progress, || {
+    let done = with_progress(&counter, client, || {
         repository.back_up(&requests, &mut |index, info| {
             let Some((number, request)) = todo.get(index) else {
                 return;
@@ -173,8 +169,15 @@ fn restore_needs_root(tag: BackupMetadata) -> bool {
     users.choose(false).is_none()
 }
 
+/// Builds the engine's request, and adds the size of the source's files to the total of `counter`.
+///
 /// Fails if the source is half restored. A safety backup may be, because no restore selects it by time.
-fn request(engine: EngineKind, cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
+fn request(
+    engine: EngineKind,
+    cluster: &str,
+    item: &BackupItem,
+    counter: &ProgressCounter,
+) -> Result<BackupRequest, Failed> {
     let root = Path::new(&item.read_from);
     let mut tags = item.tags.clone();
     let metadata = BackupMetadata::from_tags(&tags);
@@ -183,6 +186,7 @@ fn request(engine: EngineKind, cluster: &str, item: &BackupItem) -> Result<Backu
     }
     if let Some(mut metadata) = metadata {
         let survey = Survey::of(root, item.options.ignore.as_deref().unwrap_or_default(), engine);
+        counter.add_total(survey.bytes);
         metadata.owners = survey.owners.most_common();
         metadata.unallocated = Some(survey.savings.holes);
         metadata.compressed = Some(survey.savings.compressed);
@@ -342,6 +346,7 @@ mod tests {
             EngineKind::Restic,
             "cluster",
             &[item("one"), item("two")],
+            None,
         ) else {
             panic!("a success");
         };

@@ -19,6 +19,7 @@ mod plan;
 mod post;
 mod preflight;
 mod privileged;
+mod progress;
 mod replicate;
 mod resolve;
 mod restore;
@@ -27,7 +28,6 @@ mod serve;
 mod settings;
 #[cfg(test)]
 mod test_support;
-mod ticker;
 mod unreadable;
 mod verify;
 

@@ -46,7 +46,8 @@ pub fn run(
         Lease::Yield => {
             let owner = recorded.map(|maintainer| maintainer.name).unwrap_or_default();
             log(&format!("skipping maintenance: the owner is {owner}"));
-            return Ok(OperationResult::NotOwner { owner });
+            let stored_bytes = repository.stored_bytes().ok();
+            return Ok(OperationResult::NotOwner { stored_bytes, owner });
         }
     }
     let reclaimed = repository.reclaim(effort, Some(&ownership.owner))?;

@@ -1,4 +1,4 @@
-//! HTTPS client that posts snapshot listings and restore progress from a Job to the operator.
+//! HTTPS client that posts snapshot listings and progress from a Job to the operator.
 //!
 //! It trusts only the CA and connects only to the address in the job spec, ignoring DNS, proxies and
 //! redirects. The token is re-read for every request, because the kubelet rotates it.
@@ -6,7 +6,7 @@
 use crate::run::log;
 use crate::settings::Settings;
 use holdfast_protocol::chunks;
-use holdfast_protocol::restore::{Progress, progress_path};
+use holdfast_protocol::progress::{Progress, progress_path};
 use holdfast_protocol::work::ResultsEndpoint;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -10,6 +10,7 @@ use crate::browse::tree;
 use crate::marker::Marker;
 use crate::post::ResultsClient;
 use crate::preflight::{self, Method};
+use crate::progress::with_progress;
 use crate::resolve::all_readable;
 use crate::run::{Failed, failure, failure_of, log};
 use crate::settings::Settings;
@@ -20,7 +21,7 @@ use holdfast_engine::{
 };
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
-    EXAMPLES_LIMIT, Existing, Progress, Rejection, RestoreItem, RestoreResult, Unrestored, example,
+    EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
 use holdfast_protocol::work::{EngineKind, ResultsEndpoint};
 use std::ffi::OsString;
@@ -411,39 +412,6 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
         return Err(rejected(Rejection::TargetNotEmpty, message));
     }
     Ok(Prepared { others, earlier })
-}
-
-/// Runs `work` while periodically logging and posting progress. Posting is best effort.
-fn with_progress<T>(
-    meter: &ProgressCounter,
-    client: Option<Result<ResultsClient, String>>,
-    work: impl FnOnce() -> T,
-) -> T {
-    let mut first_error = true;
-    let report = move || {
-        let progress = Progress {
-            bytes_done: meter.done(),
-            bytes_total: meter.total(),
-        };
-        log(&format!(
-            "restored {} of {}",
-            units::bytes(progress.bytes_done),
-            units::bytes(progress.bytes_total)
-        ));
-        let reported = match &client {
-            Some(Ok(client)) => client.post_progress(&progress),
-            Some(Err(why)) => Err(why.clone()),
-            None => Ok(()),
-        };
-        if let Err(why) = reported
-            && std::mem::take(&mut first_error)
-        {
-            log(&format!(
-                "cannot post progress to the operator ({why}); the restore continues"
-            ));
-        }
-    };
-    crate::ticker::run(report, work)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! Only a bootstrap without a recorded unique id may create a repository. Every other operation that opens
 //! the repository first checks its unique id.
 
+use crate::post::ResultsClient;
 use crate::settings::Settings;
 use crate::{
     access, backup, bootstrap, browse, delete, list, location, maintain, pin, replicate, resolve, restore,
@@ -238,7 +239,10 @@ fn dispatch(
         Operation::Probe => Ok(OperationResult::Probed {
             fingerprint: repository.fingerprint(),
         }),
-        Operation::Backup { items } => backup::run(repository, spec.repository.engine, &spec.cluster, items),
+        Operation::Backup { items } => {
+            let client = spec.results.as_ref().map(|to| ResultsClient::new(to, settings));
+            backup::run(repository, spec.repository.engine, &spec.cluster, items, client)
+        }
         Operation::DeleteBatch {
             members,
             kept,

@@ -14,6 +14,7 @@ pub mod browse;
 pub mod chunks;
 pub mod metadata;
 pub mod outcome;
+pub mod progress;
 pub mod replication;
 pub mod restore;
 pub mod result_codes;
@@ -76,5 +77,3 @@ pub const MESSAGE_LIMIT: usize = 3_500;
 
 /// Maximum job spec size in bytes. Delete batches are split to fit (`docs/design/deletion.md#batches`).
 pub const WORK_LIMIT: usize = 128 * 1024;
-/// Start of the log line in which a running backup reports the source bytes processed, for the kubectl plugin.
-pub const BACKUP_PROGRESS_PREFIX: &str = "bytes processed: ";

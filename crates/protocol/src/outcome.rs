@@ -191,7 +191,11 @@ pub enum OperationResult {
         set_by_operator: bool,
     },
     /// Maintenance was skipped because another client owns it.
+    #[serde(rename_all = "camelCase")]
     NotOwner {
+        /// Repository size in bytes, if readable.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stored_bytes: Option<u64>,
         /// The recorded owner.
         owner: String,
     },

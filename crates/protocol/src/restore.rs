@@ -268,22 +268,6 @@ impl Unrestored {
     }
 }
 
-/// Restore progress, posted periodically.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Progress {
-    /// Bytes written or already correct.
-    pub bytes_done: u64,
-    /// Total bytes to restore; 0 while unknown.
-    pub bytes_total: u64,
-}
-
-/// URL path for posting progress to the operator.
-#[must_use]
-pub fn progress_path(scan: &str) -> String {
-    format!("/v1/results/{scan}/progress")
-}
-
 /// Formats `path: attribute` in at most [`EXAMPLE_LENGTH`] characters.
 #[must_use]
 pub fn example(path: &str, attribute: &str) -> String {

@@ -1,9 +1,9 @@
-//! Holds the latest progress reported by each running restore Job.
+//! Holds the latest progress reported by each running backup or restore Job.
 //!
-//! Reports are accepted only for registered restores and from the restore's own namespace, which bounds
+//! Reports are accepted only for registered runs and from the namespace of the run's Job, which bounds
 //! memory use.
 
-use holdfast_protocol::restore::Progress;
+use holdfast_protocol::progress::Progress;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 
@@ -14,9 +14,9 @@ struct Run {
 
 /// Progress by run ID.
 #[derive(Default)]
-pub struct RestoreTracker(Mutex<HashMap<String, Run>>);
+pub struct ProgressTracker(Mutex<HashMap<String, Run>>);
 
-impl RestoreTracker {
+impl ProgressTracker {
     /// Registers a run. Idempotent.
     pub fn expect(&self, run: &str, namespace: &str) {
         let mut runs = self.runs();
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn accepts_only_registered_runs_from_their_namespace() {
-        let tracker = RestoreTracker::default();
+        let tracker = ProgressTracker::default();
         let report = Progress {
             bytes_done: 1,
             bytes_total: 2,

@@ -1,4 +1,4 @@
-//! HTTPS endpoints to which the operator's Jobs (movers) upload snapshot listings and restore progress.
+//! HTTPS endpoints to which the operator's Jobs (movers) upload snapshot listings and progress.
 //! Listings are too large for a pod's termination message, so they arrive here in chunks.
 //!
 //! A controller registers a scan before creating its Job. The leader accepts chunks only from the movers'
@@ -7,7 +7,7 @@
 //! discarded to make room for other namespaces.
 
 use super::leader::Leadership;
-use super::progress::RestoreTracker;
+use super::progress::ProgressTracker;
 use super::review::{Reviews, Verdict};
 use axum::body::{Body, to_bytes};
 use axum::extract::{Path, State};
@@ -17,7 +17,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_protocol::chunks::{Assembly, CHUNK_LIMIT, InvalidScan, ListedSnapshot};
-use holdfast_protocol::restore::Progress;
+use holdfast_protocol::progress::Progress;
 use parking_lot::{Mutex, MutexGuard};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -49,7 +49,7 @@ pub struct TooManyScans;
 pub struct Results(Arc<Inner>);
 
 struct Inner {
-    progress: RestoreTracker,
+    progress: ProgressTracker,
     reviews: Reviews,
     leadership: Leadership,
     other_accounts: Vec<String>,
@@ -115,7 +115,7 @@ impl Results {
     #[must_use]
     pub fn new(reviews: Reviews, leadership: Leadership, other_accounts: Vec<String>) -> Self {
         Self(Arc::new(Inner {
-            progress: RestoreTracker::default(),
+            progress: ProgressTracker::default(),
             reviews,
             leadership,
             other_accounts,
@@ -186,9 +186,9 @@ impl Results {
             .with_state(self.clone())
     }
 
-    /// The progress of running restores.
+    /// The progress of running backups and restores.
     #[must_use]
-    pub fn progress(&self) -> &RestoreTracker {
+    pub fn progress(&self) -> &ProgressTracker {
         &self.0.progress
     }
 

@@ -7,14 +7,15 @@ use holdfast_api::{Restore, Snapshot, conditions};
 use holdfast_core::reasons::{Reason, Severity};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::{LogParams, PostParams};
+use kube::api::PostParams;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::client::MANAGER;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects::{self, Object};
+use crate::client::progress::Progress;
 use crate::client::text::printable;
-use crate::client::{MANAGER, pods, snapshots};
 
 /// An object that runs once.
 pub trait Run: Object + Serialize {
@@ -25,10 +26,8 @@ pub trait Run: Object + Serialize {
     fn conditions(&self) -> &[Condition];
     /// Whether the run succeeded; `None` until it ends.
     fn outcome(&self) -> Option<bool>;
-    /// Bytes done and, if known, in total.
-    async fn progress(&self, connection: &Connection) -> Option<(i64, Option<i64>)>;
-    /// An estimate of the total bytes, for a run that does not report the total.
-    async fn estimate(&self, _connection: &Connection) -> Option<i64> {
+    /// The bytes processed so far; `None` until the run's mover reports them.
+    fn progress(&self) -> Option<Progress> {
         None
     }
 }
@@ -58,51 +57,9 @@ impl Run for Snapshot {
         }
     }
 
-    /// Read from the Job's log, so that unattended backups cause no status updates.
-    async fn progress(&self, connection: &Connection) -> Option<(i64, Option<i64>)> {
-        let central = self.status.as_ref()?.job.as_ref()?.namespace.as_deref();
-        let pod = pods::newest_pod(
-            connection,
-            central.or(self.metadata.namespace.as_deref()),
-            &[self.uid()?],
-        )
-        .await
-        .ok()??;
-        let params = LogParams {
-            tail_lines: Some(1),
-            ..LogParams::default()
-        };
-        let mut last = String::new();
-        pods::read_log(connection, &pod, params, |line| {
-            last.push_str(line);
-            Ok(())
-        })
-        .await
-        .ok()?;
-        Some((
-            last.trim()
-                .strip_prefix(holdfast_protocol::BACKUP_PROGRESS_PREFIX)?
-                .parse()
-                .ok()?,
-            None,
-        ))
-    }
-
-    /// The size of the PVC's previous backup.
-    async fn estimate(&self, connection: &Connection) -> Option<i64> {
-        let mut all = objects::list::<Self>(connection, self.metadata.namespace.as_deref(), None)
-            .await
-            .ok()?;
-        all.retain(|other| {
-            snapshots::is_restore_point(other) && snapshots::pvc(other) == snapshots::pvc(self)
-        });
-        Some(
-            all.into_iter()
-                .max_by_key(snapshots::started)?
-                .status?
-                .stats?
-                .size_bytes,
-        )
+    fn progress(&self) -> Option<Progress> {
+        let progress = self.status.as_ref()?.progress.as_ref()?;
+        Progress::new(progress.bytes_processed, progress.bytes_total)
     }
 }
 
@@ -123,9 +80,9 @@ impl Run for Restore {
         }
     }
 
-    async fn progress(&self, _: &Connection) -> Option<(i64, Option<i64>)> {
+    fn progress(&self) -> Option<Progress> {
         let progress = self.status.as_ref()?.progress.as_ref()?;
-        Some((progress.bytes_restored, progress.bytes_total))
+        Progress::new(progress.bytes_restored, progress.bytes_total)
     }
 }
 

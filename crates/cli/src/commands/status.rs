@@ -5,20 +5,24 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use holdfast_api::repository::StoredSize;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
+use kube::api::DynamicObject;
 use serde::Serialize;
 
 use crate::client::connect::Connection;
 use crate::client::diagnosis::{Finding, checks};
 use crate::client::inventory::{Inventory, conditions_of};
 use crate::client::objects::Scope;
+use crate::client::progress::Running;
 use crate::client::quota::Limit;
 use crate::client::recovery::missing::MissingPvc;
 use crate::client::snapshots;
+use crate::client::stored_size::Growth;
 use crate::client::text::printable;
 use crate::terminal::findings::{count, headline};
 use crate::terminal::output::{self, Output, cell, table};
@@ -43,6 +47,7 @@ pub struct Args {
 #[serde(rename_all = "camelCase")]
 struct Report {
     repositories: Vec<RepositoryRow>,
+    running: Vec<Running>,
     policies: Vec<PolicyRow>,
     quotas: Vec<Limit>,
     uncovered_pvcs: Vec<String>,
@@ -62,6 +67,34 @@ struct RepositoryRow {
     deletions_held: bool,
     /// Number of snapshots in the recycle bin.
     binned: i64,
+    /// The estimated bytes in storage now.
+    stored_bytes: Option<i64>,
+    /// The measurement on which `stored_bytes` is based.
+    measured: Option<StoredSize>,
+}
+
+impl RepositoryRow {
+    fn new(kind: &str, object: &DynamicObject, growth: &Growth) -> Self {
+        let status = &object.data["status"];
+        let list = conditions_of(object);
+        let measured = serde_json::from_value(status["storedSize"].clone()).ok();
+        let unique_id = status["uniqueId"].as_str().unwrap_or_default();
+        Self {
+            kind: kind.to_owned(),
+            namespace: object.namespace(),
+            name: object.name_any(),
+            state: state(&list),
+            backend: status["backend"].as_str().map(str::to_owned),
+            deletions_held: [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD]
+                .into_iter()
+                .any(|kind| conditions::is_true(&list, kind)),
+            binned: status["deletionProtection"]["bin"]["snapshots"]
+                .as_i64()
+                .unwrap_or(0),
+            stored_bytes: measured.map(|size| growth.estimate(unique_id, size)),
+            measured,
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -97,6 +130,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let all = args.scope.all_namespaces;
     let wide = args.output == Output::Wide;
     let mut sections = report.tables(all, wide, now);
+    if !report.running.is_empty() {
+        sections.push(running_table(&report.running, all, now));
+    }
     if report.policies.is_empty() {
         sections.push(format!(
             "There is no SnapshotPolicy {}.\n",
@@ -124,21 +160,12 @@ impl Report {
             .objects
             .iter()
             .filter(|(kind, _)| kind.name.contains("Repository"));
-        let repositories = repositories.map(|(kind, object)| RepositoryRow {
-            kind: kind.name.clone(),
-            namespace: object.namespace(),
-            name: object.name_any(),
-            state: state(&conditions_of(object)),
-            backend: object.data["status"]["backend"].as_str().map(str::to_owned),
-            deletions_held: [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD]
-                .into_iter()
-                .any(|kind| conditions::is_true(&conditions_of(object), kind)),
-            binned: object.data["status"]["deletionProtection"]["bin"]["snapshots"]
-                .as_i64()
-                .unwrap_or(0),
-        });
+        let backups = inventory.typed::<Snapshot>();
+        let growth = Growth::new(&backups, &inventory.typed());
+        let repositories = repositories.map(|(kind, object)| RepositoryRow::new(&kind.name, object, &growth));
+        let running = Running::list(&backups, &inventory.typed());
         let mut history: BTreeMap<_, Vec<Snapshot>> = BTreeMap::new();
-        for snapshot in inventory.typed::<Snapshot>() {
+        for snapshot in backups {
             let key = (
                 snapshot.namespace(),
                 snapshots::policy(&snapshot).map(str::to_owned),
@@ -158,6 +185,7 @@ impl Report {
             });
         Self {
             repositories: repositories.collect(),
+            running,
             policies: policies.collect(),
             quotas: inventory.limits(),
             uncovered_pvcs: inventory.uncovered_pvcs(),
@@ -177,6 +205,7 @@ impl Report {
                     row.kind.clone(),
                     cell(row.backend.as_ref()),
                     row.state.clone(),
+                    cell(row.stored_bytes.map(bytes)),
                     row.binned.to_string(),
                 ]
             });
@@ -187,6 +216,7 @@ impl Report {
                     ("KIND", true),
                     ("BACKEND", true),
                     ("STATUS", true),
+                    ("STORED", true),
                     ("IN BIN", self.repositories.iter().any(|row| row.binned > 0)),
                 ],
                 rows,
@@ -275,6 +305,26 @@ impl Report {
         lines.extend(self.notes.iter().cloned());
         lines.join("\n") + "\n"
     }
+}
+
+fn running_table(running: &[Running], all: bool, now: Timestamp) -> String {
+    let columns = [
+        ("NAMESPACE", all),
+        ("RUNNING", true),
+        ("PVC", true),
+        ("STARTED", true),
+        ("PROGRESS", true),
+    ];
+    let rows = running.iter().map(|run| {
+        [
+            cell(run.namespace.as_ref()),
+            run.object.clone(),
+            cell(run.pvc.as_ref()),
+            cell(run.started.map(|time| ago(time, now))),
+            cell(run.progress),
+        ]
+    });
+    table(columns, rows)
 }
 
 /// `Ready`, or the hold or failure that needs attention.

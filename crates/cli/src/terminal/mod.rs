@@ -4,6 +4,7 @@ pub mod backup;
 pub mod findings;
 pub mod interrupt;
 pub mod output;
+pub mod progress;
 pub mod prompt;
 pub mod quota;
 pub mod restore_check;

@@ -1,13 +1,10 @@
-//! The flags, progress display and report of the commands that create an object and wait for it.
-//!
-//! Progress goes to stderr: a bar on a terminal, and otherwise one line per change.
+//! The flags and report of the commands that create an object and wait for it.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_api::{conditions, names};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -18,6 +15,7 @@ use crate::client::objects;
 use crate::client::runs::{Run, create, message, needs_quota, title, validate};
 use crate::client::text::printable;
 use crate::terminal::output::{self, Output, print};
+use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::transcript;
 
 /// Consecutive failed polls, one per second, after which waiting stops.
@@ -199,15 +197,8 @@ pub async fn wait_unless<K: Run>(
     let title = title(&object);
     let namespace = object.namespace();
     let api = scoped::<K>(connection, namespace.as_deref());
-    let bar = ProgressBar::new_spinner()
-        .with_prefix(title.clone())
-        .with_finish(ProgressFinish::AndClear);
-    bar.set_style(ProgressStyle::with_template(
-        "{spinner} {prefix} {elapsed}\n  {msg}",
-    )?);
-    bar.enable_steady_tick(Duration::from_millis(120));
+    let mut display = ProgressDisplay::new(title.clone(), verbose);
     let mut errors = 0;
-    let mut estimate = None;
     loop {
         transcript::update(|transcript| transcript.needs_quota = needs_quota(&object));
         if object.outcome().is_some() || gives_up(&object) {
@@ -217,19 +208,7 @@ pub async fn wait_unless<K: Run>(
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             bail!(TimedOut { title, message });
         }
-        if verbose && bar.is_hidden() && bar.message() != message {
-            eprintln!("{title}: {message}");
-        }
-        transcript::record(format!("{title}: {message}"));
-        bar.set_message(message);
-        if !bar.is_hidden()
-            && let Some((done, total)) = object.progress(connection).await
-        {
-            if estimate.is_none() {
-                estimate = Some(object.estimate(connection).await);
-            }
-            show_bytes(&bar, done, total, estimate.flatten())?;
-        }
+        display.show(message, object.progress())?;
         objects::changed(&api, &object, Duration::from_secs(1)).await;
         match api.get_opt(&object.name_any()).await {
             Ok(found) => {
@@ -246,104 +225,6 @@ pub async fn wait_unless<K: Run>(
                     error,
                 ));
             }
-        }
-    }
-}
-
-fn show_bytes(bar: &ProgressBar, done: i64, total: Option<i64>, estimate: Option<i64>) -> Result<()> {
-    let (length, template) = match (total, estimate) {
-        (Some(total), _) => (
-            total,
-            "{prefix} {bar:24} {bytes} of {total_bytes}, {elapsed}\n  {msg}",
-        ),
-        // Allow for some growth, and for kopia rounding its counts.
-        (None, Some(estimate)) if done - done / 10 <= estimate => (
-            estimate,
-            "{prefix} {bar:24} {bytes} of about {total_bytes}, {elapsed}\n  {msg}",
-        ),
-        (None, _) => (done, "{spinner} {prefix} {bytes}, {elapsed}\n  {msg}"),
-    };
-    bar.set_style(ProgressStyle::with_template(template)?);
-    bar.set_length(length.unsigned_abs());
-    bar.set_position(done.unsigned_abs());
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io;
-    use std::sync::{Arc, Mutex};
-
-    use indicatif::{ProgressDrawTarget, TermLike};
-
-    use super::*;
-
-    /// A terminal that records the text written to it.
-    #[derive(Debug, Clone, Default)]
-    struct Screen(Arc<Mutex<String>>);
-
-    impl TermLike for Screen {
-        fn width(&self) -> u16 {
-            100
-        }
-        fn write_str(&self, text: &str) -> io::Result<()> {
-            self.0.lock().unwrap().push_str(text);
-            Ok(())
-        }
-        fn write_line(&self, text: &str) -> io::Result<()> {
-            self.write_str(&format!("{text}\n"))
-        }
-        fn move_cursor_up(&self, _: usize) -> io::Result<()> {
-            Ok(())
-        }
-        fn move_cursor_down(&self, _: usize) -> io::Result<()> {
-            Ok(())
-        }
-        fn move_cursor_left(&self, _: usize) -> io::Result<()> {
-            Ok(())
-        }
-        fn move_cursor_right(&self, _: usize) -> io::Result<()> {
-            Ok(())
-        }
-        fn clear_line(&self) -> io::Result<()> {
-            Ok(())
-        }
-        fn flush(&self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    #[test]
-    fn progress_bar_shows_the_total_or_a_plausible_estimate() {
-        const MIB: i64 = 1 << 20;
-        // The bar has 24 cells.
-        for (done, total, estimate, filled, text) in [
-            (MIB, Some(4 * MIB), Some(MIB), 6, " 1.00 MiB of 4.00 MiB, "),
-            (MIB, None, Some(2 * MIB), 12, " 1.00 MiB of about 2.00 MiB, "),
-            (
-                21 * MIB,
-                None,
-                Some(20 * MIB),
-                24,
-                " 21.00 MiB of about 20.00 MiB, ",
-            ),
-            (3 * MIB, None, Some(2 * MIB), 0, " snapshot/x 3.00 MiB, "),
-            (MIB, None, None, 0, " snapshot/x 1.00 MiB, "),
-        ] {
-            let screen = Screen::default();
-            let target = ProgressDrawTarget::term_like(Box::new(screen.clone()));
-            let bar = ProgressBar::with_draw_target(None, target)
-                .with_prefix("snapshot/x")
-                .with_message("Job x is running.");
-            show_bytes(&bar, done, total, estimate).unwrap();
-            screen.0.lock().unwrap().clear();
-            bar.force_draw();
-            let drawn = screen.0.lock().unwrap().clone();
-            assert!(
-                drawn.contains(text) && drawn.contains("Job x is running."),
-                "{drawn}"
-            );
-            assert_eq!(drawn.matches('█').count(), filled, "{drawn}");
         }
     }
 }

@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use crate::client::progress::Progress;
+
 /// Maximum lines of a transcript. The oldest are dropped.
 const MAX_LINES: usize = 100;
 
@@ -15,6 +17,8 @@ pub struct Transcript {
     pub warnings: Vec<String>,
     /// Whether a backup limit blocked the object that the command last waited for.
     pub needs_quota: bool,
+    /// The progress of the backup or restore that the command is waiting for.
+    pub progress: Option<Progress>,
     /// The Snapshot that undoes a rollback.
     pub undo_snapshot: Option<String>,
 }

@@ -17,6 +17,9 @@ impl Connection {
         let context = "the backup failed".to_owned();
         let device = Device::source(request)?;
         let size = device.size();
+        if let Some(counter) = &self.backup_progress {
+            counter.add_total(size);
+        }
         let result = self.stream_device(&context, request, device)?;
         let created = self.created_snapshot(&context, request, &result)?;
         let stored = super::output::parse::<super::Manifest>(&context, &result.stdout)?.size_bytes();

@@ -504,7 +504,7 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
         "--json",
         "--no-send-snapshot-report",
         "--force-disable-actions",
-        // By default kopia walks the source twice, to estimate a total that Holdfast does not report.
+        // By default kopia walks the source twice, to estimate a total that Holdfast already knows.
         "--progress-estimation-type=rough",
     ];
     arguments.extend(fixed.map(Into::into));

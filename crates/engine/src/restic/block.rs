@@ -26,6 +26,7 @@ impl Connection {
         request: &BackupRequest,
     ) -> Result<SnapshotFile, EngineError> {
         let device = Device::source(request)?;
+        self.backup_progress.add_total(device.size());
         let snapshot = convert::snapshot_file(request, Timestamp::now())?;
         let index = self.with_fixed_chunks(writer).map_err(|e| failed(CONTEXT, &e))?;
         let root = PathBuf::from(&request.source.path);

@@ -1,8 +1,8 @@
 //! Carries out one step of a Snapshot's backup: updates the status, and starts or monitors the Job.
 
 use super::decide::BackupStep;
-use super::hooks;
 use super::observe::BackupInputs;
+use super::{hooks, progress};
 use crate::cache::keys;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
@@ -325,6 +325,7 @@ async fn start(
     mover.configure(policy.mover.as_ref(), failure_policy, DEFAULT_DEADLINE_SECONDS);
     mover.overrides.clone_from(&policy.mover);
     mover.apply_inherited(&settings);
+    mover.report_to_operator(ctx, view.uid());
 
     mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
     mover.project_credentials = inputs.project_credentials;
@@ -387,7 +388,7 @@ fn set_running(
     list.set_state(State::Reconciling, Reason::Running, &message);
 }
 
-/// Keeps the credentials of an unfinished Job current and reports why its pod has not started.
+/// Keeps the credentials of an unfinished Job current, and reports its progress or why its pod has not started.
 async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let key = job.job.key();
     let suspended = job.job.is_suspended_for_batch();
@@ -395,13 +396,13 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         backups::clear_stale_suspension(ctx, &job.job).await?;
     }
     let projection = backup::credential_consumer(ctx, view).sync(ctx, &job.job).await?;
-    let mut progress = None;
+    let mut state = None;
     if suspended {
         let message = format!(
             "Job {key} is suspended because a delete Job needs exclusive access to the repository. \
              It resumes when that Job finishes."
         );
-        progress = Some((Reason::RepositoryBusy, message));
+        state = Some((Reason::RepositoryBusy, message));
     } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
         if Source::has_moved(ctx, view, &job.job).await? {
             tracing::info!(job = %key, "the source volume moved to another node; re-creating the Job");
@@ -419,11 +420,13 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             Progress::Running if job.is_slow_to_start(now) => Reason::PodNotStarted,
             Progress::Running | Progress::Finished => Reason::Running,
         };
-        progress = Some((reason, job.progress_message()));
+        state = Some((reason, job.progress_message()));
     }
-    update_conditions(ctx, view, now, |list| {
+    update(ctx, view, |status| {
+        progress::record(ctx, view, job, status);
+        let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         if Source::is_staged(view) {
-            backup::set_staged(list);
+            backup::set_staged(&mut list);
         }
         match projection {
             Some(Projection::Current) => {
@@ -436,12 +439,12 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             }
             None => {}
         }
-        if let Some((reason, message)) = progress {
+        if let Some((reason, message)) = state {
             list.set_state(State::Reconciling, reason, &message);
         }
     })
     .await?;
-    Ok(Next::After(Duration::from_secs(20)))
+    Ok(Next::After(progress::interval(job, now)))
 }
 
 /// A safety backup must hold everything that its rollback can delete, which is all but these directories.

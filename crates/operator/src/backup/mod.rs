@@ -8,6 +8,7 @@ mod decide;
 pub mod exec;
 pub mod hooks;
 mod observe;
+mod progress;
 mod quota;
 mod split;
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::repository_state::scan::{self, ScanRequest};
 use crate::repository_state::{access, status};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
-use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats};
+use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats, StoredSize};
 use holdfast_core::repository::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{KopiaFormat, Operation};
@@ -185,6 +185,12 @@ async fn record_connection(
         object_lock::record(status, view, connection.protected_until);
         report::expiring(status, connection.expiring.as_ref(), generation, now);
         report::parameters(status, connection.parameters_error.as_deref(), generation, now);
+        if connection.created {
+            status.stored_size = Some(StoredSize {
+                bytes: 0,
+                measured_at: Some(now),
+            });
+        }
         status.storage_stats = Some(StorageStats {
             index_blob_count: connection.index_blobs,
             snapshot_count: i64::try_from(snapshots).ok(),

@@ -5,7 +5,7 @@ use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use holdfast_api::conditions::{self, PINNED, VANISHED};
 use holdfast_api::diff;
-use holdfast_api::snapshot::{DisplayValues, PinStatus};
+use holdfast_api::snapshot::{DisplayValues, PinStatus, SnapshotPhase};
 use holdfast_core::pins::{PinReason, Seen};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
@@ -20,6 +20,9 @@ pub async fn update(
     let before = view.status.clone().unwrap_or_default();
     let mut status = before.clone();
     change(&mut status);
+    if status.phase != Some(SnapshotPhase::Running) {
+        status.progress = None;
+    }
     if let Some(mut patch) = diff::merge_patch(&before, &status) {
         // The cache does not hold `status.display`, so it is written with the fields that it is derived from.
         if display(&before) != display(&status) {

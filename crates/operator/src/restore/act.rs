@@ -388,10 +388,9 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
             status.progress.get_or_insert_default();
         }
         if let Some(progress) = ctx.results.progress().of(&id) {
-            let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
             status.progress = Some(RestoreProgress {
-                bytes_restored: signed(progress.bytes_done),
-                bytes_total: (progress.bytes_total > 0).then(|| signed(progress.bytes_total)),
+                bytes_restored: progress.done(),
+                bytes_total: progress.total(),
                 files_restored: 0,
             });
         }

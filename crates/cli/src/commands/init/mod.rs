@@ -89,10 +89,6 @@ impl Run for Repository {
         }
         (self.spec.suspend || runs::obstacle(self.conditions()).is_some()).then_some(false)
     }
-
-    async fn progress(&self, _: &Connection) -> Option<(i64, Option<i64>)> {
-        None
-    }
 }
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {

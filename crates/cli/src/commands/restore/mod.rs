@@ -2,7 +2,7 @@
 //!
 //! Writing to a PVC that has data always needs confirmation. If the PVC appears after the check, the Restore fails.
 
-mod all;
+pub mod all;
 mod existing;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};

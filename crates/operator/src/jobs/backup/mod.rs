@@ -76,6 +76,7 @@ pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consume
 
 /// Releases the projected Secret and the source of a backup that has finished or cannot start.
 pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    ctx.results.progress().forget(view.uid());
     let owner = Owner::of(view);
     let name = job_name(&view.key().name);
     ProjectedSecret::new(&owner, &name).delete(ctx).await?;

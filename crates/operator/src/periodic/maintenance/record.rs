@@ -6,7 +6,9 @@ use crate::context::{Context, Error};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use crate::metrics::{MaintenanceMode, MaintenanceResult};
 use crate::periodic::driver::handled_request;
+use crate::repository_state::status::update_latest;
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
+use holdfast_api::repository::StoredSize;
 use holdfast_api::{Maintenance, conditions, names};
 use holdfast_core::periodic::maintenance::Effort;
 use holdfast_core::reasons::Reason;
@@ -22,8 +24,6 @@ pub enum RunResult {
         freed: u64,
         /// Bytes that a later run will free.
         marked: u64,
-        /// Total bytes in storage.
-        stored: Option<u64>,
         /// The maintenance owner recorded in the repository.
         owner: Option<String>,
     },
@@ -53,16 +53,15 @@ fn parse_result(job: &MoverJob) -> RunResult {
             OperationResult::Maintained {
                 freed_bytes,
                 marked_bytes,
-                stored_bytes,
+                stored_bytes: _, // Read by `record_size`.
                 owner,
             },
         ) => RunResult::Succeeded {
             freed: freed_bytes,
             marked: marked_bytes,
-            stored: stored_bytes,
             owner,
         },
-        (None, OperationResult::NotOwner { owner }) => RunResult::NotOwner(owner),
+        (None, OperationResult::NotOwner { owner, .. }) => RunResult::NotOwner(owner),
         (None, _) => failed(UNEXPECTED_RESULT.to_owned()),
     }
 }
@@ -131,17 +130,11 @@ pub fn apply(
         });
     }
     match run_result {
-        RunResult::Succeeded {
-            freed,
-            marked,
-            stored,
-            owner,
-        } => {
+        RunResult::Succeeded { freed, marked, owner } => {
             let run = run_mut(status, parameters.effort);
             run.last_run_at = Some(now);
             run.last_content_reclaimed_bytes = Some(bytes(*freed));
             run.pending_reclaim_bytes = Some(bytes(*marked));
-            status.stored_bytes = stored.map(bytes).or(status.stored_bytes);
             let since = status.ownership.as_ref();
             let since = since
                 .filter(|o| Some(&o.owner) == owner.as_ref())
@@ -192,9 +185,7 @@ pub async fn record(
     let parameters = RunParameters::of(job);
     let run_result = parse_result(job);
     let (reason, message, owned) = match &run_result {
-        RunResult::Succeeded {
-            freed, marked, owner, ..
-        } => {
+        RunResult::Succeeded { freed, marked, owner } => {
             let message = format!(
                 "The last {} run freed {} and marked {} for later removal.",
                 parameters.effort.as_str(),
@@ -224,6 +215,7 @@ pub async fn record(
         Some(false) => list.set(conditions::LEASE_OWNED, false, reason, &message),
         None => {}
     }
+    record_size(ctx, repository, job).await?;
     report::write(ctx, maintenance, status, reason, &message).await?;
     if let Some(repository) = repository {
         record_metrics(ctx, repository, &parameters, &run_result);
@@ -240,6 +232,27 @@ pub async fn record(
     };
     if let Some(action) = event_action {
         ctx.events.warn(maintenance, reason, &message, action).await;
+    }
+    Ok(())
+}
+
+/// Sets the repository's `status.storedSize`, if the Job measured it.
+async fn record_size(
+    ctx: &Context,
+    repository: Option<&RepositoryView>,
+    job: &MoverJob,
+) -> Result<(), Error> {
+    if let Some(repository) = repository
+        && let Ok(outcome) = job.output.outcome()
+        && let OperationResult::Maintained { stored_bytes, .. }
+        | OperationResult::NotOwner { stored_bytes, .. } = outcome.result
+        && let Some(bytes) = stored_bytes.and_then(|bytes| i64::try_from(bytes).ok())
+    {
+        let size = StoredSize {
+            bytes,
+            measured_at: Some(ctx.clock.now()),
+        };
+        update_latest(ctx, repository, |status| status.stored_size = Some(size)).await?;
     }
     Ok(())
 }

@@ -21,7 +21,6 @@ fn succeeded(owner: Option<&str>) -> RunResult {
     RunResult::Succeeded {
         freed: 10,
         marked: 20,
-        stored: Some(30),
         owner: owner.map(str::to_owned),
     }
 }
@@ -39,7 +38,7 @@ fn full_run_includes_quick_run_but_not_the_reverse() {
     assert_eq!((quick.last_run_at, full.last_run_at), (None, Some(t(1_000))));
     assert_eq!(full.last_content_reclaimed_bytes, Some(10));
     assert_eq!(full.pending_reclaim_bytes, Some(20));
-    assert_eq!((status.stored_bytes, status.ownership), (Some(30), None));
+    assert_eq!(status.ownership, None);
 
     let mut status = MaintenanceStatus::default();
     apply(

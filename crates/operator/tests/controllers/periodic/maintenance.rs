@@ -111,6 +111,8 @@ async fn delete_job_waits_for_maintenance() {
     let full = &object["status"]["full"];
     assert_eq!(full["lastContentReclaimedBytes"], 7);
     assert_eq!(full["pendingReclaimBytes"], 9);
+    let repository = fixture.server.get(&crate::fixture::repository_path()).unwrap();
+    assert_eq!(repository["status"]["storedSize"]["bytes"], 100);
     assert_eq!(object["status"]["manualRun"]["succeeded"], true);
     assert_eq!(ready(&fixture), ("True".into(), "Scheduled".into()));
     let text = fixture.ctx.metrics.runtime.text();

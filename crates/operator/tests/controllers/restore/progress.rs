@@ -4,7 +4,7 @@ use crate::fixture::JOBS;
 use crate::jobs::projection::{projection_fixture, restores, restoring};
 use crate::jobs::projection_faults::found;
 use holdfast_operator::context::Endpoint;
-use holdfast_protocol::restore::Progress;
+use holdfast_protocol::progress::Progress;
 use serde_json::{Value, json};
 
 #[tokio::test]

@@ -102,7 +102,12 @@ async fn full_maintenance_marks_unused_data() -> Result<()> {
     // The random file is marked now and reclaimed after the engine's safety period.
     assert!(full.pending_reclaim_bytes > Some(15_000), "{full:?}");
     assert_eq!(full.last_content_reclaimed_bytes, Some(0), "{full:?}");
-    assert!(status.stored_bytes > Some(0));
+    let size = scenario
+        .repository_ready()
+        .await?
+        .status
+        .and_then(|status| status.stored_size);
+    assert!(size.is_some_and(|size| size.bytes > 15_000), "{size:?}");
     scenario.end().await
 }
 

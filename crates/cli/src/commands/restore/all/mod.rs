@@ -3,7 +3,7 @@
 //! The command keeps no state. It only creates PVCs, and a Restore that fails leaves none, so it can be repeated.
 
 mod next_steps;
-mod plan;
+pub mod plan;
 
 use std::time::Instant;
 

@@ -14,6 +14,17 @@ use crate::client::text::printable;
 use crate::terminal::output::{cell, table};
 use crate::terminal::style::bytes;
 
+/// The headings of the plan's table.
+const COLUMNS: [&str; 7] = [
+    "PVC",
+    "ACTION",
+    "BACKUP",
+    "STARTED",
+    "SIZE",
+    "CAPACITY",
+    "STORAGECLASS",
+];
+
 /// What happens to one PVC.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Action<'a> {
@@ -85,19 +96,13 @@ impl<'a> RecoveryPlan<'a> {
 
     /// A table of the steps, and the remarks on them. `class` replaces the recorded StorageClasses.
     pub fn describe(&self, namespace: &str, class: Option<&str>) -> String {
-        let columns = [
-            "PVC",
-            "ACTION",
-            "BACKUP",
-            "STARTED",
-            "SIZE",
-            "CAPACITY",
-            "STORAGECLASS",
-        ];
-        let mut text = table(
-            columns.map(|heading| (heading, true)),
-            self.steps.iter().map(|step| step.row(class)),
-        );
+        let rows = self.steps.iter().map(|step| step.row(class));
+        table(COLUMNS.map(|heading| (heading, true)), rows) + &self.remarks(namespace)
+    }
+
+    /// What the user should know about the steps before confirming, one remark per line.
+    pub fn remarks(&self, namespace: &str) -> String {
+        let mut text = String::new();
         for step in self.candidates() {
             for remark in step.choice.remarks() {
                 text.push_str(&format!("{}: {}\n", step.choice.pvc, printable(&remark)));
@@ -150,7 +155,8 @@ impl<'a> RecoveryPlan<'a> {
 }
 
 impl RecoveryStep<'_> {
-    fn row(&self, class: Option<&str>) -> [String; 7] {
+    /// The cells of this step: PVC, action, backup, its start and size, and the capacity and StorageClass of the PVC.
+    pub fn row(&self, class: Option<&str>) -> [String; 7] {
         let snapshot = self.choice.snapshot;
         let (action, backup) = match self.action {
             Action::Restore => ("restore".to_owned(), Some(snapshot)),

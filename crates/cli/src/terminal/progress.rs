@@ -1,0 +1,158 @@
+//! Shows the state of an object that a command waits for. Standard error gets a bar if it is a terminal, and otherwise
+//! occasional lines. The web console reads the same state from the transcript.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+use crate::client::progress::Progress;
+use crate::terminal::transcript;
+
+/// Minimum time between two lines of progress in a log.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The display of one object's state. Dropping it erases the bar.
+pub struct ProgressDisplay {
+    bar: ProgressBar,
+    verbose: bool,
+    /// The last progress that was printed as a line, and when.
+    logged: Option<(Progress, Instant)>,
+}
+
+impl ProgressDisplay {
+    /// Creates the display of the object `title`. With `verbose`, a log gets each new message besides the progress.
+    pub fn new(title: String, verbose: bool) -> Self {
+        let bar = ProgressBar::new_spinner()
+            .with_prefix(title)
+            .with_finish(ProgressFinish::AndClear);
+        bar.enable_steady_tick(Duration::from_millis(120));
+        Self {
+            bar,
+            verbose,
+            logged: None,
+        }
+    }
+
+    /// Shows the object's current status message and progress.
+    pub fn show(&mut self, message: String, progress: Option<Progress>) -> Result<()> {
+        let title = self.bar.prefix();
+        transcript::record(format!("{title}: {message}"));
+        transcript::update(|transcript| transcript.progress = progress);
+        if self.bar.is_hidden() {
+            if self.verbose && self.bar.message() != message {
+                eprintln!("{title}: {message}");
+            }
+            if let Some(progress) = progress.filter(|new| self.is_line_due(*new, Instant::now())) {
+                eprintln!("{title}: Processed {progress}.");
+                self.logged = Some((progress, Instant::now()));
+            }
+        }
+        let amount = match progress {
+            Some(progress) if let Some(total) = progress.bytes_total => {
+                self.bar.set_length(total);
+                self.bar.set_position(progress.bytes_done);
+                format!("\n  {{bar:24}} {progress}")
+            }
+            Some(progress) => format!("\n  {progress}"),
+            None => String::new(),
+        };
+        let template = format!("{{spinner}} {{prefix}} {{elapsed}}\n  {{msg}}{amount}");
+        self.bar.set_style(ProgressStyle::with_template(&template)?);
+        self.bar.set_message(message);
+        Ok(())
+    }
+
+    fn is_line_due(&self, progress: Progress, now: Instant) -> bool {
+        self.logged
+            .is_none_or(|(last, at)| last != progress && now.duration_since(at) >= LOG_INTERVAL)
+    }
+}
+
+impl Drop for ProgressDisplay {
+    fn drop(&mut self) {
+        transcript::update(|transcript| transcript.progress = None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::{Arc, Mutex};
+
+    use indicatif::{ProgressDrawTarget, TermLike};
+
+    use super::*;
+
+    /// A terminal that records the text written to it.
+    #[derive(Debug, Clone, Default)]
+    struct Screen(Arc<Mutex<String>>);
+
+    impl TermLike for Screen {
+        fn width(&self) -> u16 {
+            100
+        }
+        fn write_str(&self, text: &str) -> io::Result<()> {
+            self.0.lock().unwrap().push_str(text);
+            Ok(())
+        }
+        fn write_line(&self, text: &str) -> io::Result<()> {
+            self.write_str(&format!("{text}\n"))
+        }
+        fn move_cursor_up(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_down(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_left(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_right(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn clear_line(&self) -> io::Result<()> {
+            Ok(())
+        }
+        fn flush(&self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn terminal_gets_a_bar_if_the_total_is_known() {
+        // The bar has 24 cells.
+        for (total, filled, text) in [
+            (Some(4096), 6, " 1.0 KiB of 4.0 KiB (25%)"),
+            (None, 0, " 1.0 KiB"),
+        ] {
+            let screen = Screen::default();
+            let mut display = ProgressDisplay::new("snapshot/x".to_owned(), true);
+            display.bar =
+                ProgressBar::with_draw_target(None, ProgressDrawTarget::term_like(Box::new(screen.clone())));
+            display
+                .show("Job x is running.".to_owned(), Progress::new(1024, total))
+                .unwrap();
+            screen.0.lock().unwrap().clear();
+            display.bar.force_draw();
+            let drawn = screen.0.lock().unwrap().clone();
+            assert!(
+                drawn.contains(text) && drawn.contains("Job x is running."),
+                "{drawn}"
+            );
+            assert_eq!(drawn.matches('█').count(), filled, "{drawn}");
+        }
+    }
+
+    #[test]
+    fn log_gets_a_line_only_for_new_progress_after_the_interval() {
+        let done = |bytes| Progress::new(bytes, None).unwrap();
+        let start = Instant::now();
+        let mut display = ProgressDisplay::new("snapshot/x".to_owned(), false);
+        assert!(display.is_line_due(done(1), start));
+        display.logged = Some((done(1), start));
+        assert!(!display.is_line_due(done(2), start + LOG_INTERVAL / 2));
+        assert!(!display.is_line_due(done(1), start + LOG_INTERVAL));
+        assert!(display.is_line_due(done(2), start + LOG_INTERVAL));
+    }
+}
