@@ -180,7 +180,7 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
             "policy": action.policy, "pvc": action.pvc, "undo": transcript.undo_snapshot,
             "needs_quota": transcript.needs_quota, "warnings": transcript.warnings,
             "words": action.words, "namespace": action.namespace, "started": action.started,
-            "state": state, "output": output, "lines": transcript.lines,
+            "state": state, "output": output, "lines": transcript.lines, "progress": transcript.progress,
         })
     });
     let running = actions.iter().any(|action| action.task.result().is_none());
@@ -190,14 +190,17 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
     )
 }
 
-/// A digest that changes when an action starts, reports a step or ends.
+/// A digest that changes when an action starts, reports a step or progress, or ends.
 fn progress(console: &Console) -> String {
     let actions = console.actions.borrow();
-    let states = Vec::from_iter(
-        actions
-            .iter()
-            .map(|action| (action.task.transcript().lines, action.task.result().is_some())),
-    );
+    let states = Vec::from_iter(actions.iter().map(|action| {
+        let transcript = action.task.transcript();
+        (
+            transcript.lines,
+            transcript.progress,
+            action.task.result().is_some(),
+        )
+    }));
     digest(json!(states).to_string().as_bytes())
 }
 

@@ -1,4 +1,4 @@
-//! The console's pages that look inside backups: a directory, a file with its versions, and a comparison.
+//! The console's pages that look inside backups: a directory, a file with its versions, a search, and a comparison.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -68,7 +68,7 @@ pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
 pub struct Opened {
     pub client: Client,
     pub backup: Backup,
-    /// The values that all three pages show.
+    /// The values that every page about a backup shows.
     heading: Value,
 }
 
@@ -102,30 +102,16 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
         heading,
     } = open(console, params).await?;
     let path = format!("/{}", params.path());
-    if params.page == "files" {
-        let search = params.get("q").map(str::to_lowercase);
-        let mut matches = 0_usize;
-        let keep = |file: &File| {
-            let Some(search) = search.as_deref() else {
-                return true;
-            };
-            let name = file.path.rsplit('/').next().filter(|_| !search.contains('/'));
-            let is_match = name
-                .unwrap_or(&file.path)
-                .to_lowercase()
-                .contains(search.trim_matches('/'));
-            matches += usize::from(is_match);
-            is_match && matches <= SEARCH_LIMIT
-        };
-        let files = client
-            .list_filtered(&backup, &path, search.is_some(), keep)
-            .await?;
-        return Ok(directory(
-            heading,
-            files,
-            matches.saturating_sub(SEARCH_LIMIT),
-            params,
-        ));
+    let pattern = params
+        .get("q")
+        .filter(|text| params.page == "find" || text.contains(['*', '?']));
+    if let Some(pattern) = pattern {
+        let versions = client.search(pattern).await?;
+        let known = console.data(params).await?.backups();
+        return Ok(matches(heading, &versions, &known, params));
+    }
+    if params.page == "files" || params.page == "find" {
+        return list(&mut client, &backup, heading, params).await;
     }
     let mut known = console.data(params).await?.backups();
     if params.page == "file" {
@@ -176,6 +162,34 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     let changes = client.diff(from, to, &path).await?;
     let nearest = &known[newer.saturating_sub(PAGE_SIZE)..known.len().min(newer + PAGE_SIZE)];
     Ok(diff(heading, &changes, [from, to], other, nearest, params))
+}
+
+/// Lists a directory of `backup`, or the entries below it whose names contain the field `q`.
+async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Params) -> Result<Page> {
+    let path = format!("/{}", params.path());
+    let search = params.get("q").map(str::to_lowercase);
+    let mut matches = 0_usize;
+    let keep = |file: &File| {
+        let Some(search) = search.as_deref() else {
+            return true;
+        };
+        let name = file.path.rsplit('/').next().filter(|_| !search.contains('/'));
+        let is_match = name
+            .unwrap_or(&file.path)
+            .to_lowercase()
+            .contains(search.trim_matches('/'));
+        matches += usize::from(is_match);
+        is_match && matches <= SEARCH_LIMIT
+    };
+    let files = client
+        .list_filtered(backup, &path, search.is_some(), keep)
+        .await?;
+    Ok(directory(
+        heading,
+        files,
+        matches.saturating_sub(SEARCH_LIMIT),
+        params,
+    ))
 }
 
 /// Collects a small file.
@@ -231,6 +245,22 @@ pub fn directory(heading: Value, mut files: Vec<File>, omitted: usize, params: &
     Page::new(
         "files.html",
         json!({ "backup": heading, "files": paged(&files, params, file_row), "omitted": omitted }),
+    )
+}
+
+/// Renders the result of a search of all backups: each path with the newest backup that has it. `versions` is sorted by
+/// path and then by time.
+pub fn matches(heading: Value, versions: &Versions, known: &[Readable], params: &Params) -> Page {
+    let names = BTreeMap::from_iter(known.iter().map(|one| (&one.id, &one.source)));
+    let paths = Vec::from_iter(versions.found.chunk_by(|(_, a), (_, b)| a.path == b.path));
+    let rows = paged(&paths, params, |found| {
+        json!(found.last().map(|(backup, file)| json!({
+            "source": names.get(&backup.id), "started": backup.started, "count": found.len(), "file": file_row(file),
+        })))
+    });
+    Page::new(
+        "find.html",
+        json!({ "backup": heading, "matches": rows, "unreadable": versions.unreadable.len() }),
     )
 }
 

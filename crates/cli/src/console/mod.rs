@@ -11,6 +11,7 @@ mod files;
 mod http;
 mod pages;
 mod plot;
+mod recovery;
 mod render;
 mod task;
 #[cfg(test)]
@@ -195,9 +196,10 @@ impl Console {
             (false, "history") => pages::history(&*self.data(params).await?, params)?,
             (false, "deletions") => pages::deletions(&*self.data(params).await?, params),
             (false, "quota") => pages::quota(self, params).await?,
-            (false, "files" | "file" | "diff") => files::load(self, params).await?,
+            (false, "files" | "file" | "find" | "diff") => files::load(self, params).await?,
             (false, "download") => return download::respond(self, params).await,
             (false, "restore") => actions::restore_form(self, params).await?,
+            (false, "recovery") => recovery::review(self, params).await?,
             (false, "activity") => actions::activity(self, params).await,
             (false, "approve") => approval::review(self, params).await?,
             (true, "approve") => return approval::approve(self, params).await,

@@ -187,6 +187,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)), "problem_count": problems.len(),
             "recoverable": recoverable, "repositories": repository_rows(data),
             "repository_count": data.list("repositories").len(),
+            "running": Vec::from_iter(data.list("running").iter().take(PAGE_SIZE)),
             "held": held, "deleted": deletions.iter().filter(|one| can_undelete(one)).count(),
             "binned": deletions.iter().filter(|one| one.kind == "DeletedSnapshot").count(),
             "unmanaged": Vec::from_iter(unmanaged.iter().take(PAGE_SIZE)),
@@ -288,6 +289,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         "history.html",
         json!({
             "deleted": deleted.len(), "restored": restored,
+            "running": Vec::from_iter(data.list("running").iter().filter(|run| run["pvc"].as_str() == pvc)),
             "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),

@@ -27,11 +27,13 @@ const TEMPLATES: &[(&str, &str)] = templates![
     "error.html",
     "file.html",
     "files.html",
+    "find.html",
     "history.html",
     "layout.html",
     "macros.html",
     "overview.html",
     "quota.html",
+    "recovery.html",
     "restore.html",
     "waiting.html",
 ];

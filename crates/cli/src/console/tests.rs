@@ -293,6 +293,7 @@ async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
     {
         let objects = &mut browser.api.lock().unwrap().objects;
         objects.retain(|object| object["kind"] == "Namespace" || object["kind"] == "Repository");
+        objects[0]["status"]["catalog"]["lastRefreshAt"] = json!(Timestamp::UNIX_EPOCH);
         objects.push(json!(discovered("wiki", 1, |_| {})));
         let safety = discovered("wiki", 2, |s| {
             s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true")
@@ -303,11 +304,19 @@ async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
     for expected in [
         "kubectl holdfast restore --all -n a",
         "1</b>PVCs can be restored",
-        ">2</td><td class=\"number\">1.0 KiB",
+        "\"Backups\">2<",
+        "\"Size of the data\">1.0 KiB",
+        "href=\"recovery?ns=a\"",
     ] {
         assert!(overview.contains(expected), "{expected}: {overview}");
     }
     assert!(!overview.contains("purge"), "{overview}");
+    let plan = browser.get("recovery?ns=a").await;
+    assert!(
+        plan.contains(">wiki-1<") && plan.contains("Restore 1 PVC<"),
+        "{plan}"
+    );
+    assert!(browser.writes().is_empty());
     let history = browser.get("history?ns=a&pvc=wiki").await;
     assert!(
         history.contains("wiki-1\">Browse files") && history.contains("Safety backup"),
@@ -443,6 +452,29 @@ async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
 }
 
 #[tokio::test]
+async fn pages_show_running_backups_and_the_stored_size() {
+    let browser = Browser::new(true).await;
+    let running = snapshot("nightly", |s| {
+        s["status"] = json!({
+            "phase": "Running", "progress": { "bytesProcessed": 1024, "bytesTotal": 4096 },
+            "resolved": { "sources": [{ "pvc": "data", "sourcePath": "/pvc/data" }] },
+        });
+    });
+    browser.api.lock().unwrap().objects.push(json!(running));
+    browser.api.lock().unwrap().objects[0]["status"]["storedSize"] =
+        json!({ "bytes": 3 << 20, "measuredAt": Timestamp::UNIX_EPOCH });
+    for (page, expected) in [
+        ("", "3.0 MiB"),
+        ("", "1.0 KiB of 4.0 KiB (25%)"),
+        ("?follow=1", "http-equiv=\"refresh\""),
+        ("history?policy=p&pvc=data", "value=\"1024\" max=\"4096\""),
+    ] {
+        let text = browser.get(page).await;
+        assert!(text.contains(expected), "{page}: {text}");
+    }
+}
+
+#[tokio::test]
 async fn restore_form_of_a_block_volume_does_not_mention_files() {
     let browser = Browser::new(false).await;
     let pvc = json!({
@@ -515,6 +547,7 @@ async fn hostile_names_and_contents_are_escaped() {
             Some((backup.started, b"old\n".to_vec())),
             &params,
         ),
+        files::matches(heading.clone(), &versions, &known, &params),
         files::diff(heading, &changes, [&backup, &backup], &known[0], &known, &params),
         Page::new("waiting.html", json!({ "message": HOSTILE })),
         Page::new(

@@ -1,6 +1,6 @@
 //! Tests the web console in Chromium, driven by chromedriver.
 //!
-//! If `HOLDFAST_E2E_SCREENSHOTS` names a directory, each page is saved there in light and dark mode.
+//! If `HOLDFAST_E2E_SCREENSHOTS` names a directory, each page is saved there in light and dark mode, and as on a phone.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -23,6 +23,19 @@ const HOSTILE: &str = "<img src=x id=injected>.html";
 /// WebDriver's codes of keys.
 const TAB: &str = "\u{e004}";
 const ENTER: &str = "\u{e007}";
+
+/// A script that lists what is wrong with the page on a screen that is `arguments[0]` pixels wide.
+const LAYOUT_FAULTS: &str = "
+    const faults = (selector, problem, test) => [...document.querySelectorAll(selector)]
+        .filter(element => element.checkVisibility() && test(element.getBoundingClientRect(), element))
+        .map(element => `${problem}: ${element.outerHTML.slice(0, 120)}`);
+    return [
+        ...faults('body *', 'beyond the screen', box => box.right > arguments[0] + 0.5),
+        ...faults('html, .scroll, td', 'overflows', (_, element) => element.scrollWidth > element.clientWidth),
+        ...faults('button, .button, .actions a, header nav a', 'too small to tap', box => box.height < 40),
+    ];";
+/// The width of a small phone, in CSS pixels.
+const PHONE_WIDTH: u32 = 360;
 
 /// Starts a server, and returns the rest of the first line of its output that contains `marker`.
 async fn serve(command: &mut Command, marker: &str) -> Result<(Child, String)> {
@@ -153,7 +166,40 @@ impl Browser {
         .await
     }
 
-    /// Checks that the page has no injected element and follows the color scheme, and saves it if requested.
+    /// Sends a command of the Chrome DevTools Protocol.
+    fn devtools(&self, command: &str, params: Value) -> Result<Value> {
+        self.call(
+            "/goog/cdp/execute",
+            Some(json!({ "cmd": command, "params": params })),
+        )
+    }
+
+    /// Saves a screenshot, if `HOLDFAST_E2E_SCREENSHOTS` is set.
+    fn save(&self, name: &str) -> Result<()> {
+        if let Some(directory) = std::env::var_os("HOLDFAST_E2E_SCREENSHOTS").map(PathBuf::from) {
+            let image = self.call("/screenshot", None)?;
+            let image = BASE64_STANDARD.decode(image.as_str().unwrap_or_default())?;
+            std::fs::create_dir_all(&directory)?;
+            std::fs::write(directory.join(format!("{name}.png")), image)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that on a phone nothing scrolls sideways, and that the buttons are large enough to tap.
+    fn check_phone_layout(&self, name: &str) -> Result<()> {
+        let screen = json!({ "width": PHONE_WIDTH, "height": 1600, "deviceScaleFactor": 1, "mobile": true });
+        self.devtools("Emulation.setDeviceMetricsOverride", screen)?;
+        self.save(&format!("{name}-phone"))?;
+        let faults = self.call(
+            "/execute/sync",
+            Some(json!({ "script": LAYOUT_FAULTS, "args": [PHONE_WIDTH] })),
+        )?;
+        ensure!(faults == json!([]), "{name} does not fit a phone: {faults:#}");
+        self.devtools("Emulation.clearDeviceMetricsOverride", json!({}))
+            .map(drop)
+    }
+
+    /// Checks that the page has no injected element, follows the color scheme and fits a phone, and saves it if requested.
     fn inspect(&self, name: &str) -> Result<()> {
         ensure!(
             self.find("//*[@id='injected']").is_err(),
@@ -162,18 +208,11 @@ impl Browser {
         let mut backgrounds = Vec::new();
         for scheme in ["dark", "light"] {
             let params = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
-            self.call(
-                "/goog/cdp/execute",
-                Some(json!({ "cmd": "Emulation.setEmulatedMedia", "params": params })),
-            )?;
+            self.devtools("Emulation.setEmulatedMedia", params)?;
             backgrounds.push(self.call(&format!("{}/css/background-color", self.find("//body")?), None)?);
-            if let Some(directory) = std::env::var_os("HOLDFAST_E2E_SCREENSHOTS").map(PathBuf::from) {
-                let image = self.call("/screenshot", None)?;
-                let image = BASE64_STANDARD.decode(image.as_str().unwrap_or_default())?;
-                std::fs::create_dir_all(&directory)?;
-                std::fs::write(directory.join(format!("{name}-{scheme}.png")), image)?;
-            }
+            self.save(&format!("{name}-{scheme}"))?;
         }
+        self.check_phone_layout(name)?;
         ensure!(backgrounds[0] != backgrounds[1], "{name}: {backgrounds:?}");
         // The log has violations of the content security policy, and assets that failed to load.
         let log = self.call("/se/log", Some(json!({ "type": "browser" })))?;
@@ -198,6 +237,8 @@ async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downl
         .choose(&format!("Back to {DATA_PVC}"), "2 restore points")
         .await?;
     browser.choose("Volumes", "Last 30 days").await?;
+    let stored = browser.text("//td[@data-label='Stored size']")?;
+    ensure!(stored.contains("iB"), "{stored}");
     browser.inspect("overview")?;
     browser.choose(DATA_PVC, "2 restore points").await?;
     browser.inspect("history")?;
@@ -206,8 +247,14 @@ async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downl
     browser.press("//input[@type='search']", &format!("absent{ENTER}"))?;
     browser.shows("No name in this backup matches").await?;
     browser
-        .choose("Look for /absent in all backups", "No backup has this path")
+        .choose("Search all backups", "No backup has a match")
         .await?;
+    browser.choose(DATA_PVC, "2 restore points").await?;
+    browser.choose("Browse files", "notes/").await?;
+    browser.press("//input[@type='search']", &format!("*.html{ENTER}"))?;
+    browser.shows(HOSTILE).await?;
+    browser.inspect("find")?;
+    browser.choose(HOSTILE, "1 version").await?;
     browser.choose(DATA_PVC, "2 restore points").await?;
     browser.choose("Browse files", "notes/").await?;
     browser.choose("Compare", "removed").await?;
@@ -231,6 +278,23 @@ async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downl
     browser.act("Restore in place").await?;
     assert_eq!(on_volume("cat ./*.html").await?.trim(), HOSTILE);
     Ok(())
+}
+
+/// Deletes the PVC, reviews the recovery plan and carries it out.
+async fn recover_the_pvc(browser: &Browser, scenario: &Scenario) -> Result<()> {
+    // Finished pods keep a PVC from being deleted.
+    scenario
+        .kubectl("delete pods --field-selector=status.phase=Succeeded")
+        .await?;
+    scenario
+        .kubectl(&format!("delete pvc {DATA_PVC} --timeout=2m"))
+        .await?;
+    browser.choose("Volumes", "Restore missing PVCs").await?;
+    browser.inspect("missing")?;
+    browser.choose("Restore missing PVCs…", "Recovery plan").await?;
+    browser.inspect("recovery")?;
+    browser.act("Restore 1 PVC").await?;
+    browser.inspect("recovered")
 }
 
 /// Deletes both Snapshots and waits until they are held.
@@ -271,6 +335,7 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
     Box::pin(rescue_a_file(&browser, &scenario, &home, downloads.path())).await?;
     browser.choose("Quota", "No backup limit").await?;
     browser.inspect("quota")?;
+    recover_the_pvc(&browser, &scenario).await?;
 
     scenario.delete(&scenario.managed(2).await?[0].name_any()).await?;
     scenario.binned(1).await?;
