@@ -92,6 +92,29 @@ tests:
       - eval_time: 22m
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: KopiurBackupStale fires for each PVC without a recent backup, until it has one or is no longer protected
+    interval: 5m
+    input_series:
+      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="fresh"}
+        values: 1+300x620
+      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="stale"}
+        values: 1x599 180000x20
+      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="never"}
+        values: 0x599 stale
+      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="new"}
+        values: _x500 0x120
+    promql_expr_test:
+      - eval_time: 47h
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 49h
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="KopiurBackupStale", namespace="a", policy="p", pvc="never"}', value: 1 }
+          - { labels: '{alertname="KopiurBackupStale", namespace="a", policy="p", pvc="stale"}', value: 1 }
+      - eval_time: 51h
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
   - name: A large release of quota and shared data raise alerts
     interval: 1m
     input_series:

@@ -119,15 +119,18 @@
       summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} keeps failing
       description: At least three backups of the same source failed in a row.
       runbook_url: docs/runbooks/snapshots-failing.md
-  # templates/monitoring/prometheusrule.yaml replaces the threshold.
+  # templates/monitoring/prometheusrule.yaml replaces the threshold. A PVC without any backup is stale once its series
+  # is as old as the threshold.
   - alert: KopiurBackupStale
-    expr: time() - max by (namespace, policy) (kopiur_policy_last_backup_success_timestamp_seconds) > 172800
+    expr: time() - max by (namespace, policy, pvc) (kopiur_pvc_last_backup_success_timestamp_seconds > 0) > 172800
+      or (max by (namespace, policy, pvc) (kopiur_pvc_last_backup_success_timestamp_seconds) == 0
+      and on (namespace, policy, pvc) max_over_time(kopiur_pvc_last_backup_success_timestamp_seconds[1h] offset 172800s))
     for: 30m
     labels:
       severity: warning
     annotations:
-      summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} has no recent backup
-      description: The last successful backup is older than monitoring.prometheusRule.backupStaleAfterSeconds.
+      summary: PVC {{ $labels.namespace }}/{{ $labels.pvc }} has no recent backup
+      description: A PVC of a policy has had no successful backup for monitoring.prometheusRule.backupStaleAfterSeconds.
       runbook_url: docs/runbooks/snapshots-failing.md
   - alert: KopiurSnapshotsGated
     expr: max by (namespace, policy) (kopiur_snapshot_gated) > 0

@@ -1,7 +1,6 @@
 //! Status condition types, and helpers that update a list of conditions.
 //!
-//! `lastTransitionTime` changes only with the condition's status. Setting an identical condition reports no
-//! change, so callers can skip the write and the event.
+//! Setting an identical condition reports no change, so callers can skip the write and the event.
 
 pub use holdfast_core::reasons::Reason;
 use holdfast_core::reasons::Severity;
@@ -59,7 +58,7 @@ types! {
     RECONCILING: "Reconciling", "all kinds", None, None, "Reconciliation is in progress.";
     STALLED: "Stalled", "all kinds", Some(true), None, "Progress requires user action.";
     BOOTSTRAPPED: "Bootstrapped", REPOSITORIES, None, None, "The repository was connected or created, and its unique ID is known.";
-    BACKEND_REACHABLE: "BackendReachable", REPOSITORIES, Some(false), None, "The last health probe succeeded. After `spec.health.probe.failureThreshold` consecutive failures, the repository is Degraded.";
+    BACKEND_REACHABLE: "BackendReachable", REPOSITORIES, Some(false), Some(Severity::Warning), "The last health probe succeeded. After `spec.health.probe.failureThreshold` consecutive failures, the repository is Degraded.";
     MASS_DELETION_HELD: "MassDeletionHeld", REPOSITORIES, Some(true), None, "Deletions need approval, and the message has the command. The repository stays Ready.";
     EXPIRY_HELD: "ExpiryHeld", REPOSITORIES, Some(true), None, "Snapshots in the recycle bin cannot expire without approval, and the message has the command.";
     HISTORY_AT_RISK: "HistoryAtRisk", REPOSITORIES, Some(true), None, "A source will lose more than half of its days of history when the recycle bin is emptied.";
@@ -83,7 +82,7 @@ types! {
     TIMEZONE_DEFAULT_AMBIGUOUS: "TimezoneDefaultAmbiguous", "SnapshotSchedule", Some(true), None, "The repositories of the selected policies have conflicting `scheduleDefaults`.";
     FANOUT_CAPPED: "FanoutCapped", "SnapshotSchedule", Some(true), None, "The selector matches too many policies.";
     DELETION_HELD: "DeletionHeld", "Snapshot", Some(true), None, "The deletion is part of a mass deletion that needs approval.";
-    DELETION_BLOCKED: "DeletionBlocked", "Snapshot", Some(true), Some(Severity::Transient), "The deletion is waiting, but needs no approval.";
+    DELETION_BLOCKED: "DeletionBlocked", "Snapshot", Some(true), None, "The deletion is waiting, but needs no approval.";
     VANISHED: "Vanished", "Snapshot", Some(true), None, "The data is missing from the repository, although Holdfast did not delete it.";
     STATUS_LOST: "StatusLost", "Snapshot", Some(true), None, "Another tool restored the object without its status, so the backup does not run.";
     PINNED: "Pinned", "Snapshot", Some(false), None, "The snapshot is pinned in the repository. Unknown while a pin Job runs, and absent if no pin was requested.";
@@ -132,7 +131,12 @@ pub fn is_suspended(condition: &Condition) -> bool {
     condition.type_ == READY && condition.status == "True" && condition.reason == Reason::Suspended
 }
 
-/// Sets one condition. Returns whether anything changed; `lastTransitionTime` moves only with the status.
+fn is_transient(reason: &str) -> bool {
+    Reason::parse(reason).is_some_and(|reason| reason.severity() == Severity::Transient)
+}
+
+/// Sets one condition, and returns whether anything changed. `lastTransitionTime` moves when the status changes or the
+/// reason becomes [`Severity::Transient`], so that the duration of a wait excludes the work before it.
 pub fn set(
     conditions: &mut Vec<Condition>,
     kind: &Type,
@@ -160,7 +164,8 @@ pub fn set(
                 || c.reason != reason
                 || c.message != message
                 || c.observed_generation != generation;
-            if c.status != status {
+            let starts_waiting = c.reason != reason && is_transient(reason) && !is_transient(&c.reason);
+            if c.status != status || starts_waiting {
                 c.last_transition_time = Time(now);
             }
             c.status = status.to_owned();
@@ -250,7 +255,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transition_time_changes_only_with_status() {
+    fn wait_is_timed_from_its_first_transient_reason() {
+        let mut list = Vec::new();
+        for (second, reason, since) in [
+            (100, Reason::Running, 100),
+            (200, Reason::WaitingForVolume, 200),
+            (300, Reason::PodNotStarted, 200),
+        ] {
+            let now = Timestamp::from_second(second).expect("time");
+            set(&mut list, READY, false, reason, "", None, now);
+            assert_eq!(list[0].last_transition_time.0.as_second(), since);
+        }
+    }
+
+    #[test]
+    fn transition_time_changes_with_status() {
         let t0 = Timestamp::from_second(100).expect("time");
         let t1 = Timestamp::from_second(200).expect("time");
         let mut list = Vec::new();

@@ -21,12 +21,13 @@ use std::time::Duration;
 /// Label names by metric name.
 type Exported = BTreeMap<String, BTreeSet<String>>;
 
-/// Exported only for Kopiur's dashboard. Holdfast's shows the `kopiur_policy_last_backup_` metrics instead.
-const ALIASES: [&str; 4] = [
+/// Exported only for Kopiur's dashboard. Holdfast's shows equivalent metrics by policy or PVC.
+const ALIASES: [&str; 5] = [
     "kopiur_snapshot_size_bytes",
     "kopiur_snapshot_duration_seconds",
     "kopiur_snapshot_files",
     "kopiur_snapshot_last_success_timestamp_seconds",
+    "kopiur_policy_last_backup_success_timestamp_seconds",
 ];
 
 fn checkout() -> PathBuf {
@@ -61,6 +62,7 @@ fn scrape() -> String {
     metrics.scheduled();
     let summary = holdfast_operator::metrics::PolicySummary {
         last: Some(Default::default()),
+        pvcs: [("data".to_owned(), 0)].into(),
         ..Default::default()
     };
     metrics.policy(

@@ -22,7 +22,7 @@ spec:
     {{- range $groups }}
     {{- $rules := $.Files.Get (printf "alerts/%s.yaml" .) }}
     {{- with $.Values.monitoring.prometheusRule.backupStaleAfterSeconds }}
-    {{- $rules = $rules | replace "> 172800" (printf "> %d" (int64 .)) }}
+    {{- $rules = $rules | replace "172800" (printf "%d" (int64 .)) }}
     {{- end }}
     {{- with $.Values.monitoring.prometheusRule.runbooks }}
     {{- $rules = $rules | replace "docs/runbooks/" (printf "%s/" (trimSuffix "/" .)) }}

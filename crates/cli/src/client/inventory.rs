@@ -365,6 +365,14 @@ pub mod tests {
             }
         }
 
+        /// Adds policy `app`, which backs up the PVCs to repository `vault`.
+        pub fn insert_policy(&mut self, pvcs: &[&str]) {
+            let sources = Vec::from_iter(pvcs.iter().map(|pvc| json!({ "pvc": { "name": pvc } })));
+            let spec = json!({ "repository": { "name": "vault" }, "sources": sources });
+            let status = json!({ "conditions": [condition("Ready", "True", "AsExpected", "")] });
+            self.insert("SnapshotPolicy", "app", 1, spec, status);
+        }
+
         /// Adds a restore point that belongs to no policy.
         pub fn insert_discovered(&mut self, pvc: &str, day: u8) {
             let identity =

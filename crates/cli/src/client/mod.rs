@@ -1,6 +1,7 @@
 //! Reads and changes the cluster with the user's credentials. This layer returns data and prints nothing.
 
 pub mod approval;
+pub mod backup_source;
 pub mod browse;
 pub mod connect;
 pub mod deletions;

@@ -130,6 +130,10 @@ pub struct Unfinished {
     /// The command that resumes the rollback.
     pub command: String,
     pub is_running: bool,
+    pub namespace: String,
+    /// The names of the rollback's Snapshots and Restores.
+    pub runs: Vec<String>,
+    pub requested_at: Timestamp,
 }
 
 impl Unfinished {
@@ -143,6 +147,13 @@ impl Unfinished {
             workload: format!("{kind}/{name} -n {namespace}"),
             command: plan.request.command(namespace),
             is_running: replicas != Some(0),
+            namespace: namespace.clone(),
+            runs: plan
+                .safety_backups()
+                .chain(plan.restores())
+                .map(|run| name_of(run).to_owned())
+                .collect(),
+            requested_at: plan.request.requested_at,
         })
     }
 }

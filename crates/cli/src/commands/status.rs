@@ -8,6 +8,7 @@ use anyhow::Result;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
@@ -15,7 +16,7 @@ use kube::api::DynamicObject;
 use serde::Serialize;
 
 use crate::client::connect::Connection;
-use crate::client::diagnosis::{Finding, checks};
+use crate::client::diagnosis::{Finding, checks, stale};
 use crate::client::inventory::{Inventory, conditions_of};
 use crate::client::objects::Scope;
 use crate::client::progress::Running;
@@ -359,6 +360,7 @@ fn policy_rows(
     let next = active
         .filter_map(|s| Some(s.status.as_ref()?.next_schedule.as_ref()?.at))
         .min();
+    let overdue = stale::overdue(policy, schedules);
     let mut rows = Vec::new();
     let namespace = policy.namespace().unwrap_or_default();
     let mut pvcs = policy.reported_pvcs();
@@ -370,7 +372,8 @@ fn policy_rows(
         let path = policy.spec.path_of(&namespace, pvc).unwrap_or_default();
         for repository in policy.spec.repository_refs() {
             let is_of_row = |s: &&Snapshot| {
-                (snapshots::pvc(s) == Some(pvc) || snapshots::path(s) == Some(path.as_str()))
+                let requested = s.spec.pvc.as_ref().map(|pvc| pvc.name.as_str());
+                (snapshots::pvc(s).or(requested) == Some(pvc) || snapshots::path(s) == Some(path.as_str()))
                     && snapshots::repository(s).is_none_or(|name| name == repository.name)
             };
             let own = history.iter().filter(is_of_row);
@@ -382,6 +385,9 @@ fn policy_rows(
             let mut state = state(&status.conditions);
             if state == "Ready" && failures.last().copied() > last_good {
                 "BackupFailed".clone_into(&mut state);
+            }
+            if state == "Ready" && overdue.contains(&(pvc, repository.name.as_str())) {
+                state = Reason::BackupsOverdue.to_string();
             }
             if state == "Ready" && last_good.is_none() {
                 "NoBackup".clone_into(&mut state);
@@ -451,6 +457,22 @@ mod tests {
     use super::*;
     use crate::client::inventory::tests::{condition, now};
     use serde_json::json;
+
+    #[test]
+    fn only_the_overdue_pvc_is_not_ready() {
+        let mut inventory = Inventory::default();
+        inventory.insert_policy(&["db", "web"]);
+        inventory.insert_backup("db", 2, true);
+        inventory.insert_backup("web", 20, true);
+        let spec = json!({ "policyRef": { "name": "app" }, "schedule": { "cron": "0 2 * * *" } });
+        let status = json!({ "overdue": [{ "policy": "app", "pvc": "db", "repository": "vault" }] });
+        inventory.insert("SnapshotSchedule", "nightly", 1, spec, status);
+        let rows = Report::new(inventory, now()).policies.into_iter();
+        assert_eq!(
+            Vec::from_iter(rows.map(|row| row.state)),
+            ["BackupsOverdue", "Ready"]
+        );
+    }
 
     #[test]
     fn each_source_has_its_own_history() {

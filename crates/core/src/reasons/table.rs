@@ -172,7 +172,7 @@ reasons! {
         FanoutTooLarge: Error, Edit(This, "narrow spec.policySelector or the policy's pvcSelector"), "A schedule's `policySelector` or a policy's `pvcSelector` matches too many objects, so no backups run. Narrow it, or use several schedules or policies.";
         RepositoryDefaultsDisagree: Warning, Edit(This, "set spec.schedule.timezone"), "The repositories of the selected policies have conflicting `scheduleDefaults`. Unset fields fall back to UTC and no jitter.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and is ready again after a success.";
-        BackupsOverdue: Error, CHECK_BACKUPS, "A policy has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
+        BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
     }
     "Backups" {
         SnapshotCreated: Normal, NoCommand, "The snapshot is in the repository.";
@@ -183,7 +183,7 @@ reasons! {
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
         SourceUnreadable: Error, Edit(JobSettings, "set the field in the message"), "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
-        WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
+        WaitingForRestore: Warning, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
         ConsistencyNotGuaranteed: Warning, NoCommand, "A hook was skipped because it selects no running replica that mounts the PVC, or the PVC was captured later than others that share its hooks.";
@@ -289,5 +289,6 @@ reasons! {
         NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
+        NoBackup: Error, NewBackup, "A PVC has no backup after a day, and no SnapshotSchedule runs its policy. Create a schedule, or back up manually.";
     }
 }

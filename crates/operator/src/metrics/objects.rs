@@ -7,13 +7,15 @@ use holdfast_api::Restore;
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::metrics::Metrics;
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use std::collections::{BTreeMap, HashMap};
 
 /// The state of a policy's backups.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct PolicySummary {
     /// Failed Snapshots that started after the last successful one.
     pub consecutive_failures: usize,
@@ -21,6 +23,9 @@ pub struct PolicySummary {
     pub pending: usize,
     /// The last successful backup, if there is one.
     pub last: Option<LastBackup>,
+    /// The end of each PVC's last successful backup in Unix seconds, or 0 if it has none. With several repositories, the
+    /// earliest of these times.
+    pub pvcs: BTreeMap<String, i64>,
 }
 
 /// Measurements of a successful backup.
@@ -118,6 +123,13 @@ struct OfPolicy {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct OfPvc {
+    namespace: String,
+    policy: String,
+    pvc: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Phase {
     kind: &'static str,
     namespace: String,
@@ -134,6 +146,9 @@ struct Refusal {
 pub(super) struct Families {
     policies: [Family<OfPolicy, Gauge>; POLICY_GAUGES.len()],
     repositories: [Family<ByName, Gauge>; REPOSITORY_GAUGES.len()],
+    pvcs: Family<OfPvc, Gauge>,
+    /// The PVCs of each policy that have a series in `pvcs`.
+    exported_pvcs: Mutex<HashMap<ObjectKey, Vec<String>>>,
     phases: Family<Phase, Gauge>,
     refusals: Family<Refusal, Counter>,
 }
@@ -143,6 +158,11 @@ impl Families {
         Self {
             policies: POLICY_GAUGES.map(|(name, help, _)| runtime.leader_gauge(name, help)),
             repositories: REPOSITORY_GAUGES.map(|(name, help, _)| runtime.leader_gauge(name, help)),
+            pvcs: runtime.leader_gauge(
+                "kopiur_pvc_last_backup_success_timestamp_seconds",
+                "Unix time at which the last successful backup of a policy's PVC finished, or 0 if it has none",
+            ),
+            exported_pvcs: Mutex::default(),
             phases: runtime.leader_gauge(
                 "kopiur_resource_phase",
                 "1 for the current phase of a Repository, ClusterRepository or Restore",
@@ -151,6 +171,23 @@ impl Families {
                 "kopiur_snapshot_refusals",
                 "Backups blocked by a read-only repository, a missing permission or a quota",
             ),
+        }
+    }
+
+    /// Replaces the series of a policy's PVCs.
+    fn set_pvcs(&self, policy: &ObjectKey, times: BTreeMap<String, i64>) {
+        let mut exported = self.exported_pvcs.lock();
+        let previous = exported.remove(policy).unwrap_or_default();
+        for pvc in previous.iter().chain(times.keys()) {
+            let labels = OfPvc {
+                namespace: policy.namespace.clone(),
+                policy: policy.name.clone(),
+                pvc: pvc.clone(),
+            };
+            set(&self.pvcs, &labels, times.get(pvc).copied());
+        }
+        if !times.is_empty() {
+            exported.insert(policy.clone(), times.into_keys().collect());
         }
     }
 
@@ -179,6 +216,7 @@ impl BackupMetrics {
         for (family, (_, _, value)) in self.objects.policies.iter().zip(POLICY_GAUGES) {
             set(family, &labels, summary.as_ref().and_then(value));
         }
+        self.objects.set_pvcs(key, summary.unwrap_or_default().pvcs);
     }
 
     /// Sets the phase and size of a repository object. `None` removes the series.

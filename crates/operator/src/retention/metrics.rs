@@ -27,7 +27,17 @@ pub(super) fn summarize(facts: &PolicyFacts) -> PolicySummary {
             .iter()
             .filter(|view| target.covers(view) && started(view) > since);
         summary.consecutive_failures = summary.consecutive_failures.max(failures.count());
-        if let Some(own) = newest.and_then(measure) {
+        let last = newest.and_then(measure);
+        // A selector that matches nothing has a target without a PVC.
+        if !target.pvc_name().is_empty() {
+            let ended_at = last.map_or(0, |last| last.ended_at);
+            let oldest = summary
+                .pvcs
+                .entry(target.pvc_name().to_owned())
+                .or_insert(ended_at);
+            *oldest = ended_at.min(*oldest);
+        }
+        if let Some(own) = last {
             summary.last = Some(summary.last.map_or(own, |other| LastBackup {
                 ended_at: own.ended_at.min(other.ended_at),
                 seconds: own.seconds.max(other.seconds),

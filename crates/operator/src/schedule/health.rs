@@ -2,11 +2,15 @@
 
 use super::observe::{ObservedSchedule, ScheduledPolicy};
 use crate::repository_state::usage;
+use holdfast_api::schedule::OverduePvc;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::status::overdue_at;
 use jiff::Timestamp;
 use kube::ResourceExt;
+
+/// Maximum length of `status.overdue`.
+const MAX_OVERDUE: usize = 100;
 
 /// The time of the policy's last success, or else the time at which the schedule began to cover it.
 fn baseline(observed: &ObservedSchedule, member: &ScheduledPolicy) -> Timestamp {
@@ -32,8 +36,10 @@ fn baseline(observed: &ObservedSchedule, member: &ScheduledPolicy) -> Timestamp 
 fn deadline(observed: &ObservedSchedule, member: &ScheduledPolicy) -> Option<Timestamp> {
     let timetable = observed.timetable.as_ref().ok()?;
     let mut since = baseline(observed, member);
-    if member.target.is_selected() {
-        // No backup of a PVC was due before the first run that selected it.
+    let may_be_new = !member.target.is_whole_policy() && member.last_success.is_none();
+    let keeps_failures = observed.schedule.spec.failed_jobs_history_limit != Some(0);
+    if keeps_failures && (may_be_new || member.target.is_selected()) {
+        // No backup of a PVC was due before the first run that included it.
         let created = member
             .children
             .iter()
@@ -59,6 +65,22 @@ pub fn next_check(observed: &ObservedSchedule, now: Timestamp) -> Option<Timesta
         .iter()
         .filter_map(|member| deadline(observed, member));
     deadlines.filter(|at| *at > now).min()
+}
+
+/// The value of `status.overdue`, which is empty while backups are suspended.
+pub fn overdue(observed: &ObservedSchedule, now: Timestamp) -> Vec<OverduePvc> {
+    if observed.facts.suspend || observed.policies_suspended {
+        return Vec::new();
+    }
+    let pvcs = observed.ready.iter().filter_map(|member| {
+        deadline(observed, member).filter(|at| *at <= now)?;
+        Some(OverduePvc {
+            policy: member.target.policy.name_any(),
+            pvc: member.target.pvc_name().to_owned(),
+            repository: member.target.repository_key()?.name().to_owned(),
+        })
+    });
+    pvcs.take(MAX_OVERDUE).collect()
 }
 
 /// The reason and message for the first policy whose backups wait for quota, fail or are overdue.

@@ -110,6 +110,7 @@ pub async fn report(
         }
         status.next_schedule = Some(next_slot.clone());
         status.consecutive_failures = failures;
+        status.overdue = super::health::overdue(observed, now);
         if let Some(snapshot) = succeeded {
             let at = snapshot.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
             let known = status

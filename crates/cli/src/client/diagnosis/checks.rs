@@ -16,15 +16,28 @@ use serde_json::{from_value, json};
 use super::Finding;
 use super::Severity::{self, Error, Warning};
 use super::fixes::{self, Fixes};
+use super::superseded::History;
+use crate::client::backup_source::{BackupSource, started};
 use crate::client::inventory::{Inventory, MissingPassword, conditions_of};
 use crate::client::kinds::{Kind, kubectl_argument};
 use crate::client::operator::{DEPLOYMENT, is_paused};
 use crate::client::recovery::missing::{self, MissingPvc};
+use crate::client::rollback_plan::Unfinished;
 use crate::client::snapshots;
 use crate::client::text::word;
 
 /// How long the operator may take to reconcile an object, or a pod to start.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
+/// How long a wait may last before it is an error. Provisioning or attaching a large volume can take many minutes.
+pub(super) const MAX_WAIT: SignedDuration = SignedDuration::from_mins(30);
+
+/// The conditions that report the result of one backup or restore.
+const RUN_CONDITIONS: [&c::Type; 4] = [
+    c::READY,
+    c::STALLED,
+    c::HOOKS_SUCCEEDED,
+    c::SECURITY_CONTEXT_COMPATIBLE,
+];
 
 /// All problems, errors first.
 pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
@@ -95,19 +108,10 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         );
     }
     for stopped in &inventory.rollbacks {
-        let reason = Reason::RollbackUnfinished;
         // A stopped application is listed before the failures that caused it.
-        let finding = Finding::new(Error, &stopped.workload, reason, &reason.message());
-        let mut finding = finding.command(stopped.command.clone());
-        if stopped.is_running {
-            finding = finding.command(format!(
-                "kubectl annotate {} {}-  # instead, if you have checked the data that it now runs on",
-                stopped.workload,
-                names::ROLLBACK
-            ));
-        }
-        findings.insert(0, finding);
+        findings.insert(0, unfinished_rollback(inventory, stopped, now));
     }
+    findings.extend(super::stale::findings(inventory, operator_namespace, now));
     findings.extend(super::recreated::findings(inventory));
     findings.extend(inventory.missing_passwords.iter().map(missing_password));
     findings.extend(failed_scans(inventory));
@@ -121,6 +125,32 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     findings.extend(unprotected(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings
+}
+
+/// A warning while the rollback appears to be in progress, and otherwise an error.
+fn unfinished_rollback(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Finding {
+    let runs = inventory.objects.iter().filter(|(_, object)| {
+        object.metadata.namespace.as_ref() == Some(&stopped.namespace)
+            && stopped.runs.contains(&object.name_any())
+    });
+    let phases = Vec::from_iter(runs.filter_map(|(_, object)| object.data["status"]["phase"].as_str()));
+    let is_active = now.duration_since(stopped.requested_at) <= MAX_WAIT
+        || phases
+            .iter()
+            .any(|phase| !["Succeeded", "Completed"].contains(phase));
+    let has_failed = stopped.is_running || phases.contains(&"Failed");
+    let severity = if is_active && !has_failed { Warning } else { Error };
+    let reason = Reason::RollbackUnfinished;
+    let finding = Finding::new(severity, &stopped.workload, reason, &reason.message());
+    let finding = finding.command(stopped.command.clone());
+    if !stopped.is_running {
+        return finding;
+    }
+    finding.command(format!(
+        "kubectl annotate {} {}-  # instead, if you have checked the data that it now runs on",
+        stopped.workload,
+        names::ROLLBACK
+    ))
 }
 
 /// A repository stays ready when its scan fails, so no condition reports the failure.
@@ -296,49 +326,33 @@ pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Find
 fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
     let fixes = Fixes::new(inventory, operator_namespace);
     let mut newest_first = Vec::from_iter(&inventory.objects);
-    newest_first.sort_by_key(|(_, object)| std::cmp::Reverse(object.creation_timestamp()));
-    let mut succeeded = BTreeSet::new();
+    newest_first.sort_by_cached_key(|(_, object)| std::cmp::Reverse(started(object)));
+    let policies = inventory.typed();
+    let mut history = History::new(&policies);
     let mut groups = BTreeMap::<_, Finding>::new();
     for (kind, object) in newest_first {
         let mut conditions = conditions_of(object);
-        let target = run_target(kind, object);
-        let superseded = target.as_ref().is_some_and(|target| succeeded.contains(target));
-        if c::is_true(&conditions, c::READY) {
-            succeeded.extend(target);
-            // A backup that failed before it started has no recorded PVC.
-            succeeded.insert(
-                json!([
-                    object.namespace(),
-                    object.data["spec"]["policyRef"]["name"],
-                    null,
-                    null
-                ])
-                .to_string(),
-            );
+        if history.visit(kind, object) || object.metadata.deletion_timestamp.is_some() {
+            conditions.retain(|x| RUN_CONDITIONS.iter().all(|kind| x.type_ != *kind));
         }
-        if superseded || object.metadata.deletion_timestamp.is_some() {
-            conditions.retain(|x| {
-                ![
-                    c::READY,
-                    c::STALLED,
-                    c::HOOKS_SUCCEEDED,
-                    c::SECURITY_CONTEXT_COMPATIBLE,
-                ]
-                .iter()
-                .any(|kind| x.type_ == *kind)
-            });
+        if kind.name == "SnapshotSchedule" {
+            // The condition names only one PVC. The failed Snapshots and `stale` report each of them.
+            conditions.retain(|x| x.reason != Reason::BackupFailed && x.reason != Reason::BackupsOverdue);
         }
         if is_read_only(object) {
             conditions.retain(|x| x.type_ != c::MAINTENANCE_CONFIGURED);
         }
-        for finding in of_object(&fixes, kind, object, &conditions, now) {
-            let group = if kind.name == "Snapshot" {
-                object.data["spec"]["policyRef"]["name"].to_string()
-            } else {
-                object.name_any()
-            };
+        for mut finding in of_object(&fixes, kind, object, &conditions, now) {
+            finding.source = (kind.name == "Snapshot").then(|| BackupSource::of(object).describe());
+            let group = finding.source.clone().unwrap_or_else(|| object.name_any());
             // Sorting by kind puts repositories, the usual root cause, before their policies.
-            let key = (object.namespace(), &kind.name, group, finding.reason.clone());
+            let key = (
+                object.namespace(),
+                &kind.name,
+                group,
+                finding.reason.clone(),
+                finding.severity,
+            );
             groups
                 .entry(key)
                 .and_modify(|first| first.similar += 1)
@@ -346,30 +360,6 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
         }
     }
     groups.into_values().collect()
-}
-
-/// Identifies the volume of a finished backup or restore. A later success for it supersedes a failure.
-fn run_target(kind: &Kind, object: &DynamicObject) -> Option<String> {
-    let spec = &object.data["spec"];
-    let status = &object.data["status"];
-    let resolved = &status["resolved"];
-    let target = &spec["target"];
-    let key = match (kind.name.as_str(), status["phase"].as_str()?) {
-        ("Snapshot", "Succeeded" | "Failed") => {
-            json!([
-                object.namespace(),
-                spec["policyRef"]["name"],
-                resolved["sources"][0]["pvc"],
-                resolved["repository"]
-            ])
-        }
-        ("Restore", "Completed" | "Failed") => json!([
-            object.namespace(),
-            target.get("pvc").or(target.get("pvcRef"))?["name"]
-        ]),
-        _ => return None,
-    };
-    Some(key.to_string())
 }
 
 fn of_object(
@@ -396,14 +386,13 @@ fn of_object(
                 .command(format!("kubectl edit {argument}")),
         );
     }
-    let spec = &object.data["spec"];
-    let has_suspend_set = spec["suspend"] == true || spec["schedule"]["suspend"] == true;
-    for condition in conditions {
-        // An object that is paused along with another one has nothing to resume.
-        let suspended = (has_suspend_set && c::is_suspended(condition)).then_some(Warning);
-        let Some(severity) = suspended.or_else(|| severity(condition, now)) else {
-            continue;
-        };
+    let problems = conditions
+        .iter()
+        .filter_map(|condition| Some((severity(object, condition, now)?, condition)));
+    let mut problems = Vec::from_iter(problems);
+    // Of several conditions with one reason, the most severe is reported.
+    problems.sort_by_key(|(severity, _)| *severity);
+    for (severity, condition) in problems {
         let names_problem =
             condition.status == "True" && condition.type_ != c::STALLED && condition.type_ != c::READY;
         let reason = if names_problem {
@@ -438,19 +427,28 @@ fn decoding_error(kind: &Kind, object: &DynamicObject) -> Option<String> {
     error.map(|error| error.to_string())
 }
 
-fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
+fn severity(object: &DynamicObject, condition: &Condition, now: Timestamp) -> Option<Severity> {
+    let spec = &object.data["spec"];
+    if c::is_suspended(condition) {
+        // An object that is paused along with another one has nothing to resume.
+        return (spec["suspend"] == true || spec["schedule"]["suspend"] == true).then_some(Warning);
+    }
     let kind = c::TYPES.iter().find(|kind| condition.type_ == **kind)?;
     if condition.status != if kind.problem? { "True" } else { "False" } {
         return None;
     }
     let of_reason = Reason::parse(&condition.reason).map(Reason::severity);
+    let has_failed = condition.type_ == c::READY && object.data["status"]["phase"] == "Failed";
+    let waited = now.duration_since(condition.last_transition_time.0);
+    // The command that creates a dry run or a browse session shows its failure, which puts no data at risk.
+    let is_interactive = spec["dryRun"] == true || spec["target"]["browse"].is_object();
     match kind.severity.or(of_reason) {
         Some(reasons::Severity::Normal) => None,
-        Some(reasons::Severity::Transient) => {
-            (now.duration_since(condition.last_transition_time.0) > GRACE).then_some(Error)
+        Some(reasons::Severity::Transient) if !has_failed && waited <= MAX_WAIT => {
+            (waited > GRACE).then_some(Warning)
         }
-        Some(reasons::Severity::Warning) => Some(Warning),
-        Some(reasons::Severity::Error) | None => Some(Error),
+        Some(reasons::Severity::Warning) if !has_failed => Some(Warning),
+        Some(_) | None => Some(if is_interactive { Warning } else { Error }),
     }
 }
 
@@ -461,23 +459,100 @@ mod tests {
     use crate::terminal::findings::headline;
     use crate::terminal::style::Style;
 
+    fn headlines(inventory: &Inventory) -> Vec<String> {
+        let findings = of_objects(inventory, "ops", now());
+        findings.iter().map(|f| headline(f, Style::PLAIN)).collect()
+    }
+
     #[test]
-    fn failures_are_grouped_until_a_backup_of_the_same_pvc_succeeds() {
+    fn failures_are_grouped_until_their_pvc_is_backed_up_or_no_longer_protected() {
         let mut inventory = Inventory::default();
-        for (pvc, day, succeeded) in [("db", 1, false), ("db", 2, false), ("web", 3, true)] {
-            inventory.insert_backup(pvc, day, succeeded);
+        inventory.insert_policy(&["db", "early", "web"]);
+        for (pvc, day) in [("db", 1), ("db", 2), ("removed", 2), ("early", 2)] {
+            inventory.insert_backup(pvc, day, false);
         }
-        let headlines = Vec::from_iter(
-            all(&inventory, "ops", now())
-                .iter()
-                .map(|f| headline(f, Style::PLAIN)),
-        );
+        let not_started = &mut inventory.objects.last_mut().unwrap().1.data;
+        not_started["spec"]["pvc"] = json!({ "name": "early" });
+        not_started["status"]["resolved"].take();
+        inventory.insert_backup("web", 3, true);
         assert_eq!(
-            headlines,
-            ["ERROR snapshot/db-2 -n shop (and 1 more): SnapshotFailed"]
+            headlines(&inventory),
+            [
+                "ERROR snapshot/db-2 -n shop (and 1 more): SnapshotFailed",
+                "ERROR snapshot/early-2 -n shop: SnapshotFailed"
+            ]
         );
         inventory.insert_backup("db", 4, true);
-        assert!(all(&inventory, "ops", now()).is_empty());
+        inventory.insert_backup("early", 4, true);
+        assert!(headlines(&inventory).is_empty());
+    }
+
+    #[test]
+    fn ordinary_waits_are_not_errors() {
+        for (phase, kind, status, reason, minutes, expected) in [
+            ("Restoring", "Ready", "False", "WaitingForVolume", 1, None),
+            (
+                "Restoring",
+                "Ready",
+                "False",
+                "WaitingForVolume",
+                10,
+                Some(Warning),
+            ),
+            ("Restoring", "Ready", "False", "WaitingForVolume", 31, Some(Error)),
+            ("Failed", "Ready", "False", "PodNotStarted", 0, Some(Error)),
+            (
+                "Pending",
+                "Ready",
+                "False",
+                "WaitingForRestore",
+                90,
+                Some(Warning),
+            ),
+            ("Deleting", "DeletionBlocked", "True", "RepositoryBusy", 90, None),
+            (
+                "Deleting",
+                "DeletionBlocked",
+                "True",
+                "DeletionsPaused",
+                90,
+                Some(Warning),
+            ),
+            ("Deleting", "DeletionBlocked", "True", "BackOff", 90, Some(Error)),
+            (
+                "Ready",
+                "BackendReachable",
+                "False",
+                "BackendUnreachable",
+                1,
+                Some(Warning),
+            ),
+        ] {
+            let object = from_value(json!({ "metadata": {}, "status": { "phase": phase } })).unwrap();
+            let condition: Condition = from_value(condition(kind, status, reason, "")).unwrap();
+            let now = condition.last_transition_time.0 + SignedDuration::from_mins(minutes);
+            assert_eq!(severity(&object, &condition, now), expected, "{reason} {minutes}");
+        }
+    }
+
+    #[test]
+    fn long_rollback_is_an_error_only_once_its_restore_has_ended() {
+        let stopped = Unfinished {
+            workload: "deployment/wiki -n shop".to_owned(),
+            command: String::new(),
+            is_running: false,
+            namespace: "shop".to_owned(),
+            runs: vec!["back".to_owned()],
+            requested_at: Timestamp::UNIX_EPOCH,
+        };
+        for (phase, expected) in [("Restoring", Warning), ("Failed", Error), ("Completed", Error)] {
+            let mut inventory = Inventory::default();
+            inventory.insert("Restore", "back", 1, json!({}), json!({ "phase": phase }));
+            assert_eq!(
+                unfinished_rollback(&inventory, &stopped, now()).severity,
+                expected
+            );
+        }
     }
 
     #[test]

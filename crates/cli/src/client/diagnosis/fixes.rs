@@ -107,6 +107,11 @@ pub fn scan(repository: &str) -> String {
     )
 }
 
+/// The command that shows the operator's log.
+pub fn operator_logs(namespace: &str) -> String {
+    format!("kubectl logs deployment/{DEPLOYMENT} -n {namespace} --tail=100")
+}
+
 fn helm(namespace: &str, flags: &str, note: &str) -> String {
     format!("helm upgrade holdfast CHART -n {namespace} --reuse-values {flags}  # {note}")
 }
@@ -199,12 +204,12 @@ impl Problem<'_> {
             Remedy::NewRestore => vec![self.restore(false)],
             Remedy::NewPrivilegedRestore => vec![self.restore(true)],
             Remedy::ReadLogs => match self.kind {
-                "BackupStore" => vec![self.operator_logs()],
+                "BackupStore" => vec![operator_logs(self.fixes.operator_namespace)],
                 "Snapshot" => vec![format!("kubectl holdfast logs {this}")],
                 "Restore" => vec![format!("kubectl describe {this}")],
                 _ => vec![format!("kubectl holdfast logs {this}"), annotate(this, names::RUN_REQUESTED, NOW, "runs again")],
             },
-            Remedy::ReadOperatorLogs => vec![self.operator_logs()],
+            Remedy::ReadOperatorLogs => vec![operator_logs(self.fixes.operator_namespace)],
             Remedy::Scan => vec![scan(&self.repository())],
             Remedy::CreateSecret => self.for_each_secret(|name, namespace| {
                 format!("kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key")
@@ -389,11 +394,6 @@ impl Problem<'_> {
         );
         let flag = if privileged { " --privileged" } else { "" };
         format!("kubectl holdfast restore {source}{flag} --to NEW-PVC  # restores into a new PVC")
-    }
-
-    fn operator_logs(&self) -> String {
-        let namespace = self.fixes.operator_namespace;
-        format!("kubectl logs deployment/{DEPLOYMENT} -n {namespace} --tail=100")
     }
 
     /// The SnapshotPolicy of the reported object, as `kind.group/name -n namespace`.

@@ -4,6 +4,8 @@ pub mod checks;
 mod fixes;
 pub mod manifests;
 mod recreated;
+pub mod stale;
+mod superseded;
 
 use serde::Serialize;
 
@@ -21,11 +23,14 @@ pub struct Finding {
     pub severity: Severity,
     /// The object as kubectl arguments, or a file name.
     pub object: String,
+    /// The policy and PVC whose backups have the problem. Unlike the name of a Snapshot, it is the same for every run.
+    #[serde(skip)]
+    pub source: Option<String>,
     pub reason: String,
     pub message: String,
     /// Commands that fix the problem or, if the cause is outside the cluster, show its details.
     pub commands: Vec<String>,
-    /// Number of other Snapshots of the same policy with this problem.
+    /// Number of other Snapshots of the same source with this problem.
     pub similar: usize,
 }
 
@@ -34,6 +39,7 @@ impl Finding {
         Self {
             severity,
             object: object.to_owned(),
+            source: None,
             reason: reason.to_string(),
             message: message.to_owned(),
             commands: Vec::new(),
@@ -44,6 +50,11 @@ impl Finding {
     fn command(mut self, command: String) -> Self {
         self.commands.push(command);
         self
+    }
+
+    /// The namespace of the object, if it has one.
+    pub fn namespace(&self) -> Option<&str> {
+        self.object.rsplit_once(" -n ").map(|(_, namespace)| namespace)
     }
 
     /// Splits the message into its first sentence, with the period, and the rest.

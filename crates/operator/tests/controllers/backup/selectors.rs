@@ -129,6 +129,45 @@ async fn schedule_picks_up_a_new_pvc_without_reporting_it_overdue() {
 }
 
 #[tokio::test]
+async fn pvc_without_a_backup_is_stale_until_it_is_removed() {
+    let fixture = selecting(&["db-0", "db-1"]);
+    let schedule = path("snapshotschedules", "nightly");
+    fixture.server.remove(&snapshot_path("a"));
+    fixture.due_schedule(
+        json!({ "policyRef": { "name": "p" }, "schedule": { "cron": *crate::schedule::EVERY_TEN_MINUTES } }),
+    );
+    fixture.schedule_now().await;
+    let children = fixture.children().into_iter();
+    let children = children.map(|child| snapshot_path(child["metadata"]["name"].as_str().unwrap()));
+    for old in children.chain([policy_path(), schedule.clone()]) {
+        fixture
+            .server
+            .set_created(&old, Timestamp::now() - SignedDuration::from_hours(48));
+    }
+    backups(&fixture, "nas", "db-0", 1);
+    let recent = json!({ "status": { "timing": { "endTime": Timestamp::now() } } });
+    edit(&fixture, &snapshot_path("nas-db-0-0"), recent);
+    let overdue = async || {
+        fixture.retention().await;
+        fixture.schedule_now().await;
+        fixture.server.get(&schedule).unwrap()["status"]["overdue"].take()
+    };
+    let has_backup = |pvc: &str| {
+        let text = fixture.ctx.metrics.runtime.text();
+        let (_, value) = text.split_once(&format!(r#"pvc="{pvc}"}} "#))?;
+        Some(!value.starts_with('0'))
+    };
+    assert_eq!(
+        overdue().await,
+        json!([{ "policy": "p", "pvc": "db-1", "repository": "nas" }])
+    );
+    assert_eq!(["db-0", "db-1"].map(has_backup), [Some(true), Some(false)]);
+    fixture.server.remove(&format!("{PVCS}/db-1"));
+    assert_eq!(overdue().await, Value::Null);
+    assert_eq!(["db-0", "db-1"].map(has_backup), [Some(true), None]);
+}
+
+#[tokio::test]
 async fn pvc_that_disappears_keeps_its_history() {
     let fixture = selecting(&["db-0", "db-1"]);
     edit(
