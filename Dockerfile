@@ -7,13 +7,15 @@ FROM docker.io/library/rust:1.95-bookworm AS toolchain
 FROM toolchain AS build
 WORKDIR /holdfast
 COPY . .
-RUN cargo build --locked --release --package=holdfast-operator --package=holdfast-mover
+RUN cargo build --locked --release --package=holdfast-operator --package=holdfast-mover --package=kubectl-holdfast
 
 # The kopia version is pinned because the mover parses its output.
 FROM docker.io/kopia/kopia:0.23.1 AS kopia
 
 FROM gcr.io/distroless/cc-debian13:nonroot AS operator
 COPY --from=build /holdfast/target/release/holdfast-operator /usr/bin/holdfast-operator
+# The chart's notification CronJob runs the plugin.
+COPY --from=build /holdfast/target/release/kubectl-holdfast /usr/bin/kubectl-holdfast
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/holdfast-operator"]
 

@@ -80,6 +80,9 @@ features:
   workloadIdentity:
     serviceAccountNames: []
 
+notifications:
+  secretName: ""
+
 monitoring:
   dashboards:
     enabled: false

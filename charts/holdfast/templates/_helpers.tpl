@@ -83,6 +83,22 @@ in the namespaces that have it. Workload identity uses the link-local addresses 
   value: {{ list "localhost,127.0.0.1,.svc,.cluster.local,169.254.0.0/16,fd00:ec2::23" .noProxy | compact | join "," | quote }}
 {{- end }}
 
+{{- /* The pod settings that the operator and the notification Job share. */}}
+{{- define "holdfast.podSettings" -}}
+enableServiceLinks: false
+securityContext:
+  {{- if .Values.openshift }}
+  {{- omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup" | toYaml | nindent 2 }}
+  {{- else }}
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+  {{- end }}
+{{- range $field := list "imagePullSecrets" "priorityClassName" "nodeSelector" "tolerations" }}
+{{- with index $.Values $field }}
+{{ dict $field . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- /* The operator's username. */}}
 {{- define "holdfast.operatorUser" -}}
 system:serviceaccount:{{ .Release.Namespace }}:holdfast-operator

@@ -249,6 +249,8 @@ pub const STATUS_MANAGER: &str = "holdfast-status";
 pub const OPERATOR_NAMESPACE: &str = "holdfast-system";
 /// Name of the leader Lease of Kopiur, which manages the same API group.
 pub const FOREIGN_LEASE: &str = "kopiur-leader";
+/// Name of the ConfigMap that records which errors were sent to the notification webhook.
+pub const NOTIFY_CONFIG_MAP: &str = "holdfast-notify";
 /// Name of the leader Lease.
 pub const LEADER_LEASE: &str = "holdfast-leader";
 /// Name prefix of the deletion queue Leases (`docs/design/deletion.md#delete-jobs`).

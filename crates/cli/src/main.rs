@@ -20,8 +20,8 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::client::{connect, failure};
 use crate::commands::{
-    approve, backup, browse, completion, deletions, doctor, forecast, init, logs, protect, purge, quota,
-    restore, rollback, snapshots, status, suspend, undelete,
+    approve, backup, browse, completion, deletions, doctor, forecast, init, logs, notify, protect, purge,
+    quota, restore, rollback, snapshots, status, suspend, undelete,
 };
 use crate::terminal::style::Style;
 use crate::terminal::{output, transcript};
@@ -72,6 +72,8 @@ enum Command {
     Resume(suspend::Args),
     /// List problems with the commands that address them, or check manifests offline.
     Doctor(doctor::Args),
+    /// Send doctor's new errors to a webhook, and ping a heartbeat URL. The chart's CronJob runs this command.
+    Notify(notify::Args),
     /// List the deletions that are held for approval or recoverable from the recycle bin.
     Deletions(deletions::Args),
     /// Get held or recently deleted backups back.
@@ -146,6 +148,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Quota(args) => quota::run(&connect()?, args, style).await,
         Command::Resume(args) => suspend::run(&connect()?, args, false).await,
         Command::Doctor(args) => doctor::run(&cli.connection, args, style).await,
+        Command::Notify(args) => notify::run(&connect()?, args).await,
         Command::Completion(args) => Ok(completion::run(Cli::command(), args).await),
     }
 }

@@ -149,9 +149,22 @@ pub async fn list_matching<K>(api: &Api<K>, params: ListParams) -> Result<Vec<K>
 where
     K: Resource + Clone + DeserializeOwned,
 {
+    let mut all = Vec::new();
+    for_each(api, params, |object| all.push(object)).await?;
+    Ok(all)
+}
+
+/// Passes each matching object to `visit`, with only one page of the list in memory at a time.
+pub async fn for_each<K>(
+    api: &Api<K>,
+    params: ListParams,
+    mut visit: impl FnMut(K),
+) -> Result<(), kube::Error>
+where
+    K: Resource + Clone + DeserializeOwned,
+{
     let client = api.clone().into_client();
     let url = Request::new(api.resource_url());
-    let mut all = Vec::new();
     let mut params = params.limit(500);
     loop {
         let request = if K::metadata_api() {
@@ -164,7 +177,7 @@ where
             .await?;
         for item in page.items {
             match item.into_object() {
-                Ok(object) => all.push(object),
+                Ok(object) => visit(object),
                 Err(error) => super::warn(&format!(
                     "the output omits an object in {}: {error}",
                     api.resource_url()
@@ -173,7 +186,7 @@ where
         }
         match page.metadata.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params.continue_token = Some(token),
-            None => return Ok(all),
+            None => return Ok(()),
         }
     }
 }

@@ -16,8 +16,7 @@ use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::json;
 
-use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
-use crate::client::failure;
+use crate::client::connect::{Connection, RequestInfo, for_each, scoped};
 use crate::client::kinds::{KINDS, Kind};
 use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
@@ -76,6 +75,18 @@ impl Inventory {
     /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
     /// listed.
     pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
+        Self::read_with(connection, scope, |this, kind, object| {
+            this.objects.push((kind, object))
+        })
+        .await
+    }
+
+    /// Like [`Self::read`], but calls `add` to store each of Holdfast's objects, so that it can omit some.
+    pub async fn read_with(
+        connection: &Connection,
+        scope: &Scope,
+        mut add: impl FnMut(&mut Self, &'static Kind, DynamicObject),
+    ) -> Result<Self> {
         let mut this = Self::default();
         let mut installed = false;
         for kind in KINDS.iter() {
@@ -86,12 +97,9 @@ impl Inventory {
                 .as_deref()
                 .filter(|_| kind.name == "SnapshotPolicy");
             let params = ListParams::default().labels(labels.unwrap_or_default());
-            match list_matching(&kind.api(connection, namespace), params).await {
-                Ok(found) => {
-                    installed = true;
-                    this.objects
-                        .extend(found.into_iter().map(|object| (kind, object)));
-                }
+            let api = kind.api(connection, namespace);
+            match for_each(&api, params, |object| add(&mut this, kind, object)).await {
+                Ok(()) => installed = true,
                 // The chart can install backups or the quota alone.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
@@ -118,12 +126,18 @@ impl Inventory {
             }
         }
         this.quotas = this.optional(connection, scope).await?;
-        for found in this.optional::<Deployment>(connection, scope).await? {
+        for found in this
+            .optional_where::<Deployment>(connection, scope, has_rollback)
+            .await?
+        {
             let replicas = found.spec.and_then(|spec| spec.replicas);
             this.rollbacks
                 .extend(Unfinished::of("deployment", &found.metadata, replicas));
         }
-        for found in this.optional::<StatefulSet>(connection, scope).await? {
+        for found in this
+            .optional_where::<StatefulSet>(connection, scope, has_rollback)
+            .await?
+        {
             let replicas = found.spec.and_then(|spec| spec.replicas);
             this.rollbacks
                 .extend(Unfinished::of("statefulset", &found.metadata, replicas));
@@ -192,14 +206,29 @@ impl Inventory {
     }
 
     async fn optional<K: Object>(&mut self, connection: &Connection, scope: &Scope) -> Result<Vec<K>> {
-        match objects::list(connection, scope.namespace(connection), None).await {
-            Err(error) if failure::is_forbidden(&error) => {
+        self.optional_where(connection, scope, |_| true).await
+    }
+
+    /// Lists the objects that `keep` accepts. If the user may not list the kind, adds a note instead.
+    async fn optional_where<K: Object>(
+        &mut self,
+        connection: &Connection,
+        scope: &Scope,
+        keep: fn(&K) -> bool,
+    ) -> Result<Vec<K>> {
+        let namespace = scope.namespace(connection);
+        let plural = K::plural(&());
+        let mut found = Vec::new();
+        let add = |object: K| found.extend(Some(object).filter(keep));
+        match for_each(&scoped(connection, namespace), ListParams::default(), add).await {
+            Ok(()) => {}
+            Err(error) if RequestInfo::forbidden(&error) => {
                 self.notes
-                    .push(format!("Not checked: you may not list {}.", K::plural(&())));
-                Ok(Vec::new())
+                    .push(format!("Not checked: you may not list {plural}."));
             }
-            other => other,
+            Err(error) => return Err(objects::failed("list", &plural, namespace, error)),
         }
+        Ok(found)
     }
 
     /// Removes the ClusterRepositories that no object refers to from `objects`. `labels` are those of the namespace, if
@@ -295,6 +324,10 @@ impl Inventory {
     pub fn limits(&self) -> Vec<Limit> {
         self.quotas.iter().flat_map(Limit::all_of).collect()
     }
+}
+
+fn has_rollback<K: Object>(workload: &K) -> bool {
+    workload.annotations().contains_key(names::ROLLBACK)
 }
 
 /// The status conditions of an object.

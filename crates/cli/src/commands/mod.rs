@@ -11,6 +11,7 @@ pub mod doctor;
 pub mod forecast;
 pub mod init;
 pub mod logs;
+pub mod notify;
 pub mod protect;
 pub mod purge;
 pub mod quota;

@@ -115,8 +115,9 @@ pub fn build_images(workspace: &Path, prefix: &str) -> Result<Images> {
 
 /// Like [`build_images`], with additional cargo arguments.
 pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> Result<Images> {
-    let step = ProgressStep::start("building operator and mover");
-    let programs = build_binaries(workspace, &step, &PACKAGES, cargo_args)?;
+    let step = ProgressStep::start("building operator, mover and plugin");
+    let names = [&PACKAGES[..], &["kubectl-holdfast"]].concat();
+    let programs = build_binaries(workspace, &step, &names, cargo_args)?;
     step.note("images");
     let images = package_images(&workspace.join("target/images"), prefix, &programs)?;
     step.done(format!(
@@ -126,11 +127,16 @@ pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> R
     Ok(images)
 }
 
-/// Writes the images to `directory`, given the binaries of [`PACKAGES`].
+/// Writes the images to `directory`, given the binaries of [`PACKAGES`] followed by the plugin.
 fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
     let mut images = Vec::new();
     for (package, program) in PACKAGES.into_iter().zip(programs) {
         let mut content = Content::program(program)?;
+        if package == "holdfast-operator"
+            && let Some(plugin) = programs.get(PACKAGES.len())
+        {
+            content.add_program(plugin, "usr/bin/kubectl-holdfast")?;
+        }
         if package == "holdfast-mover"
             && let Ok(kopia) = cluster::tools::kopia()
         {

@@ -43,6 +43,10 @@ const VARIANTS: &[&[&str]] = &[
         "extraVolumes[0].name=ca,extraVolumes[0].configMap.name=roots",
         "extraVolumeMounts[0].name=ca,extraVolumeMounts[0].mountPath=/ca",
     ],
+    &[
+        "notifications.secretName=urls",
+        "proxy.httpsProxy=http://proxy:3128",
+    ],
     &["openshift=true"],
     &["proxy.httpsProxy=http://proxy:3128", "proxy.noProxy=.corp"],
     &["webhook.tls.mode=cert-manager"],

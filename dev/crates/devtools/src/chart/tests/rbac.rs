@@ -16,6 +16,26 @@ fn permissions_are_minimal() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "needs helm"]
+fn notification_job_reads_no_secrets_and_writes_only_its_state() -> Result<()> {
+    let mut objects = chart()?.render(&["notifications.secretName=urls"])?;
+    objects.retain(|object| object["metadata"]["name"] == "holdfast-notify");
+    least_privilege(&objects)?;
+    for rule in objects
+        .iter()
+        .filter_map(|role| role["rules"].as_array())
+        .flatten()
+    {
+        let only_reads = rule["verbs"] == json!(["list"]) || rule["verbs"] == json!(["get"]);
+        let is_state = rule["resourceNames"] == json!([names::NOTIFY_CONFIG_MAP]);
+        if rule["resources"].to_string().contains("secrets") || !(only_reads || is_state) {
+            bail!("unnecessary permission: {rule}");
+        }
+    }
+    Ok(())
+}
+
 /// No wildcards, no listing of Secrets and no privilege escalation.
 fn least_privilege(objects: &[Value]) -> Result<()> {
     let mut rules = 0;

@@ -4,6 +4,7 @@
 mod deletion_race;
 mod job_limit;
 mod mass_prune;
+mod notifications;
 mod proxy;
 mod quota_concurrency;
 mod quota_outage;

@@ -1,0 +1,107 @@
+//! Sends requests to the webhook and the heartbeat URL. Errors never contain a URL, because it is a credential.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use http::header::CONTENT_TYPE;
+use reqwest::{Certificate, Client, RequestBuilder, redirect};
+use url::Url;
+
+use crate::client::MANAGER;
+
+const WEBHOOK_URL: &str = "WEBHOOK_URL";
+const HEARTBEAT_URL: &str = "HEARTBEAT_URL";
+const CA_BUNDLE: &str = "CA_BUNDLE";
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The administrator's URLs, of which at least one is set.
+pub struct Endpoints {
+    client: Client,
+    webhook: Option<Url>,
+    heartbeat: Option<Url>,
+}
+
+impl Endpoints {
+    /// `variable` reads an environment variable.
+    ///
+    /// # Errors
+    /// If neither URL is set, or a URL or the CA bundle is invalid.
+    pub fn new(variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        let setting = |name| variable(name).filter(|value| !value.trim().is_empty());
+        let url = |name| setting(name).map(|text| parse(name, &text)).transpose();
+        let webhook = url(WEBHOOK_URL)?;
+        let heartbeat = url(HEARTBEAT_URL)?;
+        ensure!(
+            webhook.is_some() || heartbeat.is_some(),
+            "neither {WEBHOOK_URL} nor {HEARTBEAT_URL} is set: create the Secret that the Helm value \
+             notifications.secretName names, with at least one of these keys"
+        );
+        // A redirect, such as one to a login page, would drop the message and still end in success.
+        let mut client = Client::builder()
+            .redirect(redirect::Policy::none())
+            .timeout(TIMEOUT)
+            .user_agent(MANAGER);
+        if let Some(pem) = setting(CA_BUNDLE) {
+            let certificates = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
+            ensure!(
+                !certificates.is_empty(),
+                "{CA_BUNDLE} is invalid: set it to certificates in PEM format"
+            );
+            client = client.tls_certs_merge(certificates);
+        }
+        let client = client.build().context("cannot create an HTTP client")?;
+        Ok(Self {
+            client,
+            webhook,
+            heartbeat,
+        })
+    }
+
+    /// Posts plain text to the webhook, if there is one. Fails if neither of two attempts gets a 2xx status.
+    pub async fn send(&self, text: &str) -> Result<()> {
+        let Some(url) = &self.webhook else { return Ok(()) };
+        let request = || {
+            let post = self.client.post(url.clone());
+            post.header(CONTENT_TYPE, "text/plain; charset=utf-8")
+                .body(text.to_owned())
+        };
+        deliver(WEBHOOK_URL, url, request).await
+    }
+
+    /// Gets the heartbeat URL, if there is one. Fails if neither of two attempts gets a 2xx status.
+    pub async fn ping(&self) -> Result<()> {
+        let Some(url) = &self.heartbeat else { return Ok(()) };
+        deliver(HEARTBEAT_URL, url, || self.client.get(url.clone())).await
+    }
+}
+
+fn parse(name: &str, text: &str) -> Result<Url> {
+    let url = Url::parse(text)
+        .ok()
+        .filter(|url| ["http", "https"].contains(&url.scheme()));
+    url.with_context(|| format!("{name} is invalid: set it to a URL that starts with https:// or http://"))
+}
+
+async fn deliver(name: &str, url: &Url, request: impl Fn() -> RequestBuilder) -> Result<()> {
+    if attempt(request()).await.is_ok() {
+        return Ok(());
+    }
+    tokio::time::sleep(RETRY_DELAY).await;
+    attempt(request()).await.map_err(|error| {
+        // A certificate error names the host, which is the secret part of some services' URLs.
+        let cause = format!("{error:#}").replace(url.host_str().unwrap_or("HOST"), "HOST");
+        anyhow!("the request to {name} failed: {cause}; check the URL, the proxy settings and {CA_BUNDLE}")
+    })
+}
+
+async fn attempt(request: RequestBuilder) -> Result<()> {
+    let status = request
+        .send()
+        .await
+        .map_err(reqwest::Error::without_url)?
+        .status();
+    ensure!(status.is_success(), "the server responded with {status}");
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! Decides whether a notification is due, and writes its text.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::changes::{Changes, round_robin};
+use super::check::{Check, ErrorKey};
+use super::state::State;
+
+/// Maximum bytes of the list of errors. ntfy treats a message of more than 4,096 bytes as a file attachment.
+const MAX_LIST_BYTES: usize = 3800;
+/// How long after the last message the remaining errors are sent again.
+const REMINDER: SignedDuration = SignedDuration::from_hours(24);
+
+/// The message to send, if one is due. `state` already includes the changes.
+pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) -> Option<String> {
+    let total = count(state.errors.len().max(check.errors.len()));
+    let mut text = match state.sent_at {
+        None => format!("Holdfast notifications are set up. The backups have {total}.\n"),
+        Some(at) if changes.is_empty() && (state.errors.is_empty() || now.duration_since(at) < REMINDER) => {
+            return None;
+        }
+        Some(_) => format!("Holdfast: the backups have {total}.\n"),
+    };
+    let new = round_robin(&changes.new).map(|key| ("NEW", key));
+    let resolved = round_robin(&changes.resolved).map(|key| ("RESOLVED", key));
+    let ongoing = round_robin(state.errors.difference(&changes.new)).map(|key| ("ONGOING", key));
+    text += &list(
+        &Vec::from_iter(new.chain(resolved).chain(ongoing)),
+        changes,
+        check,
+    );
+    if !check.errors.is_empty() {
+        text += "For details and fixes: kubectl holdfast doctor -A\n";
+    }
+    Some(text)
+}
+
+/// Lists as many labelled errors as fit, and uses the remaining space for the messages of the new ones.
+fn list(entries: &[(&str, &ErrorKey)], changes: &Changes, check: &Check) -> String {
+    let mut room = MAX_LIST_BYTES;
+    let mut fits = |line: &String| room.checked_sub(line.len()).map(|rest| room = rest).is_some();
+    let titles = entries.iter().map(|(label, key)| match &key.namespace {
+        Some(namespace) => format!("{label} [{namespace}] {}\n", key.title),
+        None => format!("{label} {}\n", key.title),
+    });
+    let mut lines = Vec::from_iter(titles.take_while(&mut fits));
+    for (line, (_, key)) in lines.iter_mut().zip(entries) {
+        let message = check.errors.get(key).filter(|_| changes.new.contains(key));
+        line.extend(
+            message
+                .map(|message| format!("  > {message}\n"))
+                .filter(&mut fits),
+        );
+    }
+    if lines.len() < entries.len() {
+        lines.push(format!("{} more are not shown.\n", entries.len() - lines.len()));
+    }
+    lines.concat()
+}
+
+/// For example, `no errors` or `1 error`.
+pub fn count(errors: usize) -> String {
+    match errors {
+        0 => "no errors".to_owned(),
+        1 => "1 error".to_owned(),
+        _ => format!("{errors} errors"),
+    }
+}

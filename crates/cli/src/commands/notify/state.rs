@@ -1,0 +1,70 @@
+//! Stores which errors the webhook has received, in a ConfigMap that the chart creates.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use holdfast_api::names::NOTIFY_CONFIG_MAP;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Patch, PatchParams};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::check::ErrorKey;
+use crate::client::connect::{Connection, scoped};
+
+const KEY: &str = "state";
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What the earlier runs have sent.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct State {
+    /// The errors that were reported and are not resolved.
+    pub errors: BTreeSet<ErrorKey>,
+    /// The time of the last message; `None` before the first.
+    pub sent_at: Option<Timestamp>,
+}
+
+impl State {
+    /// Reads the state. Missing or invalid data counts as the state before the first run.
+    ///
+    /// # Errors
+    /// If the ConfigMap does not exist or cannot be patched.
+    pub async fn read(connection: &Connection) -> Result<Self> {
+        // Unlike a GET, an empty patch also fails if the state could not be written after a delivery.
+        let data = patch(connection, json!({})).await?.data.unwrap_or_default();
+        Ok(data
+            .get(KEY)
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default())
+    }
+
+    pub async fn write(&self, connection: &Connection) -> Result<()> {
+        patch(
+            connection,
+            json!({ "data": { KEY: serde_json::to_string(self)? } }),
+        )
+        .await
+        .map(drop)
+    }
+}
+
+async fn patch(connection: &Connection, body: Value) -> Result<ConfigMap> {
+    let namespace = &connection.namespace;
+    let api = scoped::<ConfigMap>(connection, Some(namespace));
+    let params = PatchParams::default();
+    let response = tokio::time::timeout(
+        TIMEOUT,
+        api.patch(NOTIFY_CONFIG_MAP, &params, &Patch::Merge(body)),
+    )
+    .await;
+    let advice = || {
+        format!(
+            "cannot update ConfigMap {namespace}/{NOTIFY_CONFIG_MAP}; check that the chart has created it and that \
+             the API server is reachable"
+        )
+    };
+    response.with_context(advice)?.with_context(advice)
+}
