@@ -145,8 +145,6 @@ async fn pvc_without_a_backup_is_stale_until_it_is_removed() {
             .set_created(&old, Timestamp::now() - SignedDuration::from_hours(48));
     }
     backups(&fixture, "nas", "db-0", 1);
-    let recent = json!({ "status": { "timing": { "endTime": Timestamp::now() } } });
-    edit(&fixture, &snapshot_path("nas-db-0-0"), recent);
     let overdue = async || {
         fixture.retention().await;
         fixture.schedule_now().await;
