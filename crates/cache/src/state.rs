@@ -438,6 +438,11 @@ impl State {
                 if let Some(old) = self.repositories.remove(key) {
                     self.unlink_repository(&old);
                     self.repository_changed(key, Some(&old), dirty);
+                    // Discovered Snapshots are deleted with their repository object.
+                    if let Some(id) = old.unique_id() {
+                        let snapshots = self.snapshots.candidates(&Term::UniqueId(Some(id)));
+                        dirty.extend(snapshots.map(|(key, _)| Dirty::Snapshot(key.clone())));
+                    }
                 }
             }
             AnyKey::Policy(key) => {

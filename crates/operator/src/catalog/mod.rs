@@ -13,6 +13,7 @@ mod apply;
 mod discovered;
 mod index;
 mod migrated;
+mod orphaned;
 mod other_clusters;
 mod pin_sync;
 mod plan;
@@ -22,6 +23,8 @@ mod reappeared;
 mod tests;
 mod vanished;
 mod write;
+
+pub use orphaned::delete_if_orphaned;
 
 use crate::cache::CachedNamespace;
 use crate::cache::Term;

@@ -192,7 +192,10 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
         None if view.phase() == Some(SnapshotPhase::Succeeded) => {
             Box::pin(crate::pins::reconcile(ctx, &view)).await
         }
-        None => Ok(Next::Settled),
+        None => {
+            Box::pin(crate::catalog::delete_if_orphaned(ctx, &view)).await?;
+            Ok(Next::Settled)
+        }
     }
 }
 

@@ -515,6 +515,33 @@ async fn snapshot_deleted_during_a_pin_job_enters_the_bin_with_its_new_id() {
 }
 
 #[tokio::test]
+async fn bin_entry_with_a_stale_id_is_recognized_by_scans_and_corrected_after_an_undelete() {
+    let fixture = Fixture::new(10);
+    fixture.set_window("72h");
+    // Creates the policy to which the Snapshot returns.
+    fixture.run("other");
+    fixture.server.remove(&snapshot_path("other"));
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    delete(&fixture, "a");
+    fixture.end(&path, "", false);
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile().await;
+    let (entry_path, entry) = fixture.entries().remove(0);
+    assert_eq!(entry["spec"]["snapshot"]["id"], "id-a");
+    let listing = [listed("id-new", true, true)];
+    scan(&fixture, soon(), &listing).await;
+    assert_eq!(snapshots(&fixture), 0, "the new ID is not discovered");
+
+    fixture.server.edit(&entry_path, |e| {
+        e["metadata"]["annotations"][holdfast_api::names::UNDELETE] = json!("true")
+    });
+    fixture.reconcile().await;
+    scan(&fixture, soon(), &listing).await;
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
+}
+
+#[tokio::test]
 async fn pin_job_that_was_never_created_does_not_delay_the_move_to_the_bin() {
     let fixture = Fixture::new(10);
     fixture.set_window("72h");

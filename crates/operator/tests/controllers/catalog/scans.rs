@@ -5,6 +5,7 @@ use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::cache::{Change, Dirty, Observed};
 use holdfast_operator::catalog::{apply_listing, record_failure};
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -245,4 +246,33 @@ async fn look_alike_in_another_namespace_does_not_receive_a_snapshot() {
         fixture.server.get(&path).unwrap()["status"]["phase"],
         "Discovered"
     );
+}
+
+#[tokio::test]
+async fn discovered_snapshots_are_deleted_with_their_repository_unless_pinned() {
+    let fixture = Fixture::new(10);
+    scan(&fixture, &listing(3)).await;
+    let paths = || Vec::from_iter(fixture.server.under(SNAPSHOTS).into_iter().map(|(path, _)| path));
+    let pinned = paths().remove(0);
+    fixture.server.edit(&pinned, |s| s["spec"]["pin"] = json!(true));
+    let renamed_path = repository_path().replace("/nas", "/renamed");
+    let mut renamed = fixture.server.get(&repository_path()).unwrap();
+    renamed["metadata"] = json!({ "name": "renamed", "namespace": "backup", "uid": "renamed" });
+    fixture.server.put(&renamed_path, renamed);
+
+    let gone = Change::Gone(Observed::Repository(Box::new(view(&fixture))));
+    let requeued = fixture.ctx.cache.apply(gone, Timestamp::now());
+    let reconcile = async || {
+        for dirty in &requeued {
+            if let Dirty::Snapshot(key) = dirty {
+                fixture.reconcile_snapshot(&key.name).await;
+            }
+        }
+    };
+    reconcile().await;
+    assert_eq!(paths().len(), 3, "only the cache lacks the Repository");
+    fixture.server.remove(&repository_path());
+    reconcile().await;
+    assert_eq!(paths(), [pinned]);
+    assert!(fixture.server.get(&renamed_path).unwrap()["status"]["catalog"]["scanDue"].is_object());
 }
