@@ -12,8 +12,9 @@ use serde_with::skip_serializing_none;
 
 /// Default for `spec.schedule.quick`.
 pub const QUICK_CRON: &str = "H */6 * * *";
-/// Default for `spec.schedule.full`.
-pub const FULL_CRON: &str = "H H * * 0";
+/// Default for `spec.schedule.full`. Restic backups wait for maintenance, so the run starts after nightly backups and
+/// verification, and its six-hour deadline ends before the next night.
+pub const FULL_CRON: &str = "H H(7-11) * * *";
 
 /// Maintenance periodically compacts a repository and frees the storage that no snapshot references.
 #[skip_serializing_none]
@@ -38,7 +39,7 @@ pub const FULL_CRON: &str = "H H * * 0";
 pub struct MaintenanceSpec {
     /// Repository to maintain. Immutable.
     pub repository: RepositoryRef,
-    /// Maintenance schedule. Defaults to a quick run every six hours and a full run weekly.
+    /// Maintenance schedule. Defaults to a quick run every six hours and a full run daily.
     pub schedule: Option<MaintenanceSchedule>,
     /// Maintenance owner to record in the repository. Kopia only.
     pub ownership: Option<Ownership>,
@@ -58,7 +59,7 @@ pub struct RepositoryMaintenance {
     /// Create a Maintenance unless one exists. If false, the operator deletes the one it created.
     #[serde(default = "crate::shared::default_true")]
     pub enabled: bool,
-    /// Maintenance schedule. Defaults to a quick run every six hours and a full run weekly.
+    /// Maintenance schedule. Defaults to a quick run every six hours and a full run daily.
     pub schedule: Option<MaintenanceSchedule>,
     /// Retry limit and deadline of the Job.
     pub failure_policy: Option<FailurePolicy>,
@@ -79,7 +80,7 @@ pub struct RepositoryMaintenance {
 pub struct MaintenanceSchedule {
     /// Schedule of quick maintenance. Defaults to `H */6 * * *`.
     pub quick: Option<CronSpec>,
-    /// Schedule of full maintenance. Defaults to `H H * * 0`.
+    /// Schedule of full maintenance. Defaults to `H H(7-11) * * *`.
     pub full: Option<CronSpec>,
     /// IANA time zone of both schedules. Defaults to UTC.
     #[schemars(length(min = 1, max = 64))]

@@ -128,7 +128,7 @@ async fn managed_maintenance_follows_repository_spec() {
             "repository": { "kind": "Repository", "name": "nas" },
             "schedule": {
                 "quick": { "cron": "0 * * * *", "jitter": "5m" },
-                "full": { "cron": "H H * * 0", "jitter": "5m" },
+                "full": { "cron": "H H(7-11) * * *", "jitter": "5m" },
                 "timezone": "Europe/Oslo",
             },
         })
