@@ -65,6 +65,27 @@ impl SizeHistory {
             }
         }
         self.expire(now);
+        if !existing.iter().any(|backup| self.is_exempt(&backup.id)) {
+            self.exempt_returned(&existing);
+        }
+    }
+
+    /// Compares the newest backup again, because a larger one may have been undeleted or adopted since it was added.
+    fn exempt_returned(&mut self, existing: &[Backup]) {
+        let Some((newest, earlier)) = existing.split_last() else {
+            return;
+        };
+        let oldest = self.recent.first().filter(|_| self.recent.len() == LOOKBACK);
+        let is_recent = |old: &Backup| oldest.is_none_or(|oldest| oldest.ended_at <= old.ended_at);
+        let larger = earlier[earlier.len().saturating_sub(LOOKBACK)..]
+            .iter()
+            .filter(|old| is_recent(old) && shrank(old.bytes, newest.bytes));
+        if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned() {
+            self.exempt = vec![Exemption {
+                backup,
+                recovered_at: None,
+            }];
+        }
     }
 
     /// Whether retention must keep the snapshot with this ID.

@@ -92,3 +92,19 @@ fn only_the_largest_and_the_most_recent_stay_exempt() {
     source.reconcile();
     assert_eq!(source.exempt(), [1000, 200]);
 }
+
+#[test]
+fn backup_that_was_in_the_recycle_bin_when_the_source_shrank_is_exempt_once_undeleted() {
+    // The operator discards the sizes of a source that has no Snapshots.
+    for sizes in [Source::new().sizes, SizeHistory::default()] {
+        let mut source = Source {
+            sizes,
+            ..Source::new()
+        };
+        let deleted = source.snapshots.remove(0);
+        source.backup(1, 0);
+        source.snapshots.push(deleted);
+        source.reconcile();
+        assert_eq!(source.exempt(), [1000]);
+    }
+}
