@@ -13,12 +13,14 @@ mod backend;
 pub mod block;
 mod diagnosis;
 mod error;
+mod exclusions;
 mod extra;
 pub mod files;
 pub mod kopia;
 mod request;
 pub mod restic;
 mod restore;
+pub mod sample;
 pub mod savings;
 mod selection;
 pub mod survey;
@@ -49,6 +51,10 @@ pub const TAG_PIN: &str = "holdfast-pin";
 
 /// Tag that summarizes the source data that the engine did not store although no option excluded it.
 pub const TAG_OMITTED: &str = "holdfast-omitted";
+
+/// Tag with the checksums of a few files of the source ([`sample::Sample::tag`]).
+pub const TAG_SAMPLE: &str = "holdfast-sample";
+
 /// Reserved tag prefix. User tags that start with it are rejected.
 pub const TAG_PREFIX: &str = "holdfast-";
 

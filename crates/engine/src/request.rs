@@ -1,6 +1,6 @@
 //! Validates the source path and tags of a backup request, for both engines.
 
-use crate::{BackupRequest, EngineError, ErrorClass, TAG_PREFIX};
+use crate::{BackupRequest, EngineError, ErrorClass, TAG_PREFIX, TAG_SAMPLE};
 use std::fmt::Display;
 use std::path::{Component, Path, PathBuf};
 
@@ -29,7 +29,8 @@ pub(crate) fn check(request: &BackupRequest, separator: char) -> Result<(), Engi
             format!("the source path `{displayed}` is not absolute and normalized"),
         ));
     }
-    let reserved = |key: &&String| key.starts_with(TAG_PREFIX) || key.contains(separator);
+    let reserved =
+        |key: &&String| (key.starts_with(TAG_PREFIX) && *key != TAG_SAMPLE) || key.contains(separator);
     if let Some(tag) = request.tags.keys().find(reserved) {
         return Err(rejected(
             request,

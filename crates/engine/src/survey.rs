@@ -1,18 +1,18 @@
 //! Scans a source before its backup for what a restore has to know in advance: who owns the files, and how much room
 //! holes and compression save. Read errors are left for the engine to report.
 
-use crate::SYSTEM_DIRECTORIES;
-use crate::kopia::source_scan;
+use crate::exclusions::{Directory, is_cache};
+use crate::sample::Candidates;
 use crate::savings::Savings;
+use crate::{BackupOptions, SYSTEM_DIRECTORIES};
 use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::work::EngineKind;
-use ignore::gitignore::Gitignore;
 use rayon::prelude::*;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The unit of allocation, in bytes, of common filesystems. Network filesystems report their transfer size instead.
 pub const BLOCK: u64 = 4096;
@@ -64,6 +64,8 @@ impl Owners {
 /// The result of a scan.
 #[derive(Debug, Default)]
 pub struct Survey {
+    /// The files to check for changes that keep the modification time.
+    pub candidates: Candidates,
     pub owners: Owners,
     /// The logical size of the files in bytes.
     pub bytes: u64,
@@ -71,19 +73,24 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Scans the entries under `root`, except the system directories and the matches of the `ignore` rules.
+    /// Scans the entries under `root`, except the system directories and what `options` or the engine's defaults exclude.
     #[must_use]
-    pub fn of(root: &Path, ignore: &[String], engine: EngineKind) -> Self {
-        let mut ignore = ignore.to_vec();
+    pub fn of(root: &Path, options: &BackupOptions, engine: EngineKind) -> Self {
+        let mut ignore = options.ignore.clone().unwrap_or_default();
         ignore.extend(SYSTEM_DIRECTORIES.map(|name| format!("/{name}")));
-        let rules = source_scan::rules(root, &ignore, &[]);
+        let mut root = Directory::root(root);
+        root.add_rules(&ignore, &[]);
+        let is_kopia = engine == EngineKind::Kopia;
+        let skips_caches = options.ignore_cache_dirs.unwrap_or(is_kopia);
+        let ignore_files = Vec::from_iter(is_kopia.then(|| ".kopiaignore".to_owned()));
         let mut survey = Self::default();
         // One level at a time, because recursion could overflow the stack.
-        let mut level = vec![root.to_owned()];
+        let mut level = vec![root];
         while !level.is_empty() {
             let scanned: Vec<_> = level
                 .par_drain(..)
-                .map(|path| Self::directory(&path, &rules, engine))
+                .filter(|directory| !(skips_caches && is_cache(&directory.path)))
+                .map(|directory| Self::directory(directory, &ignore_files, engine))
                 .collect();
             for (found, subdirectories) in scanned {
                 survey.bytes = survey.bytes.saturating_add(found.bytes);
@@ -91,26 +98,33 @@ impl Survey {
                 for (owner, count) in found.owners.0 {
                     *survey.owners.0.entry(owner).or_default() += count;
                 }
+                survey.candidates.merge(found.candidates);
                 level.extend(subdirectories);
             }
         }
         survey
     }
 
-    fn directory(path: &Path, rules: &Gitignore, engine: EngineKind) -> (Self, Vec<PathBuf>) {
+    fn directory(
+        mut directory: Directory,
+        ignore_files: &[String],
+        engine: EngineKind,
+    ) -> (Self, Vec<Directory>) {
+        directory.add_rules(&[], ignore_files);
         let mut survey = Self::default();
         let mut subdirectories = Vec::new();
-        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
             let path = entry.path();
             let Ok(found) = entry.metadata() else { continue };
             // The owner of a symlink or a socket does not affect access to the data.
-            if !(found.is_dir() || found.is_file()) || rules.matched(&path, found.is_dir()).is_ignore() {
+            if !(found.is_dir() || found.is_file()) || directory.ignores(&path, found.is_dir()) {
                 continue;
             }
             survey.owners.add(found.uid(), found.gid(), found.is_dir());
             if found.is_dir() {
-                subdirectories.push(path);
+                subdirectories.push(directory.child(path));
             } else {
+                survey.candidates.add(&path, &found);
                 survey.bytes = survey.bytes.saturating_add(found.len());
                 survey.savings += Savings::of(&path, &found, engine);
             }

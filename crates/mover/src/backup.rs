@@ -63,7 +63,7 @@ pub(crate) fn run(
                 ));
                 report(&item.uid, info, false, number == 0, &mut taken, &mut first);
             }
-            None => todo.push((number, request(engine, cluster, item, &counter)?)),
+            None => todo.push((number, request(engine, cluster, item, &before, &counter)?)),
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
@@ -176,31 +176,33 @@ fn request(
     engine: EngineKind,
     cluster: &str,
     item: &BackupItem,
+    existing: &Listing,
     counter: &ProgressCounter,
 ) -> Result<BackupRequest, Failed> {
     let root = Path::new(&item.read_from);
-    let mut tags = item.tags.clone();
-    let metadata = BackupMetadata::from_tags(&tags);
-    if metadata.as_ref().is_none_or(|tag| !tag.safety) {
-        crate::marker::check_source(root)?;
-    }
-    if let Some(mut metadata) = metadata {
-        let survey = Survey::of(root, item.options.ignore.as_deref().unwrap_or_default(), engine);
-        counter.add_total(survey.bytes);
-        metadata.owners = survey.owners.most_common();
-        metadata.unallocated = Some(survey.savings.holes);
-        metadata.compressed = Some(survey.savings.compressed);
-        tags.extend([metadata.tag()]);
-    }
-    Ok(BackupRequest {
+    let mut request = BackupRequest {
         read_from: item.read_from.clone().into(),
         source: item.source.clone(),
         cluster: cluster.to_owned(),
         snapshot_uid: item.uid.clone(),
-        tags,
+        tags: item.tags.clone(),
         description: item.description.clone(),
         options: item.options.clone(),
-    })
+    };
+    let metadata = BackupMetadata::from_tags(&item.tags);
+    if metadata.as_ref().is_none_or(|tag| !tag.safety) {
+        crate::marker::check_source(root)?;
+    }
+    if let Some(mut metadata) = metadata {
+        let survey = Survey::of(root, &item.options, engine);
+        counter.add_total(survey.bytes);
+        metadata.owners = survey.owners.most_common();
+        metadata.unallocated = Some(survey.savings.holes);
+        metadata.compressed = Some(survey.savings.compressed);
+        request.tags.extend([metadata.tag()]);
+        crate::reread::if_stale(&mut request, survey.candidates, existing, engine);
+    }
+    Ok(request)
 }
 
 fn report(

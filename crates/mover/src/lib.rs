@@ -21,6 +21,7 @@ mod preflight;
 mod privileged;
 mod progress;
 mod replicate;
+mod reread;
 mod resolve;
 mod restore;
 mod run;

@@ -35,7 +35,7 @@ pub(crate) fn explain(error: &EngineError, items: &[BackupItem], engine: EngineK
         return reported;
     }
     let user = rustix::process::geteuid().as_raw();
-    let owns_files = Survey::of(root, &[], engine)
+    let owns_files = Survey::of(root, &item.options, engine)
         .owners
         .most_common()
         .iter()

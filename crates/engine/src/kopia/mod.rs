@@ -35,7 +35,7 @@ mod restore;
 mod sandbox;
 mod server;
 mod source_check;
-pub(crate) mod source_scan;
+mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
 mod verify;

@@ -6,18 +6,14 @@
 //! The scan predicts which entries kopia includes, so security must not depend on it: see [`super::source_check`].
 
 use super::policy::Files;
-use crate::{BackupOptions, EngineError, ErrorClass, SYSTEM_DIRECTORIES, request};
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use crate::exclusions::{Directory, is_cache};
+use crate::{BackupOptions, EngineError, ErrorClass, SYSTEM_DIRECTORIES};
 use rayon::prelude::*;
 use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata};
-use std::io::Read;
+use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 
-/// From the Cache Directory Tagging Specification.
-const CACHE_SIGNATURE: [u8; 43] = *b"Signature: 8a477f597d28d172789f06886806bc55";
 /// Keeps the summary small enough for a termination message.
 const PATH_LIMIT: usize = 60;
 const NAMES_LIMIT: usize = 5;
@@ -49,10 +45,7 @@ pub(super) fn omissions(
         );
     }
     // One level at a time, because recursion could overflow the stack.
-    let mut level = vec![Directory {
-        path: root.to_owned(),
-        rules: Vec::new(),
-    }];
+    let mut level = vec![Directory::root(root)];
     while !level.is_empty() {
         let scanned: Vec<Findings> = level
             .into_par_iter()
@@ -80,12 +73,6 @@ pub(super) fn omissions(
         .map(|(kind, (count, example))| format!("{kind} ({count}, such as {example})"))
         .collect();
     Ok((!parts.is_empty()).then(|| parts.join("; ")))
-}
-
-struct Directory {
-    path: PathBuf,
-    /// The ignore rules of its ancestors, outermost first.
-    rules: Vec<Arc<Gitignore>>,
 }
 
 #[derive(Default)]
@@ -143,22 +130,11 @@ impl Scan<'_> {
             return found;
         }
         let given: &[String] = if path == root { &self.policy.ignore } else { &[] };
-        let own = rules(path, given, &self.policy.ignore_dot_files);
-        if !own.is_empty() {
-            directory.rules.push(Arc::new(own));
-        }
-        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        directory.add_rules(given, &self.policy.ignore_dot_files);
+        for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
             let path = entry.path();
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            let mut matches = directory
-                .rules
-                .iter()
-                .rev()
-                .map(|rules| rules.matched(&path, is_dir));
-            if matches
-                .find(|rule| !rule.is_none())
-                .is_some_and(|rule| rule.is_ignore())
-            {
+            if directory.ignores(&path, is_dir) {
                 if !SYSTEM_DIRECTORIES.iter().any(|name| path == root.join(name)) {
                     found.excluded.get_or_insert_with(|| display(root, &path));
                 }
@@ -168,8 +144,7 @@ impl Scan<'_> {
                 found.invalid.push(display(root, &path));
             }
             if is_dir {
-                let rules = directory.rules.clone();
-                found.subdirectories.push(Directory { path, rules });
+                found.subdirectories.push(directory.child(path));
             } else if let Ok(metadata) = entry.metadata() {
                 self.file(&path, &metadata, &mut found);
             }
@@ -207,35 +182,6 @@ fn invalid_names(paths: &[String]) -> EngineError {
         paths[..paths.len().min(NAMES_LIMIT)].join(", "),
         "No snapshot was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a Restic repository",
     )
-}
-
-/// The given rules, followed by those of the directory's ignore files, as kopia reads them.
-pub(crate) fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore {
-    let files = file_names
-        .iter()
-        .map(|name| directory.join(name))
-        .filter(|path| path.is_file());
-    let texts = Vec::from_iter(files.filter_map(|path| fs::read_to_string(path).ok()));
-    let lines = given
-        .iter()
-        .map(String::as_str)
-        .chain(texts.iter().flat_map(|text| text.lines()));
-    let mut rules = GitignoreBuilder::new(directory);
-    // kopia does not read `[^` as a negation.
-    for rule in lines.filter(|rule| !rule.contains("[^")) {
-        let _ = rules.add_line(None, &request::escape_braces(rule));
-    }
-    rules.build().unwrap_or_else(|_| Gitignore::empty())
-}
-
-fn is_cache(directory: &Path) -> bool {
-    let tag = directory.join("CACHEDIR.TAG");
-    let mut start = [0; CACHE_SIGNATURE.len()];
-    tag.symlink_metadata().is_ok_and(|metadata| metadata.is_file())
-        && File::open(tag)
-            .and_then(|mut file| file.read_exact(&mut start))
-            .is_ok()
-        && start == CACHE_SIGNATURE
 }
 
 /// The end of the path relative to `root`, with non-ASCII bytes escaped.

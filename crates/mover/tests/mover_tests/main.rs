@@ -16,6 +16,7 @@ mod replication;
 mod requests;
 mod restic_locks;
 mod restores;
+mod source_scan;
 mod support;
 mod sweep;
 mod verify;

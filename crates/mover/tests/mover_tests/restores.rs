@@ -36,7 +36,7 @@ pub fn wanted(offset: u32) -> Operation {
 }
 
 impl Fixture {
-    fn found(&self, offset: u32) -> Option<ResolvedSnapshot> {
+    pub fn found(&self, offset: u32) -> Option<ResolvedSnapshot> {
         match result(&self.run(wanted(offset))) {
             RestoreResult::Resolved { found, .. } => found.as_deref().cloned(),
             other => panic!("not resolved: {other:?}"),

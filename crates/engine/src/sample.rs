@@ -1,0 +1,143 @@
+//! Detects files whose contents changed while their size and modification time did not, which a backup would skip.
+//!
+//! Each backup records the checksums of a few files that an application probably writes in place. The next backup
+//! compares them (`docs/design/engines.md#changes-that-keep-the-modification-time`).
+
+use rustix::fs::{Mode, OFlags};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+use std::fs::{File, Metadata};
+use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// The redo log of MariaDB, which is sampled at any size.
+const REDO_LOG: &str = "ib_logfile0";
+/// Databases and memory-mapped files consist of whole pages of this many bytes.
+const PAGE: u64 = 4096;
+/// Excludes the shared-memory files of SQLite and LMDB, which change through a mapping but hold no data.
+const MIN_BYTES: u64 = 128 << 10;
+/// The most bytes that a backup reads for the sample, apart from redo logs.
+const MAX_BYTES: u64 = 32 << 20;
+/// Keeps the snapshot's tag short.
+const MAX_FILES: usize = 8;
+
+/// A file that may be sampled. The order of the fields gives redo logs and then newer files priority.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    is_redo_log: bool,
+    /// The modification time in seconds and nanoseconds.
+    modified: (i64, i64),
+    bytes: u64,
+    path: PathBuf,
+}
+
+/// Selects the files to sample during a scan of the source.
+#[derive(Debug, Default)]
+pub struct Candidates(BTreeSet<Candidate>);
+
+impl Candidates {
+    /// Considers a regular file.
+    pub(crate) fn add(&mut self, path: &Path, file: &Metadata) {
+        let bytes = file.len();
+        let is_redo_log = path.ends_with(REDO_LOG);
+        if is_redo_log || (bytes.is_multiple_of(PAGE) && (MIN_BYTES..=MAX_BYTES).contains(&bytes)) {
+            self.insert(Candidate {
+                is_redo_log,
+                modified: (file.mtime(), file.mtime_nsec()),
+                bytes,
+                path: path.to_owned(),
+            });
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        for candidate in other.0 {
+            self.insert(candidate);
+        }
+    }
+
+    fn insert(&mut self, candidate: Candidate) {
+        self.0.insert(candidate);
+        if self.0.len() > MAX_FILES {
+            self.0.pop_first();
+        }
+    }
+
+    /// Reads the selected files under `root`. Read errors are left for the engine to report.
+    #[must_use]
+    pub fn read(self, root: &Path) -> Sample {
+        let mut budget = MAX_BYTES;
+        let files = self.0.into_iter().rev().filter_map(|file| {
+            if !file.is_redo_log {
+                budget = budget.checked_sub(file.bytes)?;
+            }
+            let (seconds, nanoseconds) = file.modified;
+            let path = file.path.strip_prefix(root).ok()?.display();
+            let metadata = format!("{seconds} {nanoseconds} {} {path}", file.bytes);
+            // The application may have put a symlink or a named pipe in its place.
+            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+            let opened = File::from(rustix::fs::open(&file.path, flags, Mode::empty()).ok()?);
+            Some(SampledFile {
+                metadata: checksum(metadata.as_bytes()).ok()?,
+                contents: checksum(opened.take(file.bytes)).ok()?,
+                file,
+            })
+        });
+        Sample(files.collect())
+    }
+}
+
+#[derive(Debug)]
+struct SampledFile {
+    file: Candidate,
+    /// The checksum of the path, size and modification time.
+    metadata: String,
+    /// The checksum of the contents.
+    contents: String,
+}
+
+/// The checksums of a few files of a source.
+#[derive(Debug)]
+pub struct Sample(Vec<SampledFile>);
+
+impl Sample {
+    /// The value of [`crate::TAG_SAMPLE`]: `<metadata>-<contents>` for each file, separated by spaces. `None` if the
+    /// sample is empty.
+    #[must_use]
+    pub fn tag(&self) -> Option<String> {
+        let pairs = self
+            .0
+            .iter()
+            .map(|file| format!("{}-{}", file.metadata, file.contents));
+        (!self.0.is_empty()).then(|| Vec::from_iter(pairs).join(" "))
+    }
+
+    /// A file that has the same size and modification time as in the `previous` snapshot's tag, but other contents. If
+    /// that snapshot has no tag, its copy of a redo log is assumed to be stale.
+    #[must_use]
+    pub fn stale_file(&self, previous: Option<&str>) -> Option<&Path> {
+        let stale = self.0.iter().find(|now| match previous {
+            None => now.file.is_redo_log,
+            Some(tag) => tag
+                .split(' ')
+                .filter_map(|pair| pair.split_once('-'))
+                .any(|(metadata, contents)| metadata == now.metadata && contents != now.contents),
+        });
+        stale.map(|stale| stale.file.path.as_path())
+    }
+}
+
+/// The first 64 bits of the SHA-256 digest, in hexadecimal.
+fn checksum(data: impl io::Read) -> io::Result<String> {
+    let mut reader = BufReader::with_capacity(1 << 18, data);
+    let mut hasher = Sha256::new();
+    while !reader.fill_buf()?.is_empty() {
+        hasher.update(reader.buffer());
+        reader.consume(reader.buffer().len());
+    }
+    Ok(hasher.finalize()[..8]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect())
+}
