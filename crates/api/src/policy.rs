@@ -6,7 +6,7 @@ use crate::shared::{
     AdoptionMode, DeletionPolicy, LabelSelector, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue,
 };
 use crate::source_options::{Compression, ErrorHandling, Files, Upload};
-use crate::verification::{Verification, VerificationRun};
+use crate::verification::{HandledRequest, Verification, VerificationRun};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -397,6 +397,8 @@ pub struct SnapshotPolicyStatus {
     /// With several sources or repositories, the last verifications by `<mode>/<kind>/<repository>/<PVC>`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verifications: BTreeMap<String, VerificationRun>,
+    /// Last handled request for verification, as made by `kubectl holdfast verify`.
+    pub manual_verification: Option<HandledRequest>,
     /// Generation most recently observed by the operator.
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.

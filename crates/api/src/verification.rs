@@ -29,7 +29,7 @@ pub struct Verification {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QuickVerification {
-    /// When to run. If unset, only the `run-requested` annotation starts a run.
+    /// When to run. If unset, only `kubectl holdfast verify` starts a run.
     pub schedule: Option<PeriodicSchedule>,
     /// Not supported yet.
     pub cron: Option<UnsupportedValue>,
@@ -54,7 +54,7 @@ pub struct QuickVerification {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeepVerification {
-    /// When to run. If unset, only the `run-requested` annotation starts a run.
+    /// When to run. If unset, only `kubectl holdfast verify` starts a run.
     pub schedule: Option<PeriodicSchedule>,
     /// Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
     #[schemars(length(min = 1, max = 32))]
@@ -99,5 +99,16 @@ pub struct VerificationRun {
     /// Damaged snapshots found by the last complete run.
     pub damage: Option<String>,
     /// Why the run could not complete or did not satisfy `successExpr`.
+    pub error: Option<String>,
+}
+
+/// A request for verification whose checks have all finished or cannot start.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HandledRequest {
+    /// Value of the `run-requested` annotation. The results of the checks have the same `request`.
+    pub request: String,
+    /// Why a check cannot start.
     pub error: Option<String>,
 }

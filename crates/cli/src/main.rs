@@ -21,7 +21,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use crate::client::{connect, failure};
 use crate::commands::{
     approve, backup, browse, completion, deletions, doctor, forecast, init, logs, notify, protect, purge,
-    quota, restore, rollback, snapshots, status, suspend, undelete,
+    quota, restore, rollback, snapshots, status, suspend, undelete, verify,
 };
 use crate::terminal::style::Style;
 use crate::terminal::{output, transcript};
@@ -48,6 +48,8 @@ enum Command {
     Ui(console::Args),
     /// Back up now and wait for the result.
     Backup(backup::Args),
+    /// Check a policy's backups now and wait for the result.
+    Verify(verify::Args),
     /// List backups, oldest first.
     Snapshots(snapshots::Args),
     /// List the files in a backup.
@@ -130,6 +132,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Status(args) => status::run(&connect()?, args, style).await,
         Command::Ui(args) => Box::pin(console::run(&cli.connection, args)).await,
         Command::Backup(args) => backup::run(&connect()?, args).await,
+        Command::Verify(args) => verify::run(&connect()?, args).await,
         Command::Snapshots(args) => snapshots::run(&connect()?, args).await,
         Command::Ls(args) => browse::ls(&connect()?, args).await,
         Command::Cat(args) => browse::cat(&connect()?, args).await,

@@ -21,3 +21,4 @@ pub mod snapshots;
 pub mod status;
 pub mod suspend;
 pub mod undelete;
+pub mod verify;

@@ -19,7 +19,7 @@ use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::transcript;
 
 /// Consecutive failed polls, one per second, after which waiting stops.
-const MAX_POLL_ERRORS: u32 = 30;
+pub const MAX_POLL_ERRORS: u32 = 30;
 
 /// Flags of the commands that create an object.
 #[derive(Debug, Clone, clap::Args)]

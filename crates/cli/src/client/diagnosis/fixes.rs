@@ -207,6 +207,7 @@ impl Problem<'_> {
                 "BackupStore" => vec![operator_logs(self.fixes.operator_namespace)],
                 "Snapshot" => vec![format!("kubectl holdfast logs {this}")],
                 "Restore" => vec![format!("kubectl describe {this}")],
+                "SnapshotPolicy" => vec![format!("kubectl holdfast logs {this}"), format!("kubectl holdfast verify {this}  # runs again")],
                 _ => vec![format!("kubectl holdfast logs {this}"), annotate(this, names::RUN_REQUESTED, NOW, "runs again")],
             },
             Remedy::ReadOperatorLogs => vec![operator_logs(self.fixes.operator_namespace)],

@@ -84,7 +84,7 @@ fn tuning(spec: &Verification) -> VerifyTuning {
         file_parallelism,
         file_queue_length,
         max_errors,
-        schedule: _, // Read by `tasks`.
+        schedule: _, // Read by `modes`.
         cron: _,     // Unsupported.
         jitter: _,   // Unsupported.
     } = quick.clone().unwrap_or_default();
@@ -127,7 +127,7 @@ async fn scratch_volume(
     let DeepVerification {
         capacity,
         storage_class_name,
-        schedule: _, // Read by `tasks`.
+        schedule: _, // Read by `modes`.
         parallel: _, // Read by `tuning`.
     } = spec.deep.clone().unwrap_or_default();
     // The tenant's ResourceQuota does not apply to a volume in the operator's namespace.

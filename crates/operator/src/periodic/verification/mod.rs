@@ -17,10 +17,10 @@ use crate::targets::{self, Target};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::shared::PeriodicSchedule;
-use holdfast_api::verification::VerificationRun;
+use holdfast_api::verification::{HandledRequest, VerificationRun};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::periodic::{LastRun, Recurrence};
-use holdfast_core::reasons::Reason;
+use holdfast_core::reasons::{Reason, Severity};
 use holdfast_runtime::queue::Next;
 use jiff::SignedDuration;
 use kube::ResourceExt;
@@ -72,18 +72,17 @@ impl PeriodicJob for VerificationJob {
 
     async fn tasks(&self, ctx: &Context) -> Result<Vec<(Self::Task, Recurrence)>, StartError> {
         let policy = &self.policy;
-        let Some(spec) = policy.spec.verification.as_ref().filter(|_| !policy.spec.suspend) else {
+        let modes = modes(policy);
+        if modes.is_empty() || (policy.spec.suspend && request(policy).is_none()) {
             return Ok(Vec::new());
-        };
-        let quick = spec.quick.as_ref().map(|quick| (Mode::Quick, &quick.schedule));
-        let deep = spec.deep.as_ref().map(|deep| (Mode::Deep, &deep.schedule));
+        }
         let mut tasks = Vec::new();
         for target in targets::of(&ctx.cache, policy) {
             let has_backup = target.last_success(&ctx.cache).is_some();
-            for (mode, schedule) in quick.into_iter().chain(deep) {
+            for (mode, schedule) in modes.iter().cloned() {
                 // An invalid schedule is reported even before the first backup.
-                let recurrence = recurrence(ctx, &target, mode, schedule.clone())?;
-                if has_backup {
+                let recurrence = recurrence(ctx, &target, mode, schedule)?;
+                if has_backup && (!policy.spec.suspend || recurrence.is_requested()) {
                     tasks.push(((target.clone(), mode), recurrence));
                 }
             }
@@ -128,13 +127,42 @@ impl PeriodicJob for VerificationJob {
     }
 
     async fn report(&self, ctx: &Context, activity: Activity) -> Result<(), Error> {
+        let mut status = self.policy.status.clone().unwrap_or_default();
+        status.manual_verification = handled(&self.policy, &activity).or(status.manual_verification);
         let obstacle = match activity {
             Activity::Blocked(blocked) => Some(blocked),
             Activity::Idle(_) | Activity::Running(..) => None,
         };
-        let status = self.policy.status.clone().unwrap_or_default();
         report::write(ctx, &self.policy, status, obstacle).await
     }
+}
+
+fn request(policy: &SnapshotPolicy) -> Option<String> {
+    policy.annotations().get(names::RUN_REQUESTED).cloned()
+}
+
+/// The policy's checks and their schedules. A policy that configures none gets a quick check on request.
+fn modes(policy: &SnapshotPolicy) -> Vec<(Mode, Option<PeriodicSchedule>)> {
+    let spec = policy.spec.verification.clone().unwrap_or_default();
+    let quick = spec.quick.map(|quick| (Mode::Quick, quick.schedule));
+    let deep = spec.deep.map(|deep| (Mode::Deep, deep.schedule));
+    let mut modes = Vec::from_iter(quick.into_iter().chain(deep));
+    if modes.is_empty() && request(policy).is_some() {
+        modes.push((Mode::Quick, None));
+    }
+    modes
+}
+
+/// The policy's request, unless a check is running or waits for its turn.
+fn handled(policy: &SnapshotPolicy, activity: &Activity) -> Option<HandledRequest> {
+    let error = match activity {
+        Activity::Idle(_) => None,
+        Activity::Blocked(blocked) if blocked.reason.severity() != Severity::Normal => {
+            Some(blocked.message.clone())
+        }
+        Activity::Blocked(_) | Activity::Running(..) => return None,
+    };
+    request(policy).map(|request| HandledRequest { request, error })
 }
 
 fn recurrence(
@@ -156,7 +184,7 @@ fn recurrence(
     Ok(Recurrence {
         timetable,
         created_at: policy.creation_timestamp().map(|t| t.0).unwrap_or_default(),
-        request: policy.annotations().get(names::RUN_REQUESTED).cloned(),
+        request: request(policy),
         last: last_run(target, mode).map_or_else(LastRun::default, |run| LastRun {
             finished_at: Some(run.finished_at),
             failures: run.failures,

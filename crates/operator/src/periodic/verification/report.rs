@@ -1,6 +1,6 @@
 //! Reports the results of backup verification in a SnapshotPolicy's status, events and metrics.
 
-use super::{Mode, last_run, run_in, run_key, target_of};
+use super::{Mode, last_run, modes, run_in, run_key, target_of};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
@@ -156,8 +156,7 @@ pub async fn write(
     mut status: SnapshotPolicyStatus,
     obstacle: Option<Blocked>,
 ) -> Result<(), Error> {
-    let spec = policy.spec.verification.clone().unwrap_or_default();
-    let modes = [spec.quick.map(|_| Mode::Quick), spec.deep.map(|_| Mode::Deep)];
+    let modes = modes(policy);
     let mut runs = Vec::new();
     let mut keys = Vec::new();
     let mut successes = Vec::new();
@@ -168,7 +167,7 @@ pub async fn write(
         runs.extend(
             modes
                 .iter()
-                .filter_map(|mode| run_in(&status, &target, (*mode)?).cloned()),
+                .filter_map(|(mode, _)| run_in(&status, &target, *mode).cloned()),
         );
     }
     // A time that Kopiur recorded is kept until the first run.

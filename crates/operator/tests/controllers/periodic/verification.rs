@@ -180,6 +180,36 @@ async fn nothing_runs_before_the_first_backup_or_while_suspended() {
 }
 
 #[tokio::test]
+async fn request_checks_a_suspended_policy_without_settings_and_reports_when_it_is_handled() {
+    let fixture = verifying(Value::Null);
+    let request = |value: &str| {
+        fixture.server.edit(&policy_path(), |policy| {
+            policy["spec"]["suspend"] = json!(true);
+            policy["metadata"]["annotations"][names::RUN_REQUESTED] = json!(value);
+        });
+    };
+    let handled = async || {
+        reconcile(&fixture).await;
+        fixture.server.get(&policy_path()).unwrap()["status"]["manualVerification"].take()
+    };
+    request("first");
+    assert_eq!(handled().await, Value::Null);
+    assert_eq!(options(&run(&fixture, &checked(1, &["id"])).await), (1, false));
+    assert_eq!(handled().await, json!({ "request": "first" }));
+    assert_eq!(verified(&fixture).1, "SnapshotsDamaged");
+
+    fixture
+        .server
+        .edit(&repository_path(), |r| r["spec"]["suspend"] = json!(true));
+    request("second");
+    let blocked = handled().await;
+    assert!(
+        blocked["request"] == "second" && blocked["error"].is_string(),
+        "{blocked}"
+    );
+}
+
+#[tokio::test]
 async fn cron_timezone_and_jitter_determine_the_next_run() {
     let now = Timestamp::now();
     let cron = (now + SignedDuration::from_hours(12))

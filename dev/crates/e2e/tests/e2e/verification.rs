@@ -1,9 +1,10 @@
 //! Tests quick and deep verification of a real repository.
 
+use crate::cli::User;
 use anyhow::Result;
-use holdfast_api::{SnapshotPolicy, conditions, names};
-use holdfast_e2e::scenario::{POLICY, Scenario, describe_condition};
-use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
+use holdfast_api::{SnapshotPolicy, conditions};
+use holdfast_e2e::Lab;
+use holdfast_e2e::scenario::{POLICY, Scenario};
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
@@ -15,22 +16,15 @@ async fn intact_backup_passes_quick_and_deep_verification() -> Result<()> {
     scenario.back_up("one", POLICY).await?;
     let api = lab.api::<SnapshotPolicy>(&scenario.namespace);
     let patch = json!({
-        "metadata": { "annotations": { names::RUN_REQUESTED: "once" } },
         "spec": { "verification": { "quick": {}, "deep": { "capacity": "1Gi" }, "verifyFilesPercent": 100 } },
     });
     api.patch(POLICY, &PatchParams::default(), &Patch::Merge(patch))
         .await?;
-    let status = until("both verifications to finish", TIMEOUT, || async {
-        let status = api.get(POLICY).await?.status.unwrap_or_default();
-        Ok(
-            if status.quick_verification.is_some() && status.deep_verification.is_some() {
-                Poll::Ready(status)
-            } else {
-                Poll::Pending(describe_condition(&status.conditions, conditions::VERIFIED))
-            },
-        )
-    })
-    .await?;
+    let output = User::new(&scenario)?
+        .expect(&format!("verify {POLICY} --timeout 5m"), 0, "quick check passed")
+        .await?;
+    assert!(output.contains("deep check passed"), "{output}");
+    let status = api.get(POLICY).await?.status.unwrap_or_default();
     assert!(
         conditions::is_true(&status.conditions, conditions::VERIFIED),
         "{status:?}"

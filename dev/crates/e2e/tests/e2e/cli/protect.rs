@@ -1,7 +1,6 @@
 //! Tests `protect` for an application that runs as root and has private files of two users.
 
 use anyhow::Result;
-use holdfast_api::names;
 use holdfast_e2e::scenario::Scenario;
 use holdfast_e2e::{Lab, objects};
 use serde_json::json;
@@ -81,14 +80,7 @@ async fn failed_first_backup_is_repeated_as_root_and_verified() -> Result<()> {
     )
     .await?;
     assert_eq!(user.expect("cat wiki b", 0, "").await?, "b\n");
-    scenario
-        .kubectl(&format!(
-            "annotate kopiasp/wiki {}=$(date -u +%FT%TZ)",
-            names::RUN_REQUESTED
-        ))
-        .await?;
-    scenario
-        .kubectl("wait kopiasp/wiki --for=condition=Verified --timeout=5m")
+    user.expect("verify wiki --timeout 5m", 0, "quick check passed")
         .await?;
     scenario.end().await
 }

@@ -1,6 +1,7 @@
 //! Tests that nothing succeeds with a volume that awaits its restore, a truncated pack or a misread ignore rule.
 
 use super::{api, checksums, is_kopia, patch, restore, sh, start, status_with};
+use crate::cli::User;
 use anyhow::Result;
 use holdfast_api::names;
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, VAULT_PVC};
@@ -46,12 +47,11 @@ async fn truncated_pack_is_reported_and_its_half_restored_file_is_never_kept() -
     let s = start("data-truncated").await?;
     sh(&s, DATA_PVC, ADD_LARGE_FILE).await?;
     s.back_up("one", POLICY).await?;
+    let user = User::new(&s)?;
+    let verify = format!("verify {POLICY} --timeout 5m");
+    user.expect(&verify, 0, "quick check passed").await?;
     let pack = sh(&s, VAULT_PVC, TRUNCATE).await?;
-    let verify = json!({
-        "metadata": { "annotations": { names::RUN_REQUESTED: "once" } },
-        "spec": { "verification": { "quick": {} } },
-    });
-    patch(&s, "SnapshotPolicy", POLICY, verify).await?;
+    user.expect(&verify, 1, "Snapshot one").await?;
     s.lab.create(objects::pvc(&s.namespace, "back")).await?;
     let target = json!({ "pvcRef": { "name": "back" } });
     let once = json!({ "target": target, "failurePolicy": { "backoffLimit": 0 } });
@@ -60,6 +60,7 @@ async fn truncated_pack_is_reported_and_its_half_restored_file_is_never_kept() -
     status_with(&s, "SnapshotPolicy", POLICY, "SnapshotsDamaged").await?;
 
     sh(&s, VAULT_PVC, &format!("mv -f saved {}", pack.trim())).await?;
+    user.expect(&verify, 0, "quick check passed").await?;
     let with = |option: &str| json!({ "target": target, "options": { option: true } });
     restore(&s, "kept", with("skipExisting"), "TargetNotUsable").await?;
     restore(&s, "replaced", with("overwriteFiles"), "RestoreSucceeded").await?;

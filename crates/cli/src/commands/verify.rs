@@ -1,0 +1,205 @@
+//! `kubectl holdfast verify`: checks a SnapshotPolicy's backups now and waits for the result.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use holdfast_api::verification::{HandledRequest, VerificationRun};
+use holdfast_api::{SnapshotPolicy, names};
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use crate::client::connect::{Connection, scoped};
+use crate::client::text::printable;
+use crate::client::{MANAGER, objects, target};
+use crate::terminal::transcript::tell;
+use crate::terminal::{output, submit};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Name of the SnapshotPolicy.
+    policy: String,
+    /// How long to wait, such as 30m. Unlimited by default. A timeout does not cancel the work.
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<SignedDuration>,
+}
+
+/// Succeeds only if every check passed.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let policy: SnapshotPolicy = objects::get(connection, &target::policy(&args.policy)?).await?;
+    let deadline = args.timeout.and_then(submit::deadline);
+    check_backups(connection, &policy, deadline).await?;
+    Ok(String::new())
+}
+
+/// Requests the policy's checks, waits for them and prints their results.
+///
+/// # Errors
+/// Fails if a check finds damage or cannot run, if the policy has no backup, or if `deadline` passes.
+async fn check_backups(
+    connection: &Connection,
+    policy: &SnapshotPolicy,
+    deadline: Option<Instant>,
+) -> Result<()> {
+    let name = policy.name_any();
+    let namespace = Some(connection.namespace.as_str());
+    let patch = json!({ "metadata": { "annotations": { names::RUN_REQUESTED: Timestamp::now() } } });
+    scoped::<SnapshotPolicy>(connection, namespace)
+        .patch(&name, &PatchParams::apply(MANAGER), &Patch::Merge(patch))
+        .await
+        .map_err(|error| objects::failed("patch", "snapshotpolicies", namespace, error))?;
+    tell!("policy/{name}: Verifying the backups.");
+    let report = wait(connection, policy, deadline).await?;
+    output::print(&output::wrap(&report.lines))?;
+    ensure!(report.problems.is_empty(), "{}", report.problems.join("\n"));
+    Ok(())
+}
+
+/// Waits until the operator has handled a newer request than that of `before`. Another user may have made that request.
+async fn wait(connection: &Connection, before: &SnapshotPolicy, deadline: Option<Instant>) -> Result<Report> {
+    let name = before.name_any();
+    let mut errors = 0;
+    loop {
+        ensure!(
+            deadline.is_none_or(|deadline| Instant::now() < deadline),
+            "timed out waiting for the verification of policy/{name}: see `kubectl holdfast logs policy/{name}`"
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let result = objects::get::<SnapshotPolicy>(connection, &name).await;
+        errors = if result.is_err() { errors + 1 } else { 0 };
+        if (1..=submit::MAX_POLL_ERRORS).contains(&errors) {
+            continue;
+        }
+        let policy = result?;
+        let request = policy.annotations().get(names::RUN_REQUESTED);
+        ensure!(
+            request.is_some() && request != before.annotations().get(names::RUN_REQUESTED),
+            "another client reverted the annotation {} of policy/{name}: remove the annotation from the policy's \
+             manifest, and run the command again",
+            names::RUN_REQUESTED
+        );
+        let handled = policy
+            .status
+            .as_ref()
+            .and_then(|status| status.manual_verification.as_ref());
+        if let Some(handled) = handled.filter(|handled| Some(&handled.request) == request) {
+            return Ok(Report::of(&policy, handled));
+        }
+    }
+}
+
+/// The results of one request.
+#[derive(Debug, Default)]
+struct Report {
+    /// One line for each check, and for each PVC that was not checked.
+    lines: String,
+    /// Why the verification failed; empty if it passed.
+    problems: Vec<String>,
+}
+
+impl Report {
+    fn of(policy: &SnapshotPolicy, handled: &HandledRequest) -> Self {
+        let mut report = Self::default();
+        report.problems.extend(handled.error.as_deref().map(printable));
+        let mut has_run = false;
+        for repository in policy.spec.repository_refs() {
+            let kind = repository.kind.as_str();
+            for pvc in policy.reported_pvcs() {
+                let subject = format!("PVC {pvc} in {kind} {}", repository.name);
+                let runs = runs(
+                    policy,
+                    &format!("{kind}/{}/{pvc}", repository.name),
+                    &handled.request,
+                );
+                has_run |= !runs.is_empty();
+                if runs.is_empty() {
+                    let why = if handled.error.is_some() {
+                        "not checked"
+                    } else {
+                        "no backup yet"
+                    };
+                    report.lines.push_str(&format!("{subject}: {why}\n"));
+                }
+                for (mode, run) in runs {
+                    // A run with an error repeats the damage that an earlier run found.
+                    let problem = run.error.as_deref().or(run.damage.as_deref());
+                    let result = if problem.is_some() { "failed" } else { "passed" };
+                    report
+                        .lines
+                        .push_str(&format!("{subject}: {mode} check {result}\n"));
+                    report.problems.extend(problem.map(printable));
+                }
+            }
+        }
+        if !has_run && report.problems.is_empty() {
+            let name = policy.name_any();
+            report.problems.push(format!(
+                "policy/{name} has no backup to verify: take one with `kubectl holdfast backup {name}`"
+            ));
+        }
+        report
+    }
+}
+
+/// The modes and results of the checks that `request` started for a `target` of the form `<kind>/<repository>/<PVC>`.
+fn runs<'a>(
+    policy: &'a SnapshotPolicy,
+    target: &str,
+    request: &str,
+) -> Vec<(&'static str, &'a VerificationRun)> {
+    let Some(status) = &policy.status else {
+        return Vec::new();
+    };
+    [
+        ("quick", &status.quick_verification),
+        ("deep", &status.deep_verification),
+    ]
+    .into_iter()
+    .filter_map(|(mode, of_policy)| {
+        let of_target = status.verifications.get(&format!("{mode}/{target}"));
+        let mut recorded = of_target.into_iter().chain(of_policy);
+        Some((
+            mode,
+            recorded.find(|run| run.request.as_deref() == Some(request))?,
+        ))
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_has_the_results_of_this_request_for_each_pvc() {
+        let run = |request: &str, damage: Option<&str>| json!({ "finishedAt": Timestamp::UNIX_EPOCH, "jobUid": "j", "request": request, "damage": damage });
+        let sources = ["a", "b", "c"].map(|name| json!({ "pvc": { "name": name } }));
+        let policy: SnapshotPolicy = serde_json::from_value(json!({
+            "metadata": { "name": "wiki" },
+            "spec": { "repository": { "name": "nas" }, "sources": sources },
+            "status": { "verifications": {
+                "quick/Repository/nas/a": run("new", None),
+                "deep/Repository/nas/a": run("old", Some("repaired")),
+                "quick/Repository/nas/b": run("new", Some("damaged")),
+            } },
+        }))
+        .unwrap();
+        let report = |request: &str, error: Option<&str>| {
+            let handled = HandledRequest {
+                request: request.to_owned(),
+                error: error.map(str::to_owned),
+            };
+            Report::of(&policy, &handled)
+        };
+        assert_eq!(
+            report("new", None).lines,
+            "PVC a in Repository nas: quick check passed\n\
+             PVC b in Repository nas: quick check failed\n\
+             PVC c in Repository nas: no backup yet\n"
+        );
+        assert_eq!(report("new", None).problems, ["damaged"]);
+        assert_eq!(report("newer", Some("blocked")).problems, ["blocked"]);
+        assert!(report("newer", None).problems[0].contains("no backup to verify"));
+    }
+}
