@@ -31,6 +31,7 @@ pub mod reference;
 pub mod replication;
 pub mod repository;
 pub mod restore;
+pub mod restore_test;
 pub mod schedule;
 pub mod server;
 pub mod shared;

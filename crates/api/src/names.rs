@@ -192,6 +192,12 @@ pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";
 /// Name prefix of a Restore's temporary (prime) PVCs, followed by the UID of the populated PVC or of the Restore.
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
+/// Label on the CronJob, Restore, NetworkPolicy, Jobs and pods of a restore test: the name that the first three share.
+pub const RESTORE_TEST_LABEL: &str = "kopiur.home-operations.com/restore-test";
+/// Annotation on a PVC that names a volume populator: the PVC whose backup it receives, if that has another name.
+pub const SOURCE_PVC: &str = "kopiur.home-operations.com/source-pvc";
+/// Name suffix of a restore test's temporary PVCs. Their volumes are deleted even if the StorageClass retains volumes.
+pub const TEST_COPY_SUFFIX: &str = "-holdfast-test-copy";
 /// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.
 pub const STAGE_PREFIX: &str = "holdfast-stage-";
 /// Name prefix of the VolumeSnapshotContent, VolumeSnapshot and PVC that a central backup Job reads.

@@ -1,6 +1,7 @@
 //! The Restore resource, which writes a snapshot from a repository into a PVC.
 
 use crate::mover::MoverSpec;
+use crate::restore_test::TestStatus;
 use crate::shared::{Identity, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
 use crate::snapshot::{FailurePolicy, JobStatus, RunFailure, Timing};
 use jiff::Timestamp;
@@ -325,6 +326,8 @@ pub struct RestoreStatus {
     pub next_attempt_at: Option<Timestamp>,
     /// Cause of the failure.
     pub failure: Option<RunFailure>,
+    /// Results of the restore test, if the Restore belongs to one.
+    pub test: Option<Box<TestStatus>>,
     /// Generation most recently observed by the operator.
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
@@ -456,6 +459,8 @@ pub enum Resolution {
 pub struct TargetStatus {
     /// Target PVC.
     pub pvc_ref: Option<PvcIdentity>,
+    /// PVC whose backup a populated PVC requests in its annotation `kopiur.home-operations.com/source-pvc`.
+    pub source_pvc: Option<String>,
     /// Temporary PVC that is populated before its volume is rebound to the target.
     pub pvc_prime: Option<String>,
     /// Populated PersistentVolume, recorded before it is rebound.

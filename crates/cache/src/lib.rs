@@ -97,10 +97,10 @@ impl Cache {
         self.read().terminating_pvcs.clone()
     }
 
-    /// The number of temporary populator PVCs that were deleted since the operator started.
+    /// The number of temporary PVCs of Restores and restore tests that were deleted since the operator started.
     #[must_use]
-    pub fn deleted_prime_pvcs(&self) -> u64 {
-        self.read().deleted_prime_pvcs
+    pub fn deleted_temporary_pvcs(&self) -> u64 {
+        self.read().deleted_temporary_pvcs
     }
 
     /// Whether the initial list of every kind has completed.

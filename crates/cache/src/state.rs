@@ -178,7 +178,9 @@ pub struct State {
     pub(super) namespaces: HashMap<String, NamespaceView>,
     pub(super) selection: selection::Index,
     pub(super) terminating_pvcs: BTreeSet<ObjectKey>,
-    pub(super) deleted_prime_pvcs: u64,
+    pub(super) deleted_temporary_pvcs: u64,
+    /// For each selectable PVC that names a volume populator, that Restore.
+    populators: BTreeMap<ObjectKey, ObjectKey>,
     /// The policies that list each PVC by name.
     policies_by_pvc: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
@@ -401,6 +403,12 @@ impl State {
                 self.remove(&AnyKey::Restore(key.clone()), dirty);
                 self.restores_by_uid
                     .extend(new.metadata.uid.clone().map(|uid| (uid, key.clone())));
+                // A restore into a PVC that was bound empty resolves the failure of that PVC's populator.
+                if let Some(pvc) = &new.spec.target.pvc_ref
+                    && let Some(populator) = self.populators.get(&ObjectKey::new(&key.namespace, &pvc.name))
+                {
+                    dirty.insert(Dirty::Restore(populator.clone()));
+                }
                 self.restores.insert(key, Arc::new(*new));
             }
             Observed::Maintenance(new) => self.set_maintenance(Arc::new(*new), dirty),
@@ -410,8 +418,11 @@ impl State {
                 dirty.insert(Dirty::Replication(key));
             }
             Observed::Pvc(key, view) => {
-                self.set_pvc(&key, view.labels, dirty);
                 let populator = view.populator.map(|name| ObjectKey::new(&key.namespace, &name));
+                if let Some(populator) = populator.clone().filter(|_| view.labels.is_some()) {
+                    self.populators.insert(key.clone(), populator);
+                }
+                self.set_pvc(&key, view.labels, dirty);
                 let creator = view
                     .created_by
                     .and_then(|uid| self.restores_by_uid.get(&uid).cloned());
@@ -497,7 +508,10 @@ impl State {
             }
             AnyKey::Pvc(key) => {
                 self.set_pvc(key, None, dirty);
-                self.deleted_prime_pvcs += u64::from(key.name.starts_with(holdfast_api::names::PRIME_PREFIX));
+                self.populators.remove(key);
+                let is_temporary =
+                    key.name.starts_with(names::PRIME_PREFIX) || key.name.ends_with(names::TEST_COPY_SUFFIX);
+                self.deleted_temporary_pvcs += u64::from(is_temporary);
             }
             AnyKey::Namespace(name) => {
                 if self.namespaces.remove(name).is_some() {

@@ -1,7 +1,7 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The operator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
 # policy limits the operator's patch permission to those volumes, within one namespace, and to reclaiming the volumes
-# that were provisioned for the temporary PVCs of backups and of abandoned restores.
+# that were provisioned for the temporary PVCs of backups, restore tests and abandoned restores.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -29,10 +29,16 @@ spec:
         && object.spec.claimRef['namespace'] == oldObject.spec.claimRef['namespace']
     - name: reclaimsCopy
       expression: >-
-        variables.within && (variables.before.startsWith('holdfast-stage-')
+        variables.within && (variables.before.startsWith('holdfast-stage-') || variables.before.endsWith('-holdfast-test-copy')
         || (variables.before.startsWith('holdfast-prime-') && oldObject.?status.?phase.orValue('') == 'Released'))
         && object.spec.claimRef == oldObject.spec.claimRef && has(object.spec.claimRef.uid)
         && object.metadata.name.endsWith('-' + object.spec.claimRef.uid)
+        && object.spec.persistentVolumeReclaimPolicy == 'Delete'
+    - name: becomesTestCopy
+      expression: >-
+        variables.before.startsWith('holdfast-prime-') && has(oldObject.spec.claimRef.uid)
+        && object.metadata.name.endsWith('-' + oldObject.spec.claimRef.uid)
+        && object.spec.?claimRef.?name.orValue('').endsWith('-holdfast-test-copy')
         && object.spec.persistentVolumeReclaimPolicy == 'Delete'
     {{- if .Values.features.centralMovers.enabled }}
     # A central Job's volume leaves the operator's namespace only from a temporary PVC, and only for a PVC with a UID.
@@ -53,7 +59,7 @@ spec:
         + ': the operator may only rebind volumes of PVCs named holdfast-prime-*, within their namespace. Report '
         + 'this as a Holdfast bug.'
     - expression: >-
-        (variables.reclaimsCopy
+        (variables.reclaimsCopy || variables.becomesTestCopy
         || object.spec.persistentVolumeReclaimPolicy == oldObject.spec.persistentVolumeReclaimPolicy)
         && object.spec.accessModes == oldObject.spec.accessModes
       reason: Forbidden

@@ -13,15 +13,18 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::{Api, DynamicObject, ListParams};
+use kube::api::{Api, DynamicObject, ListParams, ObjectMeta};
 use serde_json::json;
 
+use crate::client::application::Application;
 use crate::client::connect::{Connection, RequestInfo, for_each, scoped};
+use crate::client::failure;
 use crate::client::kinds::{KINDS, Kind};
 use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::quota::Limit;
 use crate::client::recovery::missing::{self, MissingPvc};
+use crate::client::restore_test::{self, RestoreTest};
 use crate::client::rollback_plan::Unfinished;
 use crate::client::text::word;
 
@@ -47,6 +50,9 @@ pub struct Inventory {
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
     pub has_all_pvcs: bool,
+    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test or a rollback may concern.
+    pub applications: Vec<Application>,
+    pub restore_tests: Vec<RestoreTest>,
     /// The workloads whose rollback is unfinished.
     pub rollbacks: Vec<Unfinished>,
     /// The password Secrets that [`Self::read_passwords`] found missing.
@@ -126,22 +132,7 @@ impl Inventory {
             }
         }
         this.quotas = this.optional(connection, scope).await?;
-        for found in this
-            .optional_where::<Deployment>(connection, scope, has_rollback)
-            .await?
-        {
-            let replicas = found.spec.and_then(|spec| spec.replicas);
-            this.rollbacks
-                .extend(Unfinished::of("deployment", &found.metadata, replicas));
-        }
-        for found in this
-            .optional_where::<StatefulSet>(connection, scope, has_rollback)
-            .await?
-        {
-            let replicas = found.spec.and_then(|spec| spec.replicas);
-            this.rollbacks
-                .extend(Unfinished::of("statefulset", &found.metadata, replicas));
-        }
+        this.read_workloads(connection, scope).await?;
         match scope.selector {
             None => {
                 let notes = this.notes.len();
@@ -151,6 +142,44 @@ impl Inventory {
             Some(_) => this.drop_other_policies(),
         }
         Ok(this)
+    }
+
+    /// Reads the applications, their unfinished rollbacks and their restore tests.
+    async fn read_workloads(&mut self, connection: &Connection, scope: &Scope) -> Result<()> {
+        match restore_test::find(connection, scope.namespace(connection), self.typed()).await {
+            Err(error) if failure::is_forbidden(&error) => {
+                self.notes
+                    .push("Not checked: restore tests, because you may not list cronjobs.".to_owned());
+            }
+            tests => self.restore_tests = tests?,
+        }
+        let tested = BTreeSet::from_iter(self.restore_tests.iter().map(|test| test.restore.namespace()));
+        let is_needed = |workload: &ObjectMeta| {
+            let has_rollback = workload
+                .annotations
+                .iter()
+                .any(|all| all.contains_key(names::ROLLBACK));
+            has_rollback || !scope.all_namespaces || tested.contains(&workload.namespace)
+        };
+        for found in self
+            .optional_where::<Deployment>(connection, scope, |one| is_needed(&one.metadata))
+            .await?
+        {
+            let replicas = found.spec.as_ref().and_then(|spec| spec.replicas);
+            self.rollbacks
+                .extend(Unfinished::of("deployment", &found.metadata, replicas));
+            self.applications.push(found.into());
+        }
+        for found in self
+            .optional_where::<StatefulSet>(connection, scope, |one| is_needed(&one.metadata))
+            .await?
+        {
+            let replicas = found.spec.as_ref().and_then(|spec| spec.replicas);
+            self.rollbacks
+                .extend(Unfinished::of("statefulset", &found.metadata, replicas));
+            self.applications.push(found.into());
+        }
+        Ok(())
     }
 
     /// Gets the operator's Deployment, and notes whether it enforces the quota.
@@ -214,12 +243,12 @@ impl Inventory {
         &mut self,
         connection: &Connection,
         scope: &Scope,
-        keep: fn(&K) -> bool,
+        keep: impl Fn(&K) -> bool,
     ) -> Result<Vec<K>> {
         let namespace = scope.namespace(connection);
         let plural = K::plural(&());
         let mut found = Vec::new();
-        let add = |object: K| found.extend(Some(object).filter(keep));
+        let add = |object: K| found.extend(Some(object).filter(&keep));
         match for_each(&scoped(connection, namespace), ListParams::default(), add).await {
             Ok(()) => {}
             Err(error) if RequestInfo::forbidden(&error) => {
@@ -272,6 +301,8 @@ impl Inventory {
     fn drop_other_policies(&mut self) {
         let policies = self.typed::<SnapshotPolicy>();
         let selected: BTreeSet<_> = policies.iter().map(|p| (p.namespace(), p.name_any())).collect();
+        self.restore_tests
+            .retain(|test| selected.contains(&(test.restore.namespace(), test.policy().to_owned())));
         self.objects.retain(|(_, object)| {
             let policy = object.data["spec"]["policyRef"]["name"].as_str();
             policy.is_none_or(|name| selected.contains(&(object.namespace(), name.to_owned())))
@@ -324,10 +355,6 @@ impl Inventory {
     pub fn limits(&self) -> Vec<Limit> {
         self.quotas.iter().flat_map(Limit::all_of).collect()
     }
-}
-
-fn has_rollback<K: Object>(workload: &K) -> bool {
-    workload.annotations().contains_key(names::ROLLBACK)
 }
 
 /// The status conditions of an object.

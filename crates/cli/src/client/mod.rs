@@ -1,5 +1,6 @@
 //! Reads and changes the cluster with the user's credentials. This layer returns data and prints nothing.
 
+pub mod application;
 pub mod approval;
 pub mod backup_source;
 pub mod browse;
@@ -18,6 +19,7 @@ pub mod progress;
 mod proxy;
 pub mod quota;
 pub mod recovery;
+pub mod restore_test;
 pub mod restore_user;
 pub mod retention;
 pub mod rollback_plan;

@@ -15,6 +15,7 @@ use crate::client::objects::{self, Scope};
 use crate::client::text::printable;
 use crate::terminal::findings::{count, headline};
 use crate::terminal::output::{Output, print, wrap};
+use crate::terminal::restore_test::last_pass;
 use crate::terminal::style::Style;
 
 const EXAMPLES: &str = "Exits with 6 if there are errors; warnings alone do not fail. The label selector applies to SnapshotPolicies.
@@ -89,6 +90,12 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
         &args.operator_namespace,
         Timestamp::now(),
     ));
+    inventory.notes.extend(
+        inventory
+            .restore_tests
+            .iter()
+            .map(|test| last_pass(test, Timestamp::now())),
+    );
     if !inventory.unused_repositories.is_empty() {
         let note = "Not checked: ClusterRepositories that this namespace does not use. Add -A to check them.";
         inventory.notes.push(note.to_owned());

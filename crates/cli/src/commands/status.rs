@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use holdfast_api::repository::StoredSize;
+use holdfast_api::restore_test::TestStatus;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use holdfast_core::reasons::Reason;
@@ -22,11 +23,13 @@ use crate::client::objects::Scope;
 use crate::client::progress::Running;
 use crate::client::quota::Limit;
 use crate::client::recovery::missing::MissingPvc;
+use crate::client::restore_test::RestoreTest;
 use crate::client::snapshots;
 use crate::client::stored_size::Growth;
 use crate::client::text::printable;
 use crate::terminal::findings::{count, headline};
 use crate::terminal::output::{self, Output, cell, table};
+use crate::terminal::restore_test::age_and_duration;
 use crate::terminal::style::{Style, ago, bytes};
 
 /// Length of the timeline.
@@ -109,6 +112,8 @@ struct PolicyRow {
     last_good: Option<Timestamp>,
     size_bytes: Option<i64>,
     last_verified: Option<Timestamp>,
+    /// The results of the PVC's restore test, if it has one.
+    test: Option<TestStatus>,
     next: Option<Timestamp>,
     restore_points: Vec<Timestamp>,
     failures: Vec<Timestamp>,
@@ -187,7 +192,9 @@ impl Report {
         Self {
             repositories: repositories.collect(),
             running,
-            policies: policies.collect(),
+            policies: policies
+                .map(|row| row.with_test(&inventory.restore_tests))
+                .collect(),
             quotas: inventory.limits(),
             uncovered_pvcs: inventory.uncovered_pvcs(),
             missing_pvcs: inventory.missing_pvcs(),
@@ -235,6 +242,7 @@ impl Report {
                 ("LAST GOOD", true),
                 ("SIZE", true),
                 ("VERIFIED", true),
+                ("TEST PASSED", self.policies.iter().any(|row| row.test.is_some())),
                 ("NEXT", true),
                 ("BACKUPS", true),
                 ("UNMANAGED", self.policies.iter().any(|row| row.unmanaged > 0)),
@@ -403,6 +411,7 @@ fn policy_rows(
                     .last()
                     .and_then(|s| Some(s.status.as_ref()?.stats.as_ref()?.size_bytes)),
                 last_verified: status.last_verified,
+                test: None,
                 next,
                 restore_points: good.into_iter().filter_map(snapshots::started).collect(),
                 failures,
@@ -418,7 +427,28 @@ fn policy_rows(
 }
 
 impl PolicyRow {
-    fn cells(&self, now: Timestamp) -> [String; 13] {
+    /// Adds the results of the test that restores the row's PVC from the row's repository.
+    fn with_test(mut self, tests: &[RestoreTest]) -> Self {
+        let own = tests.iter().find(|test| {
+            test.restore.metadata.namespace == self.namespace
+                && test.policy() == self.name
+                && test
+                    .restore
+                    .spec
+                    .repository
+                    .iter()
+                    .all(|own| own.name == self.repository)
+                && test.copies().contains_key(self.pvc.as_str())
+        });
+        self.test = own.map(|test| test.restore.test_status());
+        let last_run = self.test.as_ref().and_then(|test| test.last_run.as_ref());
+        if self.state == "Ready" && last_run.is_some_and(|run| run.failure.is_some()) {
+            "TestFailed".clone_into(&mut self.state);
+        }
+        self
+    }
+
+    fn cells(&self, now: Timestamp) -> [String; 14] {
         let when = |time: Option<Timestamp>| cell(time.map(|time| ago(time, now)));
         [
             cell(self.namespace.as_ref()),
@@ -429,6 +459,10 @@ impl PolicyRow {
             when(self.last_good),
             cell(self.size_bytes.map(bytes)),
             when(self.last_verified),
+            cell(self.test.as_ref().map(|test| match &test.last_passed {
+                Some(passed) => age_and_duration(passed, now),
+                None => "never".to_owned(),
+            })),
             when(self.next),
             self.restore_points.len().to_string(),
             self.unmanaged.to_string(),
@@ -516,8 +550,8 @@ mod tests {
         assert_eq!(
             rows,
             [
-                "db|vault|BackupFailed|3 d ago|-|3 d ago|-|2|0|18 d ago|··········●·x·",
-                "web|vault|Ready|10 h ago|-|3 d ago|-|1|1|10 h ago|·············●",
+                "db|vault|BackupFailed|3 d ago|-|3 d ago|-|-|2|0|18 d ago|··········●·x·",
+                "web|vault|Ready|10 h ago|-|3 d ago|-|-|1|1|10 h ago|·············●",
             ]
         );
     }

@@ -167,7 +167,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             "namespace": row["namespace"], "pvc": row["pvc"], "policy": row["name"], "state": row["state"],
             "last": row["lastGood"], "size": row["sizeBytes"], "next": row["next"], "count": good.len(),
             "capacity": data.capacities.get(&format!("{}/{}", text(row, "namespace"), text(row, "pvc"))),
-            "days": plot::timeline(&good, &failed, data.read_at), "problems": own.count(),
+            "days": plot::timeline(&good, &failed, data.read_at), "problems": own.count(), "test": row["test"],
         })
     });
     let deletions = data.listing.deletions();

@@ -650,3 +650,24 @@ async fn pages_stay_small_with_ten_thousand_snapshots() {
         "paging reuses the objects"
     );
 }
+
+#[tokio::test]
+async fn overview_shows_when_the_restore_test_passed_and_how_long_it_took() {
+    let browser = Browser::new(false).await;
+    let metadata = json!({ "namespace": "a", "name": "t", "labels": { names::RESTORE_TEST_LABEL: "t" } });
+    let claim = json!({ "metadata": { "annotations": { names::SOURCE_PVC: "data" } } });
+    let pod = json!({ "volumes": [{ "ephemeral": { "volumeClaimTemplate": claim } }] });
+    browser.api.lock().unwrap().objects.extend([
+        json!({
+            "apiVersion": names::API_VERSION, "kind": "Restore", "metadata": metadata,
+            "spec": { "source": { "fromPolicy": { "name": "p" } }, "target": { "populator": {} } },
+            "status": { "test": { "lastPassed": { "jobUid": "j", "endTime": "2001-02-03T04:05:06Z", "durationSeconds": 125 } } },
+        }),
+        json!({ "kind": "CronJob", "metadata": metadata, "spec": { "jobTemplate": { "spec": { "template": { "spec": pod } } } } }),
+    ]);
+    let page = browser.get("?ns=a").await;
+    assert!(
+        page.contains("2001-02-03") && page.contains("took 2m5s"),
+        "{page}"
+    );
+}

@@ -8,6 +8,7 @@ pub mod progress;
 pub mod prompt;
 pub mod quota;
 pub mod restore_check;
+pub mod restore_test;
 pub mod review;
 pub mod scan;
 pub mod style;

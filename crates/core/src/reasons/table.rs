@@ -288,6 +288,9 @@ reasons! {
         OperatorUnavailable: Error, NoCommand, "The operator has no available replica, so no backup or restore starts. If it is installed in another namespace, pass `--operator-namespace`.";
         NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";
+        RestoreTestFailed: Error, NoCommand, "The last run of a restore test failed, so the application may not work with its newest backup.";
+        RestoreTestOverdue: Error, NoCommand, "A restore test has no result a day after its scheduled time.";
+        RestoreTestOutdated: Warning, NoCommand, "The application's image differs from that of its restore test. Update the test with `kubectl holdfast protect --test`.";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
         CheckFailed: Error, Run(&["kubectl holdfast doctor {scope}"]), "The [notification Job](../notifications.md) cannot read the cluster, or a namespace has too many objects to check.";
         NoBackup: Error, NewBackup, "A PVC has no backup after a day, and no SnapshotSchedule runs its policy. Create a schedule, or back up manually.";

@@ -53,6 +53,10 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
     feed(Kind::Pvc).start::<PersistentVolumeClaim>(&mut tasks, |o| Observed::pvc(ObjectKey::of(&*o), &o));
     let watch = crate::backup::hooks::watch_volume_snapshots(Arc::clone(ctx));
     tasks.service("VolumeSnapshot watch", watch);
+    tasks.service(
+        "restore test watch",
+        crate::restore::watch_test_jobs(Arc::clone(ctx)),
+    );
     tasks
 }
 

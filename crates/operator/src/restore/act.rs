@@ -135,7 +135,7 @@ async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<
     Ok(Next::Settled)
 }
 
-/// Clears the progress but keeps the conditions and the PVCs already attempted in this generation.
+/// Clears the progress but keeps the conditions, the test results and the PVCs already attempted in this generation.
 pub(super) fn reset_status(status: &mut RestoreStatus, facts: &RestoreFacts) {
     let conditions = std::mem::take(&mut status.conditions);
     let mut ended = std::mem::take(&mut status.finished_pvc_uids);
@@ -146,6 +146,7 @@ pub(super) fn reset_status(status: &mut RestoreStatus, facts: &RestoreFacts) {
         conditions,
         finished_pvc_uids: ended,
         source_kind: status.source_kind.take(),
+        test: status.test.take(),
         ..RestoreStatus::default()
     };
 }
@@ -153,7 +154,7 @@ pub(super) fn reset_status(status: &mut RestoreStatus, facts: &RestoreFacts) {
 /// Starts populating a PVC. The snapshot is selected again for each PVC.
 async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
     cleanup(ctx, facts).await?;
-    let before = facts.populating_uid().is_some();
+    let before = facts.populating_uid().is_some() && !facts.view.is_test();
     let message = format!("Populating PVC {}.", pvc.name);
     report::write(ctx, facts, |status| {
         reset_status(status, facts);
@@ -162,6 +163,7 @@ async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -
                 name: pvc.name.clone(),
                 uid: Some(pvc.uid.clone()),
             }),
+            source_pvc: pvc.source_pvc().map(str::to_owned),
             ..TargetStatus::default()
         });
         report::set_phase(status, facts, RestoreReason::Resolving, &message, now);
@@ -293,7 +295,7 @@ async fn prepare_target(
     }
     let pvc = new_pvc::admitted(ctx, facts).await?;
     if facts.populates() {
-        colocation::inherit_tolerations(workloads, mover, &pvc.name)
+        colocation::inherit_tolerations(workloads, mover, pvc.source_pvc().unwrap_or(&pvc.name))
             .await
             .map_err(Error::from)?;
     } else if facts.rebinds() {

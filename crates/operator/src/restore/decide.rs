@@ -321,6 +321,10 @@ fn no_snapshot(
                 RestoreStep::Wait(RestoreReason::SnapshotNotFound, message, pause)
             }
         }
+        Missing::Fail if facts.view.is_test() => RestoreStep::Fail(
+            RestoreReason::SnapshotMissing,
+            format!("{problem}. Take a backup first."),
+        ),
         // `onMissingSnapshot: Continue` would fail too, so it is not suggested.
         Missing::Fail if own > 0 => RestoreStep::Fail(
             RestoreReason::SnapshotMissing,

@@ -25,6 +25,7 @@ mod pvcs;
 mod report;
 mod session;
 mod source;
+mod test_run;
 #[cfg(test)]
 mod tests;
 mod user;
@@ -32,6 +33,8 @@ mod user;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use holdfast_runtime::queue::Next;
+
+pub use test_run::watch_test_jobs;
 
 /// Reconciles one Restore.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
@@ -47,6 +50,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let facts = observe::facts(ctx, view).await?;
     if let Some(next) = session::supervise(ctx, &facts, now).await? {
         return Ok(next);
+    }
+    if facts.view.is_test() && facts.spec_errors.is_empty() {
+        return Box::pin(test_run::reconcile(ctx, facts, now)).await;
     }
     let step = decide::decide(&facts, now);
     Box::pin(act::apply(ctx, &facts, step, now)).await

@@ -325,16 +325,26 @@ async fn target(ctx: &Context, facts: &RestoreFacts) -> Result<Target, Error> {
         ));
     }
     let mut populate = Populate::default();
+    let others = ctx.cache.restores_in(&namespace);
     for mut pvc in pvcs::requesting(ctx, restore).await? {
         if pvc.volume.is_some() {
+            pvc.was_restored = others
+                .iter()
+                .any(|other| super::populator::has_filled(other, &pvc));
             populate.bound.push(pvc);
         } else {
             pvc.waits_for_consumer = pvcs::waits_for_consumer(ctx, &pvc).await?;
-            pvc.lacks_source = source::lacks_source(&ctx.cache, restore, &pvc.name);
+            pvc.lacks_source =
+                source::lacks_source(&ctx.cache, restore, pvc.source_pvc().unwrap_or(&pvc.name));
             populate.unbound.push(pvc);
         }
     }
     Ok(Target::Populate(populate))
+}
+
+/// The name of the application's PVC, if the Restore populates a copy of it under another name.
+pub(super) fn source_pvc(restore: &Restore) -> Option<&str> {
+    restore.status.as_ref()?.target.as_ref()?.source_pvc.as_deref()
 }
 
 /// The names of the PVCs that receive the data.

@@ -1,9 +1,10 @@
 //! Chooses which of the PVCs that name a volume populator it fills next. Performs no I/O.
 
 use super::decide::RestoreStep;
-use super::hand_over;
 use super::observe::{Populate, RestoreFacts, Target};
 use super::pvcs::Pvc;
+use super::{exclusive, hand_over};
+use holdfast_api::Restore;
 use holdfast_api::restore::RestorePhase;
 use holdfast_core::restore::RestoreReason;
 
@@ -15,7 +16,29 @@ pub fn next_pvc(facts: &RestoreFacts) -> RestoreStep {
     let retry_failed = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
     let fresh = unfilled(populate).filter(|pvc| retry_failed || !was_attempted(facts, pvc));
     // The PVC watch requeues the Restore when another PVC names it.
-    begin(fresh).unwrap_or(RestoreStep::Idle(None))
+    begin(fresh)
+        .or_else(|| resolve_failure(facts, populate))
+        .unwrap_or(RestoreStep::Idle(None))
+}
+
+/// Completes a failed populator once other Restores, such as those of a rollback, have filled the PVCs that it could not.
+fn resolve_failure(facts: &RestoreFacts, populate: &Populate) -> Option<RestoreStep> {
+    let pvc = facts.target_pvc().filter(|pvc| pvc.was_restored)?;
+    let is_resolved = facts.phase() == Some(RestorePhase::Failed) && unfilled(populate).next().is_none();
+    is_resolved.then(|| {
+        let message = format!("Another Restore has filled PVC {}.", pvc.name);
+        RestoreStep::Finish(RestoreReason::TargetAlreadyBound, message)
+    })
+}
+
+/// Whether `restore` has written a whole backup into the existing `pvc`, and not into an earlier PVC of that name.
+pub fn has_filled(restore: &Restore, pvc: &Pvc) -> bool {
+    let completed = restore
+        .status
+        .as_ref()
+        .filter(|status| status.phase == Some(RestorePhase::Completed));
+    let written = completed.and_then(|status| status.timing.as_ref()?.end_time);
+    exclusive::pvc(restore) == Some(&pvc.name) && written > Some(pvc.created)
 }
 
 /// Selects the PVC to populate. Returns `None` to continue with the recorded PVC. A blocked PVC gives way to others.
@@ -37,7 +60,10 @@ pub fn choose_pvc(facts: &RestoreFacts, populate: &Populate) -> Option<RestoreSt
 
 /// Includes the PVCs that a provisioner bound before the operator saw them, so that each is reported.
 fn unfilled(populate: &Populate) -> impl Iterator<Item = &Pvc> {
-    let empty = populate.bound.iter().filter(|pvc| pvc.was_provisioned_empty());
+    let empty = populate
+        .bound
+        .iter()
+        .filter(|pvc| pvc.was_provisioned_empty() && !pvc.was_restored);
     populate.unbound.iter().chain(empty)
 }
 

@@ -107,7 +107,7 @@ pub async fn rebind(
         return end(ctx, facts, RestoreReason::PopulateHijacked, &message, now).await;
     }
     new_pvc::disown(ctx, facts).await?;
-    let patch = json!({ "spec": { "claimRef": {
+    let mut patch = json!({ "spec": { "claimRef": {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "namespace": namespace,
@@ -115,6 +115,10 @@ pub async fn rebind(
         "uid": pvc.uid,
         "resourceVersion": pvc.object.metadata.resource_version,
     } } });
+    // Provisioners name a volume after its PVC's UID, so an existing volume behind a look-alike prime PVC is never deleted.
+    if pvc.name.ends_with(names::TEST_COPY_SUFFIX) && volume.ends_with(&format!("-{}", prime.uid)) {
+        patch["spec"]["persistentVolumeReclaimPolicy"] = json!("Delete");
+    }
     let version = found.metadata.resource_version.unwrap_or_default();
     ctx.writer.patch(&api, volume, &version, patch).await?;
     Ok(Next::After(Duration::from_secs(1)))

@@ -4,7 +4,8 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation::SELECTED_NODE;
-use holdfast_api::{Restore, workload};
+use holdfast_api::reference::is_name;
+use holdfast_api::{Restore, names, workload};
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -32,6 +33,8 @@ pub struct Pvc {
     pub waits_for_consumer: bool,
     /// The policy has several sources, and none is for this PVC.
     pub lacks_source: bool,
+    /// Another Restore has written the whole volume since the PVC was created.
+    pub was_restored: bool,
     pub object: Box<PersistentVolumeClaim>,
 }
 
@@ -49,6 +52,13 @@ impl Pvc {
         self.volume
             .as_ref()
             .is_some_and(|volume| volume.ends_with(&format!("-{}", self.uid)))
+    }
+
+    /// The name of another PVC whose backup this PVC requests from its populator.
+    #[must_use]
+    pub fn source_pvc(&self) -> Option<&str> {
+        let name = self.object.annotations().get(names::SOURCE_PVC)?;
+        is_name(name).then_some(name)
     }
 
     /// Whether the PVC has never been bound.
@@ -104,6 +114,7 @@ impl From<PersistentVolumeClaim> for Pvc {
             bound: phase == Some("Bound"),
             waits_for_consumer: false,
             lacks_source: false,
+            was_restored: false,
             object: Box::new(object),
         }
     }
@@ -165,7 +176,6 @@ pub async fn follows_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use holdfast_api::names;
     use serde_json::json;
 
     #[test]

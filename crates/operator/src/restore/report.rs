@@ -69,6 +69,10 @@ pub fn set_phase(
     status.observed_generation = facts.view.metadata.generation;
     status.phase = Some(phase);
     let mut list = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
+    // The runs of a restore test report in `status.test`, and must not fail the health checks of GitOps tools.
+    if facts.view.is_test() && reason != RestoreReason::InvalidSpec {
+        return list.set_state(State::Ready, reason.reason(), message);
+    }
     list.set_state(state, reason.reason(), message);
     if reason == RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted) {
         list.set(MOVER_PERMITTED, false, reason.reason(), message);

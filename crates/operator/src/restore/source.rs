@@ -372,7 +372,8 @@ fn select_target(
         }
         // Also if a selector matches only one PVC: a new replica must not receive the data of the first.
         None if policy.spec.has_several_sources() => {
-            let mut pvcs = super::observe::target_names(restore).into_iter();
+            let requested = super::observe::source_pvc(restore).map(str::to_owned);
+            let mut pvcs = requested.into_iter().chain(super::observe::target_names(restore));
             let pvc = pvcs.find(|pvc| targets::knows_pvc(cache, policy, pvc));
             pvc.map(|pvc| targets::of_pvc(policy, &pvc)).unwrap_or_default()
         }

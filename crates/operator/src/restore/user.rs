@@ -4,7 +4,7 @@
 //! IDs from pods, snapshot tags and the status are untrusted. They never give the Job group 0, and lead to user 0 only if
 //! the namespace allows root movers.
 
-use super::observe::RestoreFacts;
+use super::observe::{RestoreFacts, source_pvc};
 use super::{job, source};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
@@ -98,7 +98,7 @@ async fn observe<'a>(
         .status
         .as_ref()
         .and_then(|status| status.target.as_ref()?.pvc_ref.as_ref());
-    let pvc = target.map_or("", |pvc| &pvc.name);
+    let pvc = source_pvc(&facts.view).unwrap_or(target.map_or("", |pvc| &pvc.name));
     let workload = workloads.usual_user(pvc).await?.unwrap_or_default();
     let current_access = workloads.file_access(pvc).await?;
     let recorded_access = resolved.application_access.as_deref().and_then(FileAccess::parse);

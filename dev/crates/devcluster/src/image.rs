@@ -222,6 +222,9 @@ pub fn databases(directory: &Path) -> Result<Image> {
         "bin/initdb",
         "bin/psql",
         "bin/pgbench",
+        "bin/pg_ctl",
+        "bin/pg_dump",
+        "bin/pg_dumpall",
         "lib/plpgsql.so",
         "lib/dict_snowball.so",
     ] {
@@ -229,7 +232,10 @@ pub fn databases(directory: &Path) -> Result<Image> {
         content.add_program(Path::new(&path), &path[1..])?;
         content.files.insert(file.to_owned(), Source::Link(path));
     }
-    let user = Source::Text("postgres:x:999:999:postgres:/tmp:/bin/false\n".to_owned());
+    // The official PostgreSQL image starts as root, and changes its user with gosu.
+    content.add_program(&packages::gosu()?, "bin/gosu")?;
+    let user =
+        Source::Text("root:x:0:0:root:/:/bin/sh\npostgres:x:999:999:postgres:/tmp:/bin/false\n".to_owned());
     content.files.insert("etc/passwd".to_owned(), user);
     let share = home.replace("/lib/", "/share/");
     let mut find = cmd("find", ["-L", &share, "/usr/share/zoneinfo/UTC", "-type", "f"]);

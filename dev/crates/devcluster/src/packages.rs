@@ -118,6 +118,11 @@ pub fn sqlite() -> Result<()> {
     install(&["sqlite3"])
 }
 
+/// Returns gosu, which runs a command as another user.
+pub fn gosu() -> Result<PathBuf> {
+    binary("gosu", "usr/sbin", "gosu")
+}
+
 /// Returns the rclone binary, which tests use as a WebDAV server.
 pub fn rclone() -> Result<PathBuf> {
     binary("rclone", "usr/bin", "rclone")

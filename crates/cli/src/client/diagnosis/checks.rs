@@ -112,6 +112,7 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         findings.insert(0, unfinished_rollback(inventory, stopped, now));
     }
     findings.extend(super::stale::findings(inventory, operator_namespace, now));
+    findings.extend(super::restore_tests::findings(inventory, now));
     findings.extend(super::recreated::findings(inventory));
     findings.extend(inventory.missing_passwords.iter().map(missing_password));
     findings.extend(failed_scans(inventory));

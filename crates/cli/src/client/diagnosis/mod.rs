@@ -4,6 +4,7 @@ pub mod checks;
 mod fixes;
 pub mod manifests;
 mod recreated;
+mod restore_tests;
 pub mod stale;
 mod superseded;
 

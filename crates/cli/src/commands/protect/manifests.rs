@@ -5,15 +5,22 @@ use holdfast_api::names;
 use serde_json::{Value, json};
 
 use super::plan::{PlannedObject, PolicyPlan};
+use super::restore_test::TestPlan;
 use super::state::NamespaceState;
 use crate::terminal::output::Output;
 use crate::terminal::submit::Flags;
 
 /// Prints the choices, and returns the manifests if `--output` asks for them.
-pub fn preview(state: &NamespaceState, plans: &[PolicyPlan], flags: &Flags) -> Result<String> {
+pub fn preview(
+    state: &NamespaceState,
+    plans: &[PolicyPlan],
+    tests: &TestPlan,
+    flags: &Flags,
+) -> Result<String> {
     for plan in plans {
         flags.say(&plan.summary)?;
     }
+    tests.summaries().try_for_each(|summary| flags.say(&summary))?;
     if !flags.output.is_structured() {
         return Ok("Nothing was changed (dry run). To print the manifests, add -o yaml.\n".to_owned());
     }
@@ -34,6 +41,7 @@ pub fn preview(state: &NamespaceState, plans: &[PolicyPlan], flags: &Flags) -> R
     flags.say(&format!(
         "{instructions}Applying the manifests takes no backup before the schedule's first run. To back up at once:{commands}"
     ))?;
+    manifests.extend(tests.manifests().cloned());
     let mut text = flags.preview_all(&manifests)?;
     if matches!(flags.output, Output::Yaml) {
         // The reviewer of the commit does not see the terminal.
@@ -43,7 +51,7 @@ pub fn preview(state: &NamespaceState, plans: &[PolicyPlan], flags: &Flags) -> R
 }
 
 /// The Restore that fills the policy's PVCs when they are created again.
-fn populator(state: &NamespaceState, plan: &PolicyPlan) -> Result<Value> {
+pub fn populator(state: &NamespaceState, plan: &PolicyPlan) -> Result<Value> {
     let policy = &plan.policy.manifest["spec"];
     let mut spec =
         json!({ "source": { "fromPolicy": { "name": plan.name() } }, "target": { "populator": {} } });

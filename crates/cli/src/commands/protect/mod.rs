@@ -7,6 +7,7 @@ mod choose;
 mod create;
 mod manifests;
 mod plan;
+mod restore_test;
 mod root;
 mod state;
 mod targets;
@@ -20,9 +21,12 @@ use holdfast_api::policy::CopyMethod;
 
 use crate::client::connect::Connection;
 use crate::terminal::backup::{BackupOptions, back_up};
+use crate::terminal::output::print;
+use crate::terminal::restore_test::run_tests;
 use crate::terminal::submit::Flags;
 use crate::terminal::{prompt, quota};
 use plan::PolicyPlan;
+use restore_test::TestPlan;
 use state::NamespaceState;
 use targets::Group;
 
@@ -35,6 +39,7 @@ Examples:
   kubectl holdfast protect photos
   kubectl holdfast protect statefulset/db --schedule @hourly
   kubectl holdfast protect --all --keep daily=30,monthly=12
+  kubectl holdfast protect deployment/wiki --test 'test -s /data/wiki.db'
   kubectl holdfast protect deployment/wiki --dry-run -o yaml";
 
 #[derive(Debug, Clone, clap::Args)]
@@ -64,6 +69,8 @@ pub struct Args {
     /// Whether to back up as root, which the namespace must allow. Defaults to true if the application may need it.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     privileged: Option<bool>,
+    #[command(flatten)]
+    test: restore_test::TestArgs,
     /// Do not ask for confirmation if existing backups may be pruned. This never allows root in the namespace.
     #[arg(short, long)]
     yes: bool,
@@ -96,7 +103,7 @@ pub fn describe_schedule(cron: &str) -> &str {
 ///
 /// # Errors
 /// Changes nothing if a target or flag is invalid, if admission rejects the dry run, or if root access stays undecided.
-/// If a backup fails, the policies and schedules remain.
+/// If a backup or a restore test fails, the written objects remain.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
     let state = NamespaceState::read(connection).await?;
@@ -118,12 +125,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         flags.say("There is nothing more to protect.")?;
         return Ok(String::new());
     }
+    let tests = TestPlan::read(connection, &state, args, &plans).await?;
     if flags.dry_run.as_deref() != Some("client") {
         // A rejected schedule must not leave a policy that never runs.
         let mut planned = Vec::new();
         for plan in &plans {
             planned.push(plan.write(connection, true).await?);
         }
+        tests.write(connection, &planned, true).await?;
         quota::warn_before_backups(connection, &planned).await;
     }
     if flags.dry_run.is_none() {
@@ -135,17 +144,49 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         plans = plan::for_groups(&state, &without_root, &groups)?.0;
     }
     if flags.dry_run.is_some() {
-        return manifests::preview(&state, &plans, flags);
+        return manifests::preview(&state, &plans, &tests, flags);
     }
+    Box::pin(apply(connection, &state, &plans, &tests, flags)).await
+}
+
+/// Writes the planned objects, takes the backups, and then runs the restore tests.
+async fn apply(
+    connection: &Connection,
+    state: &NamespaceState,
+    plans: &[PolicyPlan],
+    tests: &TestPlan,
+    flags: &Flags,
+) -> Result<String> {
+    let deadline = flags.deadline();
+    let mut written = Vec::new();
     let mut policies = Vec::new();
-    for plan in &plans {
+    for plan in plans {
         let policy = plan.write(connection, false).await?;
         flags.say(&plan.summary)?;
         if !policy.spec.suspend && (plan.policy.changes() || !state.has_backups(plan.name())) {
-            policies.push(policy);
+            policies.push(policy.clone());
         }
+        written.push(policy);
     }
-    take_backups(connection, &policies, flags).await
+    tests.write(connection, &written, false).await?;
+    tests.summaries().try_for_each(|summary| flags.say(&summary))?;
+    let backups = take_backups(connection, &policies, flags).await?;
+    if tests.policies().is_empty() {
+        return Ok(backups);
+    }
+    print(&backups)?;
+    for policy in tests.policies() {
+        let report = if flags.wait {
+            run_tests(connection, policy, deadline).await?
+        } else {
+            format!(
+                "To run the restore test after the backup:\n    kubectl holdfast verify {policy} -n {}",
+                state.namespace
+            )
+        };
+        flags.say(report.trim_end())?;
+    }
+    Ok(String::new())
 }
 
 /// Asks before existing backups come under other retention rules.

@@ -51,11 +51,11 @@ impl NamespaceState {
         let own = Api::<Namespace>::all(connection.client.clone())
             .get(namespace)
             .await;
-        let no_movers = format!("!{}", names::OP_LABEL);
+        let applications = format!("!{},!{}", names::OP_LABEL, names::RESTORE_TEST_LABEL);
         Ok(Self {
             namespace: namespace.to_owned(),
             inventory,
-            pods: objects::list(connection, Some(namespace), Some(&no_movers)).await?,
+            pods: objects::list(connection, Some(namespace), Some(&applications)).await?,
             classes,
             allows_root: own.is_ok_and(|own| {
                 own.annotations()

@@ -6,13 +6,13 @@ use clap::Parser;
 use serde_json::json;
 
 #[derive(Parser)]
-struct Line {
+pub struct Line {
     #[command(flatten)]
-    args: Args,
+    pub args: Args,
 }
 
 /// Namespace `shop` with a repository on the PVC `vault`. The PVCs `db-*` have the label `app=db`.
-fn state() -> NamespaceState {
+pub fn state() -> NamespaceState {
     let mut state = NamespaceState {
         namespace: "shop".to_owned(),
         classes: Some(Vec::new()),

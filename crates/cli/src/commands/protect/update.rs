@@ -3,7 +3,6 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use kube::ResourceExt as _;
-use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::plan::{Action, PlannedObject, PolicyPlan};
@@ -161,7 +160,8 @@ fn patched(
     })
 }
 
-fn manager(object: &DynamicObject) -> Option<&'static str> {
+/// The name of the deployment tool that manages the object, if any.
+pub fn manager(object: &impl kube::Resource) -> Option<&'static str> {
     let has = |key: &str| object.labels().contains_key(key) || object.annotations().contains_key(key);
     MANAGED_BY
         .into_iter()

@@ -4,14 +4,14 @@ use crate::backup::exec::Placement;
 use crate::context::{Context, Error};
 use crate::jobs::short_hash;
 use holdfast_api::hooks::{HooksStatus, WorkloadExec};
-use holdfast_api::names::OP_LABEL;
+use holdfast_api::names::{OP_LABEL, RESTORE_TEST_LABEL};
 use holdfast_api::workload::uses_pvc;
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 
-/// The running pods of a namespace, without movers.
+/// The running pods of a namespace, without those of movers and restore tests.
 pub async fn running(ctx: &Context, namespace: &str) -> Result<Vec<Pod>, Error> {
     let mut pods: Vec<Pod> = read::list(&ctx.api(namespace), &Default::default()).await?;
     pods.retain(|pod| {
@@ -19,6 +19,7 @@ pub async fn running(ctx: &Context, namespace: &str) -> Result<Vec<Pod>, Error> 
             .as_ref()
             .is_some_and(|s| s.phase.as_deref() == Some("Running"))
             && !pod.labels().contains_key(OP_LABEL)
+            && !pod.labels().contains_key(RESTORE_TEST_LABEL)
     });
     Ok(pods)
 }

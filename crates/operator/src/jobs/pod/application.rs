@@ -14,7 +14,8 @@ use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt as _};
 use tokio::sync::OnceCell;
 
-/// The running and pending pods of a namespace, except movers. They are listed at most once, when first needed.
+/// The running and pending pods of a namespace, except those of movers and restore tests. They are listed at most once,
+/// when first needed.
 #[derive(Debug, Clone)]
 pub struct Workloads {
     api: Api<Pod>,
@@ -83,7 +84,9 @@ impl Workloads {
             let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
             let mut pods = read::list(&self.api, &no_movers).await?;
             pods.retain(|pod| {
-                pod.metadata.deletion_timestamp.is_none() && matches!(phase(pod), "Running" | "Pending")
+                pod.metadata.deletion_timestamp.is_none()
+                    && matches!(phase(pod), "Running" | "Pending")
+                    && !pod.labels().contains_key(names::RESTORE_TEST_LABEL)
             });
             pods.sort_by_key(|pod| phase(pod) != "Running");
             Ok(pods)

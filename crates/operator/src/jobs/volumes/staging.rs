@@ -383,7 +383,9 @@ pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> 
         .iter()
         .any(|status| status.phase.as_deref() == Some("Released"));
     let is_temporary = |pvc: String| {
-        pvc.starts_with(names::STAGE_PREFIX) || (is_released && pvc.starts_with(names::PRIME_PREFIX))
+        pvc.starts_with(names::STAGE_PREFIX)
+            || pvc.ends_with(names::TEST_COPY_SUFFIX)
+            || (is_released && pvc.starts_with(names::PRIME_PREFIX))
     };
     let temporary =
         pvc.name.is_some_and(is_temporary) && pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));

@@ -34,7 +34,7 @@ pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken)
         if let Err(error) = release_pvcs(&ctx).await {
             tracing::warn!(%error, "cannot delete the finished Jobs of terminating PVCs; retrying");
         }
-        let deleted = ctx.cache.deleted_prime_pvcs();
+        let deleted = ctx.cache.deleted_temporary_pvcs();
         if deleted != counts[0]
             && let Err(error) = crate::jobs::reclaim_staged_volumes(&ctx).await
         {

@@ -350,8 +350,10 @@ async fn only_volumes_provisioned_for_a_copy_are_reclaimed() {
     retained_volume(&fixture, "pvc-1", NAME, "1");
     retained_volume(&fixture, "pvc-2", "database", "2");
     retained_volume(&fixture, "pvc-3", NAME, "look-alike");
+    retained_volume(&fixture, "pvc-4", "a-holdfast-test-copy", "4");
+    retained_volume(&fixture, "pvc-5", "a-holdfast-test-copy", "look-alike");
     reclaim_staged_volumes(&fixture.ctx).await.unwrap();
-    assert_eq!(retained(&fixture), ["pvc-2", "pvc-3"]);
+    assert_eq!(retained(&fixture), ["pvc-2", "pvc-3", "pvc-5"]);
 }
 
 #[tokio::test]

@@ -5,4 +5,5 @@ pub mod identities;
 pub mod new_pvc;
 mod populator;
 pub mod progress;
+mod test_runs;
 pub mod user;

@@ -152,3 +152,33 @@ async fn job_follows_a_stopped_workload_and_its_other_volume_if_the_node_matters
         }
     }
 }
+
+#[tokio::test]
+async fn only_a_new_volume_for_a_test_copy_loses_its_retain_policy() {
+    for (target, is_new, expected) in [
+        ("a-holdfast-test-copy", true, "Delete"),
+        ("a-holdfast-test-copy", false, "Retain"),
+        ("data-holdfast-test-0", true, "Retain"),
+    ] {
+        let fixture = restoring(target, json!({}));
+        fixture.writing_job().await;
+        fixture.reconcile_restore().await;
+        let uid = fixture.server.get(PRIME).unwrap()["metadata"]["uid"].take();
+        let volume = format!("pvc-{}", uid.as_str().filter(|_| is_new).unwrap_or("existing"));
+        let spec = json!({ "claimRef": { "uid": uid }, "persistentVolumeReclaimPolicy": "Retain" });
+        put(&fixture, VOLUMES, &volume, json!({ "spec": spec }));
+        fixture
+            .server
+            .edit(PRIME, |pvc| pvc["spec"]["volumeName"] = json!(volume));
+        fixture.server.edit(&restore_path(), |r| {
+            r["status"]["timing"]["endTime"] = json!(jiff::Timestamp::now())
+        });
+        bind(&fixture).await;
+        let spec = fixture.server.get(&format!("{VOLUMES}/{volume}")).unwrap()["spec"].take();
+        assert_eq!(spec["claimRef"]["name"], target);
+        assert_eq!(
+            spec["persistentVolumeReclaimPolicy"], expected,
+            "{target} {volume}"
+        );
+    }
+}

@@ -17,7 +17,7 @@ async fn create_pvc(fixture: &Fixture, name: &str, restore: Option<&str>, phase:
     let source = restore.map(|name| json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": name }));
     let pvc = json!({
         "metadata": { "name": name, "namespace": "backup", "uid": name },
-        "spec": { "dataSourceRef": source, "volumeName": (phase == "Bound").then_some("pv") },
+        "spec": { "dataSourceRef": source, "volumeName": (phase == "Bound").then_some("pvc-empty") },
         "status": { "phase": phase },
     });
     fixture.server.put(&format!("{PVCS}/{name}"), pvc.clone());
@@ -79,4 +79,28 @@ async fn unclaimed_populator_is_ready_and_does_not_poll() {
         restore["status"]["observedGeneration"],
         restore["metadata"]["generation"]
     );
+}
+
+#[tokio::test]
+async fn rollback_resolves_the_failure_of_a_pvc_that_was_bound_empty() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    let mut rollback = fixture.server.get(RESTORE).unwrap();
+    fixture
+        .server
+        .edit(RESTORE, |r| r["spec"]["target"] = json!({ "populator": {} }));
+    // The volume is named after this PVC's UID.
+    create_pvc(&fixture, "empty", Some("back"), "Bound").await;
+    fixture.reconcile_restore().await;
+    rollback["metadata"] = json!({ "name": "rollback", "namespace": "backup", "uid": "rollback" });
+    rollback["spec"]["target"]["pvcRef"]["name"] = json!("empty");
+    rollback["status"] = json!({ "phase": "Completed", "timing": { "endTime": "2100-01-01T00:00:00Z" } });
+    for (is_dry_run, phase) in [(true, "Failed"), (false, "Completed")] {
+        rollback["spec"]["dryRun"] = json!(is_dry_run);
+        let event = Observed::Restore(serde_json::from_value(rollback.clone()).unwrap());
+        let dirty = fixture.ctx.cache.apply(Change::Set(event), Timestamp::now());
+        assert!(dirty.contains(&Dirty::Restore(ObjectKey::new("backup", "back"))));
+        fixture.reconcile_restore().await;
+        assert_eq!(fixture.server.get(RESTORE).unwrap()["status"]["phase"], phase);
+    }
 }

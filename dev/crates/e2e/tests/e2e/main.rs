@@ -20,6 +20,7 @@ mod quota;
 mod reader;
 mod recovery;
 mod restore;
+mod restore_tests;
 mod s3;
 mod schedule;
 mod serial;

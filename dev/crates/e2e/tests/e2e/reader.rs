@@ -24,6 +24,11 @@ pub fn checkout() -> Result<PathBuf> {
 
 /// Joins the `sh` blocks between `heading` and the next heading of `docs/{page}.md`.
 pub fn commands(page: &str, heading: &str) -> Result<String> {
+    code_blocks(page, heading, "sh")
+}
+
+/// Joins the code blocks in `language` between `heading` and the next heading of `docs/{page}.md`.
+pub fn code_blocks(page: &str, heading: &str, language: &str) -> Result<String> {
     let text = std::fs::read_to_string(checkout()?.join(format!("docs/{page}.md")))?;
     let (_, rest) = text
         .split_once(&format!("# {heading}\n"))
@@ -31,7 +36,7 @@ pub fn commands(page: &str, heading: &str) -> Result<String> {
     let section = rest.split("\n##").next().unwrap_or_default();
     let script: String = section
         .split("```")
-        .filter_map(|block| block.strip_prefix("sh\n"))
+        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
         .collect();
     ensure!(!script.is_empty(), "{page} has no commands under {heading}");
     Ok(script)

@@ -70,6 +70,9 @@ fn install(context: &Context, tests: &[&Test]) -> Result<Env> {
         if tests.iter().any(|test| test.needs.contains(&Need::Csi)) {
             cluster::csi::enable(&mut running)?;
         }
+        if tests.iter().any(|test| test.needs.contains(&Need::Databases)) {
+            image::load(&running, &image::databases(&workspace.join("target/images"))?)?;
+        }
         image::load(&running, &deploy::build_testkit(workspace, "localhost")?)?;
         vec![(KUBECONFIG, running.kubeconfig().into())]
     };

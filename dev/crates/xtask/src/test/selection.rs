@@ -33,6 +33,7 @@ pub enum Need {
     Cluster,
     LocalCluster,
     Csi,
+    Databases,
     TwoNodes,
     Chromium,
 }
@@ -69,6 +70,11 @@ impl Need {
                 root && !external,
                 "needs a local cluster (root, and no --kubeconfig)",
             ),
+            Self::Databases => Self::LocalCluster.unmet(args).or(unless(
+                cluster::image::postgres_installation().is_some()
+                    && Path::new(cluster::image::SQLITE).exists(),
+                "needs the Debian packages postgresql and sqlite3",
+            )),
             Self::Csi | Self::TwoNodes => Self::LocalCluster
                 .unmet(args)
                 .or_else(|| unless(any(&["go"]), "needs Go, which builds the CSI driver")),
@@ -94,6 +100,7 @@ impl Need {
             | Self::Cluster
             | Self::LocalCluster
             | Self::Csi
+            | Self::Databases
             | Self::TwoNodes => Vec::new(),
         })
     }

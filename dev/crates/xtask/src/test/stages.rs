@@ -10,7 +10,7 @@ use super::report::Outcome;
 use super::runner::{self, Env};
 use super::selection::Need;
 use super::{Cleanup, Context, Engine};
-use crate::{cargo, checks, cluster, dist, image, sh};
+use crate::{cargo, checks, cluster, dist, sh};
 
 /// A group of tests or checks. Each tier is a prefix of this list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -132,10 +132,7 @@ pub fn drills(context: &Context) -> Result<Outcome> {
         );
     }
     let unmet = Need::Kopia.unmet(args).or(Need::Csi.unmet(args));
-    let no_databases = (image::postgres_installation().is_none()
-        || !std::path::Path::new(image::SQLITE).exists())
-    .then_some("needs the Debian packages postgresql and sqlite3");
-    for (name, missing) in [("disaster", no_databases), ("migration", None)] {
+    for (name, missing) in [("disaster", Need::Databases.unmet(args)), ("migration", None)] {
         all.run(name, unmet.or(missing), || devtools(context, &["drill", name]));
     }
     // The soak includes everything that `cargo xtask drill faults` checks.

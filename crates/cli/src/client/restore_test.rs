@@ -1,0 +1,108 @@
+//! Finds and starts restore tests. A test is a CronJob with a Restore of the same name, whose status has the results
+//! (`docs/design/backups.md#restore-tests`).
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use holdfast_api::{Restore, names};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaimTemplate, PodSpec};
+use kube::{Resource as _, ResourceExt as _};
+use serde_json::json;
+
+use crate::client::connect::Connection;
+use crate::client::{objects, runs};
+
+/// The restore test of one pod of an application.
+#[derive(Debug)]
+pub struct RestoreTest {
+    pub restore: Restore,
+    /// `None` if the CronJob was deleted, so that the test no longer runs.
+    pub cron_job: Option<CronJob>,
+}
+
+/// Returns the tests that `restores` belong to. Lists the CronJobs of `namespace` (`None` for all) only if there is a test.
+pub async fn find(
+    connection: &Connection,
+    namespace: Option<&str>,
+    mut restores: Vec<Restore>,
+) -> Result<Vec<RestoreTest>> {
+    restores.retain(Restore::is_test);
+    if restores.is_empty() {
+        return Ok(Vec::new());
+    }
+    let listed = objects::list::<CronJob>(connection, namespace, Some(names::RESTORE_TEST_LABEL)).await?;
+    let mut cron_jobs = BTreeMap::from_iter(
+        listed
+            .into_iter()
+            .map(|one| ((one.namespace(), one.name_any()), one)),
+    );
+    let tests = restores.into_iter().map(|restore| RestoreTest {
+        cron_job: cron_jobs.remove(&(restore.namespace(), restore.name_any())),
+        restore,
+    });
+    Ok(tests.collect())
+}
+
+impl RestoreTest {
+    /// The name of the test's CronJob, Restore and NetworkPolicy.
+    pub fn name(&self) -> String {
+        self.restore.name_any()
+    }
+
+    /// The name of the SnapshotPolicy whose backups are tested.
+    pub fn policy(&self) -> &str {
+        self.restore
+            .spec
+            .source
+            .from_policy
+            .as_ref()
+            .map_or("", |policy| &policy.name)
+    }
+
+    fn pod(&self) -> Option<&PodSpec> {
+        self.cron_job
+            .as_ref()?
+            .spec
+            .as_ref()?
+            .job_template
+            .spec
+            .as_ref()?
+            .template
+            .spec
+            .as_ref()
+    }
+
+    /// The container that runs the test's command.
+    pub fn container(&self) -> Option<&Container> {
+        self.pod()?.containers.first()
+    }
+
+    /// The templates of the restored copies, by the name of the application's PVC.
+    pub fn copies(&self) -> BTreeMap<&str, &PersistentVolumeClaimTemplate> {
+        let volumes = self
+            .pod()
+            .into_iter()
+            .flat_map(|pod| pod.volumes.iter().flatten());
+        let copies = volumes.filter_map(|volume| {
+            let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
+            let source = template
+                .metadata
+                .as_ref()?
+                .annotations
+                .as_ref()?
+                .get(names::SOURCE_PVC)?;
+            Some((source.as_str(), template))
+        });
+        copies.collect()
+    }
+}
+
+/// Creates a Job from the CronJob's template, as `kubectl create job --from` does.
+pub async fn start(connection: &Connection, cron_job: &CronJob) -> Result<Job> {
+    let mut job = json!(cron_job)["spec"]["jobTemplate"].take();
+    job["metadata"]["generateName"] = json!(format!("{}-", cron_job.name_any()));
+    job["metadata"]["namespace"] = json!(cron_job.namespace());
+    job["metadata"]["ownerReferences"] = json!([cron_job.controller_owner_ref(&())]);
+    runs::create(connection, &job, false).await
+}

@@ -1,0 +1,276 @@
+//! Derives the pod of a restore test from the application's pod.
+//!
+//! Only the fields named here are copied, so that the test gets no access to Secrets, the API, the node or live data.
+
+use holdfast_api::names;
+use k8s_openapi::api::core::v1::{
+    Affinity, Container, EnvVar, EphemeralVolumeSource, PersistentVolumeClaim, PersistentVolumeClaimSpec,
+    PersistentVolumeClaimTemplate, PodSpec, ResourceRequirements, SecurityContext, TypedObjectReference,
+    Volume, VolumeMount, VolumeResourceRequirements,
+};
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+
+use super::subject::Subject;
+use crate::client::restore_test::RestoreTest;
+
+/// The capabilities that the baseline Pod Security Standard allows a container to add.
+const BASELINE_CAPABILITIES: [&str; 13] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "MKNOD",
+    "NET_BIND_SERVICE",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+
+/// The container command that runs `script` and stops at its first failure.
+pub fn shell_command(script: &str) -> Vec<String> {
+    // The kubelet reduces `$$` to `$`.
+    vec!["sh".into(), "-ec".into(), script.replace("$$", "$$$$")]
+}
+
+/// The pod of the test named `test`. The copies keep the StorageClasses that they have in the `current` test.
+pub fn build(
+    subject: &Subject<'_>,
+    test: &str,
+    command: &[String],
+    current: Option<&RestoreTest>,
+) -> PodSpec {
+    let source = subject.pod.clone();
+    let mut container = container(subject, command);
+    let mut volumes = Vec::new();
+    for volume in source.volumes.iter().flatten() {
+        let replacement = match subject.protected.get(&volume.name) {
+            Some(pvc) => restored_copy(pvc, test, current),
+            None => substitute(volume),
+        };
+        if attach(&mut container, subject, volume, &replacement) && !volumes.contains(&replacement) {
+            volumes.push(replacement);
+        }
+    }
+    let node_affinity = source.affinity.and_then(|affinity| affinity.node_affinity);
+    PodSpec {
+        containers: vec![container],
+        volumes: Some(volumes),
+        restart_policy: Some("Never".into()),
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
+        // The shell ignores SIGTERM, and the copies are discarded.
+        termination_grace_period_seconds: Some(1),
+        affinity: node_affinity.map(|own| Affinity {
+            node_affinity: Some(own),
+            ..Affinity::default()
+        }),
+        hostname: source.hostname,
+        host_users: source.host_users,
+        image_pull_secrets: source.image_pull_secrets,
+        node_selector: source.node_selector,
+        runtime_class_name: source.runtime_class_name,
+        security_context: source.security_context,
+        tolerations: source.tolerations,
+        ..PodSpec::default()
+    }
+}
+
+/// The test's container, without volumes.
+fn container(subject: &Subject<'_>, command: &[String]) -> Container {
+    let source = subject.pod.containers.first().cloned().unwrap_or_default();
+    let env = Vec::from_iter(
+        source
+            .env
+            .into_iter()
+            .flatten()
+            .filter_map(|one| variable(one, &subject.pod)),
+    );
+    let env_from = Vec::from_iter(
+        source
+            .env_from
+            .into_iter()
+            .flatten()
+            .filter(|from| from.config_map_ref.is_some()),
+    );
+    Container {
+        name: source.name,
+        image: source.image,
+        image_pull_policy: source.image_pull_policy,
+        working_dir: source.working_dir,
+        command: Some(command.to_vec()),
+        env: (!env.is_empty()).then_some(env),
+        env_from: (!env_from.is_empty()).then_some(env_from),
+        resources: source.resources.map(without_devices),
+        security_context: source.security_context.map(without_privileges),
+        termination_message_policy: Some("FallbackToLogsOnError".into()),
+        ..Container::default()
+    }
+}
+
+/// The environment variable as the test gets it. `None` if it comes from a Secret or a volume.
+fn variable(mut variable: EnvVar, pod: &PodSpec) -> Option<EnvVar> {
+    let Some(from) = &variable.value_from else {
+        return Some(variable);
+    };
+    let is_kept =
+        from.config_map_key_ref.is_some() || from.field_ref.is_some() || from.resource_field_ref.is_some();
+    // A replica may keep its data in a directory that is named after its pod.
+    if pod.hostname.is_some()
+        && from
+            .field_ref
+            .iter()
+            .any(|field| field.field_path == "metadata.name")
+    {
+        variable.value.clone_from(&pod.hostname);
+        variable.value_from = None;
+    }
+    is_kept.then_some(variable)
+}
+
+/// Removes devices such as GPUs, which the application occupies. Their resource names have a domain.
+fn without_devices(mut resources: ResourceRequirements) -> ResourceRequirements {
+    resources.claims = None;
+    for amounts in resources.requests.iter_mut().chain(&mut resources.limits) {
+        amounts.retain(|name, _| !name.contains('/'));
+    }
+    resources
+}
+
+fn without_privileges(mut context: SecurityContext) -> SecurityContext {
+    context.privileged = None;
+    if let Some(added) = context.capabilities.as_mut().and_then(|all| all.add.as_mut()) {
+        added.retain(|name| BASELINE_CAPABILITIES.contains(&name.trim_start_matches("CAP_")));
+    }
+    context
+}
+
+/// A generic ephemeral volume that the test's Restore fills with the newest backup of `pvc`.
+fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&RestoreTest>) -> Volume {
+    let name = pvc.name_any();
+    let spec = pvc.spec.clone().unwrap_or_default();
+    let chosen_class = current.and_then(|current| {
+        current
+            .copies()
+            .get(name.as_str())?
+            .spec
+            .storage_class_name
+            .clone()
+    });
+    let template = PersistentVolumeClaimTemplate {
+        metadata: Some(ObjectMeta {
+            annotations: Some([(names::SOURCE_PVC.to_owned(), name.clone())].into()),
+            ..ObjectMeta::default()
+        }),
+        spec: PersistentVolumeClaimSpec {
+            access_modes: spec.access_modes,
+            resources: spec
+                .resources
+                .map(|own| VolumeResourceRequirements { limits: None, ..own }),
+            // The copy of a static volume without a class gets the default class.
+            storage_class_name: chosen_class
+                .or(spec.storage_class_name)
+                .filter(|class| !class.is_empty()),
+            volume_mode: spec.volume_mode,
+            data_source_ref: Some(TypedObjectReference {
+                api_group: Some(names::GROUP.into()),
+                kind: "Restore".into(),
+                name: test.into(),
+                namespace: None,
+            }),
+            ..PersistentVolumeClaimSpec::default()
+        },
+    };
+    Volume {
+        // The name of a PVC can be too long for a volume.
+        name: format!(
+            "{}{}",
+            holdfast_core::jobs::short_hash(&name),
+            names::TEST_COPY_SUFFIX
+        ),
+        ephemeral: Some(EphemeralVolumeSource {
+            volume_claim_template: Some(template),
+        }),
+        ..Volume::default()
+    }
+}
+
+/// A volume with only the ConfigMaps of `volume`, or an `emptyDir` if it has none.
+fn substitute(volume: &Volume) -> Volume {
+    let projected = volume.projected.clone().and_then(|mut projected| {
+        let sources = projected.sources.as_mut()?;
+        sources.retain(|source| source.config_map.is_some());
+        (!sources.is_empty()).then_some(projected)
+    });
+    let is_empty = volume.config_map.is_none() && projected.is_none();
+    Volume {
+        name: volume.name.clone(),
+        config_map: volume.config_map.clone(),
+        projected,
+        empty_dir: is_empty.then(|| volume.empty_dir.clone().unwrap_or_default()),
+        ..Volume::default()
+    }
+}
+
+/// Gives `container` the `replacement` at the paths at which the application has `volume`, and returns whether the pod
+/// needs it. A protected PVC that only another container uses gets that container's paths, unless they are taken.
+fn attach(container: &mut Container, subject: &Subject<'_>, volume: &Volume, replacement: &Volume) -> bool {
+    let is_copy = replacement.ephemeral.is_some();
+    let all = subject
+        .pod
+        .containers
+        .iter()
+        .chain(subject.pod.init_containers.iter().flatten());
+    let mut taken = Vec::new();
+    for source in all.take(if is_copy { usize::MAX } else { 1 }) {
+        let mut mounts = source.volume_mounts.clone().unwrap_or_default();
+        mounts.retain(|mount| mount.name == volume.name && !taken.contains(&&mount.mount_path));
+        mounts.retain(|mount| replacement.empty_dir.is_none() || !may_be_file(volume, mount));
+        let mut devices = source.volume_devices.clone().unwrap_or_default();
+        devices.retain(|device| is_copy && device.name == volume.name);
+        if mounts.is_empty() && devices.is_empty() {
+            taken.extend(
+                source
+                    .volume_mounts
+                    .iter()
+                    .flatten()
+                    .map(|mount| &mount.mount_path),
+            );
+            continue;
+        }
+        for mut mount in mounts {
+            mount.name.clone_from(&replacement.name);
+            mount.mount_propagation = None;
+            container.volume_mounts.get_or_insert_default().push(mount);
+        }
+        for mut device in devices {
+            device.name.clone_from(&replacement.name);
+            container.volume_devices.get_or_insert_default().push(device);
+        }
+        return true;
+    }
+    is_copy
+}
+
+/// Whether the mount may be a single file, such as `/etc/localtime`. A directory in its place can keep the container
+/// from starting.
+fn may_be_file(volume: &Volume, mount: &VolumeMount) -> bool {
+    match volume
+        .host_path
+        .as_ref()
+        .map(|host| host.type_.as_deref().unwrap_or_default())
+    {
+        Some("") => ["/etc/", "/dev"]
+            .iter()
+            .any(|prefix| mount.mount_path.starts_with(prefix)),
+        Some(kind) => !kind.starts_with("Directory"),
+        None => {
+            mount.sub_path.is_some()
+                && (volume.secret.is_some() || volume.projected.is_some() || volume.downward_api.is_some())
+        }
+    }
+}

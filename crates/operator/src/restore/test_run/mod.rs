@@ -1,0 +1,90 @@
+//! Supervises the runs of a restore test: populates the volumes of its Job, records the result, and deletes the Job
+//! (`docs/design/backups.md#restore-tests`). A CronJob or a user creates the Job.
+
+mod observe;
+mod verdict;
+
+use super::decide::{RestoreStep, decide};
+use super::observe::{RestoreFacts, Target};
+use super::pvcs::Pvc;
+use super::{act, report};
+use crate::context::{Context, Error};
+use holdfast_api::restore_test::{TestResult, TestStatus};
+use holdfast_runtime::queue::Next;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt as _;
+use kube::api::PropagationPolicy;
+use observe::Run;
+
+pub use observe::watch_test_jobs;
+
+/// The operator does not watch the pods of tests.
+const POD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+/// How long a Job stays after it has passed, so that its CronJob can set `lastSuccessfulTime` for health checks.
+const PASSED_JOB_TTL: SignedDuration = SignedDuration::from_secs(5);
+
+/// Reconciles the Restore of a restore test, which serves one Job at a time.
+pub async fn reconcile(ctx: &Context, mut facts: RestoreFacts, now: Timestamp) -> Result<Next, Error> {
+    let before = facts.view.test_status();
+    let mut job = observe::oldest_job(ctx, &facts.view).await?;
+    let mut next = Next::Settled;
+    if let Some(result) = &before.last_run
+        && let Some(ended) = job.take_if(|job| job.metadata.uid.as_ref() == Some(&result.job_uid))
+    {
+        next = delete_job(ctx, &ended, result, now).await?;
+    }
+    let mut after = TestStatus {
+        waiting_since: None,
+        message: None,
+        ..before.clone()
+    };
+    // Between runs, this step deletes the mover Jobs and their temporary PVCs.
+    let mut step = RestoreStep::AwaitPvc;
+    if let Some(job) = job {
+        let run = observe::run(ctx, job, before.waiting_since.is_some()).await?;
+        ignore_other_pvcs(&mut facts, &run);
+        after = verdict::next_status(&facts, &run, now);
+        step = decide(&facts, now);
+        next = POD_POLL_INTERVAL.into();
+    }
+    if after != before {
+        // The write requeues the Restore.
+        report::write(ctx, &facts, |status| status.test = Some(Box::new(after))).await?;
+        return Ok(next);
+    }
+    Ok(Box::pin(act::apply(ctx, &facts, step, now)).await?.sooner(next))
+}
+
+/// Hides the PVCs of earlier and queued runs from the populator.
+fn ignore_other_pvcs(facts: &mut RestoreFacts, run: &Run) {
+    let pod = run.pod.as_ref().and_then(|pod| pod.metadata.uid.as_ref());
+    let is_own = |pvc: &Pvc| {
+        pvc.object
+            .owner_references()
+            .iter()
+            .any(|owner| Some(&owner.uid) == pod)
+    };
+    if let Target::Populate(populate) = &mut facts.target {
+        populate.unbound.retain(is_own);
+        populate.bound.retain(is_own);
+    }
+}
+
+/// Deletes a Job whose result is recorded. Garbage collection then deletes its pod and PVCs.
+async fn delete_job(ctx: &Context, job: &Job, result: &TestResult, now: Timestamp) -> Result<Next, Error> {
+    if result.failure.is_none() && now.duration_since(result.end_time) < PASSED_JOB_TTL {
+        return Ok(PASSED_JOB_TTL.into());
+    }
+    let api = ctx.api::<Job>(&job.namespace().unwrap_or_default());
+    ctx.writer
+        .delete(
+            &api,
+            &job.name_any(),
+            &result.job_uid,
+            None,
+            PropagationPolicy::Background,
+        )
+        .await?;
+    Ok(Next::Settled)
+}

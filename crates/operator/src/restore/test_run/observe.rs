@@ -1,0 +1,71 @@
+//! Reads the Jobs of restore tests. Tenants create these Jobs, so the operator does not cache them.
+
+use crate::cache::keys::ObjectKey;
+use crate::context::{Context, Error};
+use futures::StreamExt as _;
+use holdfast_api::{Restore, names};
+use holdfast_runtime::read;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams};
+use kube::core::PartialObjectMeta;
+use kube::runtime::{WatchStreamExt as _, watcher};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// One run of a restore test.
+pub struct Run {
+    pub job: Job,
+    pub pod: Option<Pod>,
+    /// The newest warning event of each reason for the pod, or for the Job if it has no pod.
+    pub warnings: Vec<String>,
+}
+
+/// Requeues the Restore of a restore test whenever one of the test's Jobs changes. Never returns.
+pub async fn watch_test_jobs(ctx: Arc<Context>) {
+    let api = Api::<PartialObjectMeta<Job>>::all(ctx.client.clone());
+    let config =
+        holdfast_runtime::watch::config(ctx.settings.streaming_lists).labels(names::RESTORE_TEST_LABEL);
+    let mut changes = watcher(api, config).default_backoff().touched_objects().boxed();
+    while let Some(change) = changes.next().await {
+        match change {
+            Ok(job) => {
+                let test = job.labels().get(names::RESTORE_TEST_LABEL);
+                let key = test.map(|name| ObjectKey::new(job.namespace().unwrap_or_default(), name));
+                if let Some(key) = key.filter(|key| ctx.cache.restore(key).is_some()) {
+                    ctx.queues.restores.add(key);
+                }
+            }
+            Err(error) => tracing::warn!(%error, "cannot watch the Jobs of restore tests; retrying"),
+        }
+    }
+}
+
+/// Returns the test's oldest Job that is not being deleted.
+pub async fn oldest_job(ctx: &Context, restore: &Restore) -> Result<Option<Job>, Error> {
+    let ObjectKey { namespace, name } = ObjectKey::of(restore);
+    let params = ListParams::default().labels(&format!("{}={name}", names::RESTORE_TEST_LABEL));
+    let mut jobs: Vec<Job> = read::list(&ctx.api(&namespace), &params).await?;
+    jobs.retain(|job| job.metadata.deletion_timestamp.is_none());
+    Ok(jobs.into_iter().min_by_key(|job| job.creation_timestamp()))
+}
+
+/// Reads the Job's pod and, if `with_warnings` is set, the events that explain why it has not started.
+pub async fn run(ctx: &Context, job: Job, with_warnings: bool) -> Result<Run, Error> {
+    let namespace = job.namespace().unwrap_or_default();
+    let job_uid = job.uid().unwrap_or_default();
+    let params = ListParams::default().labels(&format!("batch.kubernetes.io/controller-uid={job_uid}"));
+    let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &params).await?;
+    let pod = pods.into_iter().min_by_key(|pod| pod.creation_timestamp());
+    let mut events: Vec<Event> = Vec::new();
+    if with_warnings {
+        let uid = pod.as_ref().and_then(|pod| pod.uid()).unwrap_or(job_uid);
+        let params = ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
+        events = read::list(&ctx.api(&namespace), &params).await?;
+    }
+    events.sort_by_key(|event| event.creation_timestamp());
+    let newest = BTreeMap::from_iter(events.into_iter().map(|event| (event.reason, event.message)));
+    let warnings = newest.into_values().flatten().collect();
+    Ok(Run { job, pod, warnings })
+}

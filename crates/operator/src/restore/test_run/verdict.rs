@@ -1,0 +1,193 @@
+//! Decides whether a run of a restore test has passed or failed. Performs no I/O.
+
+use super::observe::Run;
+use crate::restore::observe::{RestoreFacts, Target};
+use crate::restore::pvcs::Pvc;
+use holdfast_api::conditions;
+use holdfast_api::restore::{Resolution, RestorePhase};
+use holdfast_api::restore_test::{TestResult, TestStatus};
+use holdfast_core::reasons::{Reason, Severity};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::ContainerState;
+use kube::ResourceExt as _;
+
+/// How long a run waits for something that can be slow, such as provisioning or an image pull.
+const STARTUP_LIMIT: SignedDuration = SignedDuration::from_mins(10);
+/// How long a run waits for a restore that reports an error, such as an unreachable repository.
+const ERROR_LIMIT: SignedDuration = SignedDuration::from_secs(90);
+/// The most characters of a message, which can quote any number of events.
+const MAX_MESSAGE: usize = 2_000;
+
+/// The state of a run. Each string is a message for users.
+enum Verdict {
+    Running(String),
+    /// The run fails if it makes no progress for this long.
+    Waiting(String, SignedDuration),
+    Passed,
+    Failed(String),
+}
+
+/// Returns `status.test` with the state or result of `run`. The PVCs in `facts` must be only those of the run.
+pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatus {
+    let mut status = facts.view.test_status();
+    let since = status.waiting_since.take().unwrap_or(now);
+    status.message = None;
+    let failure = match verdict(facts, run) {
+        Verdict::Running(message) => {
+            status.message = Some(message);
+            return status;
+        }
+        Verdict::Waiting(message, limit) if now.duration_since(since) < limit => {
+            status.waiting_since = Some(since);
+            status.message = Some(message);
+            return status;
+        }
+        Verdict::Waiting(message, limit) => {
+            Some(format!("The test made no progress for {limit:#}. {message}"))
+        }
+        Verdict::Failed(cause) => Some(cause),
+        Verdict::Passed => None,
+    };
+    // A queued run starts when the previous one ends.
+    let previous = status.last_run.as_ref().map(|previous| previous.end_time);
+    let start = run.job.creation_timestamp().map(|time| time.0).max(previous);
+    let output = command_state(run).and_then(|state| state.terminated.as_ref()?.message.clone());
+    let result = TestResult {
+        job_uid: run.job.uid().unwrap_or_default(),
+        end_time: now,
+        duration_seconds: now.duration_since(start.unwrap_or(now)).as_secs(),
+        output: output.filter(|_| failure.is_some()),
+        failure,
+    };
+    if result.failure.is_none() {
+        status.last_passed = Some(result.clone());
+    }
+    status.last_run = Some(result);
+    status
+}
+
+fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
+    if let Some(cause) = restore_failure(facts) {
+        return Verdict::Failed(cause);
+    }
+    let command = command_state(run).cloned().unwrap_or_default();
+    if let Some(exit) = command.terminated {
+        if exit.exit_code != 0 {
+            let reason = exit.reason.unwrap_or_default();
+            return Verdict::Failed(format!(
+                "The command exited with code {} ({reason}).",
+                exit.exit_code
+            ));
+        }
+        return match bound_pvcs(facts) {
+            [] => Verdict::Failed("The test's pod had no restored volume.".into()),
+            _ => Verdict::Passed,
+        };
+    }
+    let mut conditions = run
+        .job
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    if let Some(end) =
+        conditions.find(|c| matches!(c.type_.as_str(), "Failed" | "Complete") && c.status == "True")
+    {
+        let of_pod = run
+            .pod
+            .as_ref()
+            .and_then(|pod| pod.status.as_ref()?.message.clone());
+        let cause = of_pod.or(end.message.clone()).unwrap_or_default();
+        return Verdict::Failed(format!("The test's pod was stopped or deleted: {cause}"));
+    }
+    if command.running.is_some() {
+        return Verdict::Running("The command is running.".into());
+    }
+    restore_progress(facts).unwrap_or_else(|| {
+        let cause = command.waiting.and_then(|waiting| waiting.message);
+        let message = format!(
+            "Waiting for the test's pod to start. {}",
+            cause.unwrap_or_else(|| run.warnings.join(" "))
+        );
+        Verdict::Waiting(
+            message.trim_end().chars().take(MAX_MESSAGE).collect(),
+            STARTUP_LIMIT,
+        )
+    })
+}
+
+/// The state of the container that runs the command. A webhook may have added other containers to the pod.
+fn command_state(run: &Run) -> Option<&ContainerState> {
+    let container = run
+        .job
+        .spec
+        .as_ref()?
+        .template
+        .spec
+        .as_ref()?
+        .containers
+        .first()?;
+    let statuses = run.pod.as_ref()?.status.as_ref()?.container_statuses.as_ref()?;
+    statuses
+        .iter()
+        .find(|status| status.name == container.name)?
+        .state
+        .as_ref()
+}
+
+fn bound_pvcs(facts: &RestoreFacts) -> &[Pvc] {
+    match &facts.target {
+        Target::Populate(populate) => &populate.bound,
+        Target::New(_) | Target::Existing(_) | Target::Unread => &[],
+    }
+}
+
+/// Explains why one of the run's volumes does not get its backup. The first failure ends the run, so every PVC that
+/// the populator finished earlier has its data.
+fn restore_failure(facts: &RestoreFacts) -> Option<String> {
+    let status = facts.view.status.clone().unwrap_or_default();
+    let describe = |pvc: &Pvc, cause: &str| {
+        Some(format!(
+            "The backup of PVC {} was not restored. {cause}",
+            pvc.source_pvc().unwrap_or(&pvc.name)
+        ))
+    };
+    if let Some(pvc) = facts.target_pvc() {
+        if facts.phase() == Some(RestorePhase::Failed) {
+            return describe(
+                pvc,
+                status.failure.as_ref().map_or("", |failure| &failure.message),
+            );
+        }
+        if facts
+            .resolved()
+            .is_some_and(|resolved| resolved.resolution != Resolution::Snapshot)
+        {
+            return describe(pvc, "No backup was found.");
+        }
+    }
+    let is_populated =
+        |pvc: &Pvc| status.finished_pvc_uids.contains(&pvc.uid) || pvc.volume.as_deref() == facts.volume();
+    describe(
+        bound_pvcs(facts).iter().find(|pvc| !is_populated(pvc))?,
+        "The storage ignored dataSourceRef and bound another volume. In the test's CronJob, set a storageClassName \
+         that supports volume populators.",
+    )
+}
+
+/// The state of the PVC that is being populated. `None` if there is none, or if it waits for the pod to be scheduled.
+fn restore_progress(facts: &RestoreFacts) -> Option<Verdict> {
+    let pvc = facts
+        .target_pvc()
+        .filter(|pvc| !facts.has_ended() && !pvc.waits_for_consumer)?;
+    let ready = conditions::get(&facts.view.status.as_ref()?.conditions, conditions::READY)?;
+    let restoring = format!(
+        "Restoring a copy of PVC {}.",
+        pvc.source_pvc().unwrap_or(&pvc.name)
+    );
+    let limit = match Reason::parse(&ready.reason)?.severity() {
+        Severity::Normal => return Some(Verdict::Running(restoring)),
+        Severity::Transient => STARTUP_LIMIT,
+        Severity::Warning | Severity::Error => ERROR_LIMIT,
+    };
+    Some(Verdict::Waiting(format!("{restoring} {}", ready.message), limit))
+}
