@@ -48,7 +48,7 @@ enum Command {
     Ui(console::Args),
     /// Back up now and wait for the result.
     Backup(backup::Args),
-    /// Check a policy's backups now and wait for the result.
+    /// Check a policy's backups now, run its restore test, and wait for the results.
     Verify(verify::Args),
     /// List backups, oldest first.
     Snapshots(snapshots::Args),

@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::client::connect::{Connection, scoped};
 use crate::client::text::printable;
 use crate::client::{MANAGER, objects, target};
+use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
 use crate::terminal::{output, submit};
 
@@ -25,12 +26,12 @@ pub struct Args {
     timeout: Option<SignedDuration>,
 }
 
-/// Succeeds only if every check passed.
+/// Succeeds only if every check and every restore test of the policy passed.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let policy: SnapshotPolicy = objects::get(connection, &target::policy(&args.policy)?).await?;
     let deadline = args.timeout.and_then(submit::deadline);
     check_backups(connection, &policy, deadline).await?;
-    Ok(String::new())
+    Box::pin(run_tests(connection, &policy.name_any(), deadline)).await
 }
 
 /// Requests the policy's checks, waits for them and prints their results.

@@ -31,8 +31,9 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
     let policy = word(test.policy()).unwrap_or("POLICY");
     let pvc = test.copies().into_keys().find_map(word).unwrap_or("PVC");
     let object = kubectl_argument("SnapshotPolicy", names::GROUP, policy, Some(&namespace));
-    let finding = |severity, reason: Reason, text: &str| {
-        Finding::new(severity, &object, reason, &format!("Restore test {name} {text}"))
+    let finding = |severity, reason: Reason, text: &str| Finding {
+        source: Some(format!("cronjob/{name} -n {namespace}")),
+        ..Finding::new(severity, &object, reason, &format!("Restore test {name} {text}"))
     };
     let protect = format!("kubectl holdfast protect {pvc} --name {policy} -n {namespace}");
     let update = format!("{protect} --test  # updates the test after the application has changed");
