@@ -901,11 +901,6 @@ spec:
                     nullable: true
                     type: integer
                 type: object
-              storedBytes:
-                description: Size of the repository after the last run, in bytes.
-                format: int64
-                nullable: true
-                type: integer
             type: object
         required:
         - spec

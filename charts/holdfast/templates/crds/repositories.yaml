@@ -2723,6 +2723,13 @@ spec:
                 description: Status of connection attempts.
                 nullable: true
                 properties:
+                  connectedAt:
+                    description: >-
+                      Time of the last full connection. Unset after a failure or a change of the
+                      fingerprint.
+                    format: date-time
+                    nullable: true
+                    type: string
                   deadlineSeconds:
                     description: Timeout of the next attempt, raised after each timeout. Defaults to 120.
                     format: int64
@@ -2733,6 +2740,12 @@ spec:
                     description: Consecutive failures.
                     minimum: 0.0
                     type: integer
+                  fingerprint:
+                    description: >-
+                      Hash of the files that hold the repository's ID, keys and parameters. A health
+                      probe connects fully if the hash is unset or has changed.
+                    nullable: true
+                    type: string
                   nextAttemptAt:
                     description: When the next attempt is due.
                     format: date-time
@@ -2924,7 +2937,7 @@ spec:
                 nullable: true
                 properties:
                   indexBlobCount:
-                    description: Active kopia index blobs at the last health probe.
+                    description: Active kopia index blobs at the last full connection.
                     minimum: 0.0
                     nullable: true
                     type: integer
@@ -2943,6 +2956,21 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
+                type: object
+              storedSize:
+                description: Space that the repository occupies in storage. Each maintenance run measures it.
+                nullable: true
+                properties:
+                  bytes:
+                    default: 0
+                    description: Bytes after compression and deduplication.
+                    format: int64
+                    type: integer
+                  measuredAt:
+                    description: Time of the measurement.
+                    format: date-time
+                    nullable: true
+                    type: string
                 type: object
               uniqueId:
                 description: >-

@@ -69,8 +69,9 @@ spec:
               dryRun:
                 description: >-
                   Run the checks that precede a restore, and write nothing. The Restore completes
-                  if they pass. Requires `target.pvcRef`, which may be in use. A block or
-                  ReadWriteOncePod volume is checked only if no pod uses it.
+                  if they pass. The target must be `pvc`, which is not created, or `pvcRef`, which
+                  may be in use. A block or ReadWriteOncePod volume is checked only if no pod uses
+                  it.
                 type: boolean
               failurePolicy:
                 description: Retry limit and deadline of the Job.
@@ -767,9 +768,9 @@ spec:
                   rule: "!has(self.waitTimeout) || self.waitTimeout.matches('^([0-9]+(s|m|h))+$')"
               repository:
                 description: >-
-                  Repository to read. Required with `source.identity`. With `source.fromPolicy`,
-                  overrides the policy's repository. With `source.snapshotRef`, must be the
-                  Snapshot's repository.
+                  The repository that holds the snapshot. This field is required with
+                  `source.identity`. With `source.fromPolicy`, it overrides the policy's repository. With
+                  `source.snapshotRef`, it must name the Snapshot's repository.
                 nullable: true
                 properties:
                   kind:
@@ -950,15 +951,14 @@ spec:
                     properties:
                       tokenHash:
                         description: >-
-                          SHA-256 of a secret token, in lowercase hexadecimal. If set, the operator
-                          starts a pod that serves the backup's files by port-forward to clients that have the
-                          token. The operator deletes the Restore when this session is idle, or after an
-                          hour. If unset, the Restore only finds the snapshot and records it in
-                          `status.resolved`.
+                          SHA-256 of a secret token, in lowercase hexadecimal. The operator starts a pod
+                          that serves the backup's files by port-forward to clients that have the token.
+                          The operator deletes the Restore when this session is idle, or after an hour.
                         maxLength: 64
                         minLength: 64
-                        nullable: true
                         type: string
+                    required:
+                    - tokenHash
                     type: object
                   populator:
                     description: >-
@@ -1046,8 +1046,8 @@ spec:
             x-kubernetes-validations:
             - message: "spec.target.browse writes no files: remove spec.selection and spec.options"
               rule: "!has(self.target.browse) || !(has(self.selection) || has(self.options))"
-            - message: "spec.dryRun checks an existing PVC: set spec.target.pvcRef, or remove the field"
-              rule: "!has(self.dryRun) || !self.dryRun || has(self.target.pvcRef)"
+            - message: "spec.dryRun checks one PVC: set spec.target.pvc or spec.target.pvcRef, or remove the field"
+              rule: "!has(self.dryRun) || !self.dryRun || has(self.target.pvc) || has(self.target.pvcRef)"
             - message: "spec.repository is required with source.identity: name the repository"
               rule: "!has(self.source.identity) || has(self.repository)"
             - message: "spec is immutable unless the target is populator: create a new Restore"

@@ -615,6 +615,21 @@ spec:
                   never prunes a pinned snapshot.
                 nullable: true
                 type: boolean
+              progress:
+                description: Progress of the backup. Set only while it runs.
+                nullable: true
+                properties:
+                  bytesProcessed:
+                    default: 0
+                    description: Bytes of the source that were read or found unchanged so far.
+                    format: int64
+                    type: integer
+                  bytesTotal:
+                    description: Size of the source when the backup started, in bytes, if known.
+                    format: int64
+                    nullable: true
+                    type: integer
+                type: object
               resolved:
                 description: Repository, sources and identity, fixed when the backup started.
                 nullable: true
