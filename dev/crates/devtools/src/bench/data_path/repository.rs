@@ -181,7 +181,7 @@ impl<'a> Repository<'a> {
         let usage = process::measure(vec![mover])?;
         let outcome = read_outcome(home)?;
         ensure!(outcome.error.is_none(), "the mover failed: {:?}", outcome.error);
-        self.unique_id = outcome.unique_id;
+        self.unique_id = self.unique_id.take().or(outcome.unique_id);
         if let OperationResult::BackedUp { first, .. } = outcome.result {
             self.snapshot_ids.extend(first.map(|taken| taken.snapshot_id));
         }
