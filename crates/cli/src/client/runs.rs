@@ -82,7 +82,8 @@ impl Run for Restore {
 
     fn progress(&self) -> Option<Progress> {
         let progress = self.status.as_ref()?.progress.as_ref()?;
-        Progress::new(progress.bytes_restored, progress.bytes_total)
+        // The number of files is set only in the final counts, which the result reports.
+        Progress::new(progress.bytes_restored, progress.bytes_total).filter(|_| progress.files_restored == 0)
     }
 }
 

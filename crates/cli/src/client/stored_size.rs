@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::snapshot::{Stats, Timing};
 use holdfast_api::{DeletedSnapshot, Snapshot};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+
+/// How long a measurement is usable. Later backups then begin to leave the recycle bin, although their data stays.
+const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The end time and the new stored bytes of each backup, by the repository's unique ID and then by snapshot ID.
 #[derive(Default)]
@@ -47,20 +50,23 @@ impl Growth {
         }
     }
 
-    /// The estimated bytes in the repository that has this unique ID and this last measurement.
-    pub fn estimate(&self, unique_id: &str, measured: StoredSize) -> i64 {
+    /// The estimated bytes in the repository that has this unique ID. `None` if its measurement is over a week old.
+    pub fn estimate(&self, unique_id: &str, measured: StoredSize, now: Timestamp) -> Option<i64> {
+        let since = measured
+            .measured_at
+            .filter(|at| now.duration_since(*at) <= MAX_AGE)?;
         let backups = self.0.get(unique_id).into_iter().flat_map(BTreeMap::values);
-        let later = backups.filter(|(ended, _)| Some(*ended) >= measured.measured_at);
-        later
-            .map(|(_, bytes)| *bytes)
-            .fold(measured.bytes, i64::saturating_add)
+        let added = backups
+            .filter(|(ended, _)| *ended >= since)
+            .map(|(_, bytes)| *bytes);
+        Some(added.fold(measured.bytes, i64::saturating_add))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{entry, snapshot};
+    use crate::fixtures::{entry, now, snapshot};
     use serde_json::{Value, json};
 
     #[test]
@@ -78,7 +84,8 @@ mod tests {
             measured_at: "2026-01-02T00:00:00Z".parse().ok(),
         };
         let growth = Growth::new(&live, &binned);
-        assert_eq!(growth.estimate("id-main", measured), 54_320);
-        assert_eq!(growth.estimate("id-other", measured), 50_000);
+        assert_eq!(growth.estimate("id-main", measured, now()), Some(54_320));
+        assert_eq!(growth.estimate("id-other", measured, now()), Some(50_000));
+        assert_eq!(growth.estimate("id-main", measured, now() + MAX_AGE), None);
     }
 }

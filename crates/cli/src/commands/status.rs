@@ -78,7 +78,7 @@ struct RepositoryRow {
 }
 
 impl RepositoryRow {
-    fn new(kind: &str, object: &DynamicObject, growth: &Growth) -> Self {
+    fn new(kind: &str, object: &DynamicObject, growth: &Growth, now: Timestamp) -> Self {
         let status = &object.data["status"];
         let list = conditions_of(object);
         let measured = serde_json::from_value(status["storedSize"].clone()).ok();
@@ -95,7 +95,7 @@ impl RepositoryRow {
             binned: status["deletionProtection"]["bin"]["snapshots"]
                 .as_i64()
                 .unwrap_or(0),
-            stored_bytes: measured.map(|size| growth.estimate(unique_id, size)),
+            stored_bytes: measured.and_then(|size| growth.estimate(unique_id, size, now)),
             measured,
         }
     }
@@ -168,7 +168,8 @@ impl Report {
             .filter(|(kind, _)| kind.name.contains("Repository"));
         let backups = inventory.typed::<Snapshot>();
         let growth = Growth::new(&backups, &inventory.typed());
-        let repositories = repositories.map(|(kind, object)| RepositoryRow::new(&kind.name, object, &growth));
+        let repositories =
+            repositories.map(|(kind, object)| RepositoryRow::new(&kind.name, object, &growth, now));
         let running = Running::list(&backups, &inventory.typed());
         let mut history: BTreeMap<_, Vec<Snapshot>> = BTreeMap::new();
         for snapshot in backups {

@@ -462,7 +462,7 @@ async fn pages_show_running_backups_and_the_stored_size() {
     });
     browser.api.lock().unwrap().objects.push(json!(running));
     browser.api.lock().unwrap().objects[0]["status"]["storedSize"] =
-        json!({ "bytes": 3 << 20, "measuredAt": Timestamp::UNIX_EPOCH });
+        json!({ "bytes": 3 << 20, "measuredAt": Timestamp::now() });
     for (page, expected) in [
         ("", "3.0 MiB"),
         ("", "1.0 KiB of 4.0 KiB (25%)"),

@@ -21,7 +21,7 @@ async fn tenant_sees_progress_with_a_total_and_then_the_stored_size() -> Result<
     scenario
         .kubectl(&format!("patch kopiarepo {REPOSITORY} --type=merge -p '{patch}'"))
         .await?;
-    let fill = "rm -r ./* && dd if=/dev/urandom of=large bs=1M count=32";
+    let fill = "rm -r ./* && head -c 33554432 /dev/urandom > large";
     pods::run_on_pvc(&lab, &scenario.namespace, DATA_PVC, fill).await?;
 
     for command in ["backup data", "restore data --to copy"] {
