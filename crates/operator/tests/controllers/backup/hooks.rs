@@ -400,6 +400,12 @@ async fn both_lists_run_in_the_selected_pod_and_container() {
             "data",
             "Running",
         ),
+        (
+            "f2",
+            json!({ "app": "db", names::RESTORE_TEST_LABEL: "db" }),
+            "data",
+            "Running",
+        ),
         ("g", json!({ "app": "db" }), "data", "Running"),
     ] {
         pod(&test.fixture, name, labels, pvc, phase);
