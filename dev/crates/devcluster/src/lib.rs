@@ -287,7 +287,7 @@ impl Running {
         processes::at(Namespaces::Net(&self.paths.netns()), program)
     }
 
-    /// The host's end of the cluster's private link, where pods reach servers on the host.
+    /// The host's end of the cluster's private link, where the node reaches servers on the host.
     pub fn gateway(&self) -> Result<std::net::Ipv4Addr> {
         let mut ip = self.inside(Path::new("ip"));
         let route = sh::run("read the default route", ip.args(["route", "show", "default"]))?;

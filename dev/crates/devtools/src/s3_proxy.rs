@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 /// How the proxy treats requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -186,6 +188,20 @@ impl Proxy {
         }
         Ok(())
     }
+}
+
+/// The objects that make `NAME.default.svc:9000` lead to `address` on the cluster's gateway. Pods must not use that
+/// address directly: the host has no route to them, and only traffic to a Service gets the node's source address.
+pub fn service(name: &str, address: SocketAddr) -> [Value; 2] {
+    let labels = json!({ "kubernetes.io/service-name": name });
+    let metadata = json!({ "name": name, "namespace": "default", "labels": labels });
+    [
+        json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": { "ports": [{ "port": 9000 }] } }),
+        json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4",
+            "endpoints": [{ "addresses": [address.ip()] }], "ports": [{ "port": address.port() }],
+        }),
+    ]
 }
 
 fn reject(mut client: &TcpStream, status: &str, code: &str, message: &str) -> io::Result<()> {

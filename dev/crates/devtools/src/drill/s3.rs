@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::site::Site;
 use super::{Context, eventually};
-use crate::sh;
+use crate::{s3_proxy, sh};
 
 /// The environment, and the Secret data, that open every repository of a drill.
 pub const CREDENTIALS: [(&str, &str); 3] = [
@@ -94,22 +94,14 @@ impl S3 {
     pub fn expose_through(&self, site: &Site<'_>, server: SocketAddr) -> Result<()> {
         let host = site.running.gateway()?;
         let listener = TcpListener::bind((host, 0))?;
-        let port = listener.local_addr()?.port();
+        let address = listener.local_addr()?;
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // The client sees a closed connection.
                 let _ = forward(client, server);
             }
         });
-        let metadata =
-            json!({ "name": self.service, "labels": { "kubernetes.io/service-name": self.service } });
-        site.apply(&[
-            json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": { "ports": [{ "port": 9000 }] } }),
-            json!({
-                "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata,
-                "addressType": "IPv4", "endpoints": [{ "addresses": [host] }], "ports": [{ "port": port }],
-            }),
-        ])
+        site.apply(&s3_proxy::service(self.service, address))
     }
 }
 

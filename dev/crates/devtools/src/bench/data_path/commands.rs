@@ -21,7 +21,7 @@ use crate::bench::report::{Goal, Report};
 use crate::cluster::ClusterGuard;
 use crate::demo::terminal::Terminal;
 use crate::deploy;
-use crate::s3_proxy::Proxy;
+use crate::s3_proxy::{self, Proxy};
 
 /// The name of the application's Deployment, PVC and policy.
 const APP: &str = "app";
@@ -29,7 +29,7 @@ const APP: &str = "app";
 /// A cluster with Holdfast installed. Dropping it deletes the cluster.
 pub struct Cluster<'a> {
     terminal: Terminal,
-    /// The address at which pods reach this machine.
+    /// The address at which the node reaches this machine.
     host: Ipv4Addr,
     _guard: ClusterGuard<'a>,
 }
@@ -66,7 +66,7 @@ impl<'a> Cluster<'a> {
             lab.create(object).await?;
         }
         let init = match existing {
-            Some(repository) => self.init_existing(repository)?,
+            Some(repository) => self.init_existing(&namespace, repository).await?,
             None => "kubectl holdfast init pvc://backups".to_owned(),
         };
         let application = Application {
@@ -84,13 +84,16 @@ impl<'a> Cluster<'a> {
         Ok(application)
     }
 
-    /// Makes the repository reachable from pods, with latency, and returns the command that connects to it.
-    fn init_existing(&self, repository: &Repository<'_>) -> Result<String> {
+    /// Creates a Service that leads to the repository, with latency, and returns the command that connects to it.
+    async fn init_existing(&self, service: &str, repository: &Repository<'_>) -> Result<String> {
         let server = repository.endpoint.context("the repository is not on S3")?;
-        let endpoint = Proxy::with_latency(LATENCY).listen(self.host, server)?;
+        let proxy = Proxy::with_latency(LATENCY).listen(self.host, server)?;
+        for object in s3_proxy::service(service, proxy) {
+            self.terminal.lab.create(object).await?;
+        }
         Ok(format!(
             "echo {PASSWORD} | AWS_ACCESS_KEY_ID={KEY_ID} AWS_SECRET_ACCESS_KEY={PASSWORD} kubectl holdfast init \
-             s3://{BUCKET}/{} --endpoint http://{endpoint} --existing --password-file /dev/stdin",
+             s3://{BUCKET}/{} --endpoint http://{service}.default.svc:9000 --existing --password-file /dev/stdin",
             repository.prefix()
         ))
     }
