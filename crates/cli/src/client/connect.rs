@@ -165,7 +165,8 @@ where
 {
     let client = api.clone().into_client();
     let url = Request::new(api.resource_url());
-    let mut params = params.limit(500);
+    let page_size = params.limit.unwrap_or(500);
+    let mut params = params.limit(page_size);
     loop {
         let request = if K::metadata_api() {
             url.list_metadata(&params)

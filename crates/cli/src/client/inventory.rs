@@ -13,10 +13,12 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::{Api, DynamicObject, ListParams, ObjectMeta};
+use kube::api::{Api, DynamicObject, ObjectMeta};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::client::application::Application;
+use crate::client::budget::Budget;
 use crate::client::connect::{Connection, RequestInfo, for_each, scoped};
 use crate::client::failure;
 use crate::client::kinds::{KINDS, Kind};
@@ -62,6 +64,8 @@ pub struct Inventory {
     pub quota_enforced: Option<bool>,
     /// Messages about objects that could not be read.
     pub notes: Vec<String>,
+    /// The size limit that applied while the objects were read.
+    pub budget: Budget,
 }
 
 /// A ready repository whose password Secret does not exist.
@@ -81,19 +85,23 @@ impl Inventory {
     /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
     /// listed.
     pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
-        Self::read_with(connection, scope, |this, kind, object| {
+        Self::read_with(connection, scope, Budget::default(), |this, kind, object| {
             this.objects.push((kind, object))
         })
         .await
     }
 
-    /// Like [`Self::read`], but calls `add` to store each of Holdfast's objects, so that it can omit some.
+    /// Like [`Self::read`], but within a budget. `add` stores or omits each of Holdfast's objects, and charges the budget.
     pub async fn read_with(
         connection: &Connection,
         scope: &Scope,
+        budget: Budget,
         mut add: impl FnMut(&mut Self, &'static Kind, DynamicObject),
     ) -> Result<Self> {
-        let mut this = Self::default();
+        let mut this = Self {
+            budget,
+            ..Self::default()
+        };
         let mut installed = false;
         for kind in KINDS.iter() {
             let namespace = scope.namespace(connection).filter(|_| kind.namespaced);
@@ -102,7 +110,7 @@ impl Inventory {
                 .selector
                 .as_deref()
                 .filter(|_| kind.name == "SnapshotPolicy");
-            let params = ListParams::default().labels(labels.unwrap_or_default());
+            let params = this.budget.list_params().labels(labels.unwrap_or_default());
             let api = kind.api(connection, namespace);
             match for_each(&api, params, |object| add(&mut this, kind, object)).await {
                 Ok(()) => installed = true,
@@ -146,7 +154,14 @@ impl Inventory {
 
     /// Reads the applications, their unfinished rollbacks and their restore tests.
     async fn read_workloads(&mut self, connection: &Connection, scope: &Scope) -> Result<()> {
-        match restore_test::find(connection, scope.namespace(connection), self.typed()).await {
+        match restore_test::find(
+            connection,
+            scope.namespace(connection),
+            self.typed(),
+            &mut self.budget,
+        )
+        .await
+        {
             Err(error) if failure::is_forbidden(&error) => {
                 self.notes
                     .push("Not checked: restore tests, because you may not list cronjobs.".to_owned());
@@ -234,12 +249,16 @@ impl Inventory {
         }
     }
 
-    async fn optional<K: Object>(&mut self, connection: &Connection, scope: &Scope) -> Result<Vec<K>> {
+    async fn optional<K: Object + Serialize>(
+        &mut self,
+        connection: &Connection,
+        scope: &Scope,
+    ) -> Result<Vec<K>> {
         self.optional_where(connection, scope, |_| true).await
     }
 
     /// Lists the objects that `keep` accepts. If the user may not list the kind, adds a note instead.
-    async fn optional_where<K: Object>(
+    async fn optional_where<K: Object + Serialize>(
         &mut self,
         connection: &Connection,
         scope: &Scope,
@@ -248,8 +267,13 @@ impl Inventory {
         let namespace = scope.namespace(connection);
         let plural = K::plural(&());
         let mut found = Vec::new();
-        let add = |object: K| found.extend(Some(object).filter(&keep));
-        match for_each(&scoped(connection, namespace), ListParams::default(), add).await {
+        let params = self.budget.list_params();
+        let add = |object: K| {
+            if keep(&object) {
+                found.extend(self.budget.admit(object));
+            }
+        };
+        match for_each(&scoped(connection, namespace), params, add).await {
             Ok(()) => {}
             Err(error) if RequestInfo::forbidden(&error) => {
                 self.notes

@@ -4,6 +4,7 @@ pub mod application;
 pub mod approval;
 pub mod backup_source;
 pub mod browse;
+pub mod budget;
 pub mod connect;
 pub mod deletions;
 pub mod diagnosis;

@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaimTemplate, PodSp
 use kube::{Resource as _, ResourceExt as _};
 use serde_json::json;
 
-use crate::client::connect::Connection;
+use crate::client::budget::Budget;
+use crate::client::connect::{Connection, for_each, scoped};
 use crate::client::{objects, runs};
 
 /// The restore test of one pod of an application.
@@ -26,12 +27,18 @@ pub async fn find(
     connection: &Connection,
     namespace: Option<&str>,
     mut restores: Vec<Restore>,
+    budget: &mut Budget,
 ) -> Result<Vec<RestoreTest>> {
     restores.retain(Restore::is_test);
     if restores.is_empty() {
         return Ok(Vec::new());
     }
-    let listed = objects::list::<CronJob>(connection, namespace, Some(names::RESTORE_TEST_LABEL)).await?;
+    let params = budget.list_params().labels(names::RESTORE_TEST_LABEL);
+    let mut listed = Vec::<CronJob>::new();
+    let add = |cron_job: CronJob| listed.extend(budget.admit(cron_job));
+    for_each(&scoped(connection, namespace), params, add)
+        .await
+        .map_err(|error| objects::failed("list", "cronjobs", namespace, error))?;
     let mut cron_jobs = BTreeMap::from_iter(
         listed
             .into_iter()

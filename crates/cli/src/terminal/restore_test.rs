@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt as _;
 
+use crate::client::budget::Budget;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::restore_test::{self, RestoreTest};
@@ -42,7 +43,7 @@ pub fn age_and_duration(result: &TestResult, now: Timestamp) -> String {
 pub async fn run_tests(connection: &Connection, policy: &str, deadline: Option<Instant>) -> Result<String> {
     let namespace = connection.namespace.as_str();
     let restores = objects::list(connection, Some(namespace), Some(names::RESTORE_TEST_LABEL)).await?;
-    let tests = restore_test::find(connection, Some(namespace), restores).await?;
+    let tests = restore_test::find(connection, Some(namespace), restores, &mut Budget::default()).await?;
     let mut report = String::new();
     for test in tests.iter().filter(|test| test.policy() == policy) {
         let name = test.name();

@@ -31,6 +31,9 @@ const GRACE: SignedDuration = SignedDuration::from_mins(2);
 /// How long a wait may last before it is an error. Provisioning or attaching a large volume can take many minutes.
 pub(super) const MAX_WAIT: SignedDuration = SignedDuration::from_mins(30);
 
+/// How long a failed Restore is an error if it changed no existing PVC.
+const HARMLESS_FAILURE: SignedDuration = SignedDuration::from_hours(24);
+
 /// The conditions that report the result of one backup or restore.
 const RUN_CONDITIONS: [&c::Type; 4] = [
     c::READY,
@@ -439,18 +442,29 @@ fn severity(object: &DynamicObject, condition: &Condition, now: Timestamp) -> Op
         return None;
     }
     let of_reason = Reason::parse(&condition.reason).map(Reason::severity);
-    let has_failed = condition.type_ == c::READY && object.data["status"]["phase"] == "Failed";
+    let status = &object.data["status"];
+    let has_failed = condition.type_ == c::READY && status["phase"] == "Failed";
     let waited = now.duration_since(condition.last_transition_time.0);
     // The command that creates a dry run or a browse session shows its failure, which puts no data at risk.
     let is_interactive = spec["dryRun"] == true || spec["target"]["browse"].is_object();
+    // Such a restore is often repeated into another PVC, so that no later success supersedes it.
+    let is_harmless = spec["target"]["pvc"].is_object()
+        || (spec["target"]["pvcRef"].is_object() && status["targetUnchanged"] == true);
+    let is_past =
+        is_harmless && status["phase"] == "Failed" && has_stalled_for(object, HARMLESS_FAILURE, now);
     match kind.severity.or(of_reason) {
         Some(reasons::Severity::Normal) => None,
         Some(reasons::Severity::Transient) if !has_failed && waited <= MAX_WAIT => {
             (waited > GRACE).then_some(Warning)
         }
         Some(reasons::Severity::Warning) if !has_failed => Some(Warning),
-        Some(_) | None => Some(if is_interactive { Warning } else { Error }),
+        Some(_) | None => Some(if is_interactive || is_past { Warning } else { Error }),
     }
+}
+
+fn has_stalled_for(object: &DynamicObject, duration: SignedDuration, now: Timestamp) -> bool {
+    c::get(&conditions_of(object), c::STALLED)
+        .is_some_and(|stalled| now.duration_since(stalled.last_transition_time.0) > duration)
 }
 
 #[cfg(test)]
@@ -533,6 +547,18 @@ mod tests {
             let condition: Condition = from_value(condition(kind, status, reason, "")).unwrap();
             let now = condition.last_transition_time.0 + SignedDuration::from_mins(minutes);
             assert_eq!(severity(&object, &condition, now), expected, "{reason} {minutes}");
+        }
+    }
+
+    #[test]
+    fn failed_restore_stays_an_error_only_if_it_changed_an_existing_pvc() {
+        for (target, hours, expected) in [("pvc", 0, Error), ("pvc", 24, Warning), ("pvcRef", 24, Error)] {
+            let mut inventory = Inventory::default();
+            let spec = json!({ "source": { "fromPolicy": { "name": "app" } }, "target": { target: { "name": "db" } } });
+            let status = json!({ "phase": "Failed", "conditions": [condition("Stalled", "True", "OperationFailed", "")] });
+            inventory.insert("Restore", "back", 1, spec, status);
+            let found = of_objects(&inventory, "ops", now() + SignedDuration::from_hours(hours));
+            assert_eq!(found[0].severity, expected, "{found:?}");
         }
     }
 

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::compact::Compactor;
+use crate::client::budget::Budget;
 use crate::client::connect::Connection;
 use crate::client::diagnosis::{Finding, Severity, checks};
 use crate::client::inventory::Inventory;
@@ -17,7 +18,9 @@ use crate::client::objects::Scope;
 use crate::client::text::printable;
 
 /// Two checks and the deliveries must fit in the deadline of the chart's Job.
-const TIMEOUT: Duration = Duration::from_secs(150);
+const TIMEOUT: Duration = Duration::from_secs(200);
+/// Maximum bytes of JSON kept for one namespace, which is enough for several hundred protected PVCs.
+const MAX_NAMESPACE_BYTES: usize = 8 << 20;
 /// Maximum bytes of an error's title or message.
 const MAX_TEXT: usize = 400;
 
@@ -58,16 +61,17 @@ impl Check {
         };
         let mut compactor = Compactor::default();
         let add = |inventory: &mut Inventory, kind, object| compactor.add(inventory, kind, object);
-        let mut inventory = Inventory::read_with(connection, &scope, add).await?;
+        let budget = Budget::per_namespace(MAX_NAMESPACE_BYTES);
+        let mut inventory = Inventory::read_with(connection, &scope, budget, add).await?;
         ensure!(inventory.notes.is_empty(), "{}", inventory.notes.join(" "));
         let operator = inventory.read_operator(connection, &connection.namespace).await?;
         if let Some(finding) = checks::operator(operator.as_ref(), &connection.namespace) {
             self.add(None, &finding);
         }
-        for namespace in compactor.oversized() {
+        for namespace in inventory.budget.exceeded() {
             self.fail(
                 namespace,
-                "The backup objects are too many or too large to check. Delete those that are not needed.",
+                "The namespace's objects are too many or too large to check. Delete those that are not needed.",
             );
         }
         for finding in checks::all(&inventory, &connection.namespace, Timestamp::now()) {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use serde_json::json;
 
@@ -10,50 +9,32 @@ use crate::client::backup_source::{BackupSource, started};
 use crate::client::inventory::{Inventory, conditions_of};
 use crate::client::kinds::Kind;
 
-/// Maximum bytes of JSON kept for one namespace, which is enough for about a thousand protected PVCs.
-const MAX_NAMESPACE_BYTES: usize = 8 << 20;
-
 /// Fills an [`Inventory`], keeping only the newest of the Snapshots or bin entries with the same source and state.
 #[derive(Default)]
 pub struct Compactor {
     /// The index in [`Inventory::objects`] for each [`group`].
     indexes: BTreeMap<String, usize>,
-    /// The bytes of JSON kept for each namespace.
-    sizes: BTreeMap<Option<String>, usize>,
 }
 
 impl Compactor {
-    /// Stores the object, unless a newer one represents it or its namespace has exceeded the size limit.
-    pub fn add(&mut self, inventory: &mut Inventory, kind: &'static Kind, mut object: DynamicObject) {
-        let used = self.sizes.entry(object.namespace()).or_default();
-        if *used > MAX_NAMESPACE_BYTES {
+    /// Stores the object, unless a newer one represents it or it exceeds the inventory's budget.
+    pub fn add(&mut self, inventory: &mut Inventory, kind: &'static Kind, object: DynamicObject) {
+        let Inventory { objects, budget, .. } = inventory;
+        let group = group(kind, &object);
+        let index = group.as_ref().and_then(|group| self.indexes.get(group)).copied();
+        if index.is_some_and(|index| started(&objects[index].1) >= started(&object)) {
             return;
         }
-        object.metadata.managed_fields = None;
-        let end = inventory.objects.len();
-        let index = group(kind, &object).map_or(end, |group| *self.indexes.entry(group).or_insert(end));
-        match inventory.objects.get_mut(index) {
-            Some((_, kept)) if started(kept) >= started(&object) => {}
-            Some((_, kept)) => {
-                *used = *used + size(&object) - size(kept);
-                *kept = object;
-            }
-            None => {
-                *used += size(&object);
-                inventory.objects.push((kind, object));
-            }
+        let Some(object) = budget.admit(object) else {
+            return;
+        };
+        if let Some(index) = index {
+            budget.release(&std::mem::replace(&mut objects[index].1, object));
+        } else {
+            self.indexes.extend(group.map(|group| (group, objects.len())));
+            objects.push((kind, object));
         }
     }
-
-    /// The namespaces that exceeded the size limit, and whose objects are therefore incomplete.
-    pub fn oversized(self) -> impl Iterator<Item = Option<String>> {
-        let sizes = self.sizes.into_iter();
-        sizes.filter_map(|(namespace, used)| (used > MAX_NAMESPACE_BYTES).then_some(namespace))
-    }
-}
-
-fn size(object: &DynamicObject) -> usize {
-    serde_json::to_vec(object).map_or(0, |json| json.len())
 }
 
 /// The source and state of a Snapshot or DeletedSnapshot. `None` for other kinds.

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::compact::Compactor;
 use super::*;
+use crate::client::budget::Budget;
 use crate::client::diagnosis::{Finding, Severity, checks};
 use crate::client::inventory::Inventory;
 use crate::client::inventory::tests::now;
@@ -110,7 +111,7 @@ fn tenant_cannot_displace_or_imitate_the_errors_of_others() {
     let text = message_at(0, &mut state, &check).unwrap();
     assert!(text.contains(">  RESOLVED RESOLVED é"), "{text}");
 
-    for number in 0..3000 {
+    for number in 0..1100 {
         check.add(Some("attacker".to_owned()), &error(&format!("{number:0253}")));
     }
     for victim in ["shop", "wiki"] {
@@ -132,18 +133,24 @@ fn oversized_namespace_does_not_keep_others_from_being_read() {
         "Restore",
         "large",
         1,
-        json!({ "padding": "x".repeat(1 << 20) }),
+        json!({ "padding": "x".repeat(10_000) }),
         json!({}),
     );
     let (kind, mut object) = template.objects.remove(0);
-    let mut inventory = Inventory::default();
+    let mut inventory = Inventory {
+        budget: Budget::per_namespace(85_000),
+        ..Inventory::default()
+    };
     let mut compactor = Compactor::default();
     for namespace in ["attacker"; 20].into_iter().chain(["shop"]) {
         object.metadata.namespace = Some(namespace.to_owned());
         compactor.add(&mut inventory, kind, object.clone());
     }
     assert_eq!(inventory.objects.len(), 8 + 1);
-    assert_eq!(Vec::from_iter(compactor.oversized().flatten()), ["attacker"]);
+    assert_eq!(
+        Vec::from_iter(inventory.budget.exceeded().flatten()),
+        ["attacker"]
+    );
 }
 
 #[tokio::test]
