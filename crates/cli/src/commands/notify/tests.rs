@@ -8,7 +8,7 @@ use super::*;
 use crate::client::budget::Budget;
 use crate::client::diagnosis::{Finding, Severity, checks};
 use crate::client::inventory::Inventory;
-use crate::client::inventory::tests::now;
+use crate::client::inventory::tests::{condition, now};
 
 /// Checks PVC `db` after one backup a day with these results.
 fn after_backups(results: &[bool]) -> Check {
@@ -26,8 +26,12 @@ fn after_backups(results: &[bool]) -> Check {
         inventory.objects.len() <= 3,
         "the policy, one success and one failure"
     );
+    check_of(&inventory)
+}
+
+fn check_of(inventory: &Inventory) -> Check {
     let mut check = Check::default();
-    for finding in checks::all(&inventory, "ops", now()) {
+    for finding in checks::all(inventory, "ops", now()) {
         check.add(finding.namespace().map(str::to_owned), &finding);
     }
     check
@@ -66,6 +70,33 @@ fn failure_is_sent_once_then_daily_until_a_backup_succeeds() {
             (Some(text), Some(part)) if text.contains(part) => {}
             (text, _) => panic!("hour {hour}: {text:?}"),
         }
+    }
+}
+
+#[test]
+fn held_deletions_and_failed_verifications_are_sent() {
+    for (kind, type_, status, reason, expected) in [
+        (
+            "Repository",
+            "MassDeletionHeld",
+            "True",
+            "ThresholdExceeded",
+            "MassDeletionHeld",
+        ),
+        ("Repository", "ExpiryHeld", "True", "ExpiryHeld", "ExpiryHeld"),
+        (
+            "SnapshotPolicy",
+            "Verified",
+            "False",
+            "SnapshotsDamaged",
+            "SnapshotsDamaged",
+        ),
+    ] {
+        let mut inventory = Inventory::default();
+        let conditions = [condition(type_, status, reason, "")];
+        inventory.insert(kind, "x", 1, json!({}), json!({ "conditions": conditions }));
+        let text = message_at(0, &mut State::default(), &check_of(&inventory)).unwrap();
+        assert!(text.contains(&format!("NEW [shop] {expected}")), "{text}");
     }
 }
 
