@@ -642,11 +642,11 @@ spec:
               schedule:
                 description: >-
                   Maintenance schedule. Defaults to a quick run every six hours and a full run
-                  weekly.
+                  daily.
                 nullable: true
                 properties:
                   full:
-                    description: Schedule of full maintenance. Defaults to `H H * * 0`.
+                    description: Schedule of full maintenance. Defaults to `H H(7-11) * * *`.
                     nullable: true
                     properties:
                       cron:

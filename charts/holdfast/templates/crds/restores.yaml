@@ -1474,6 +1474,12 @@ spec:
                     required:
                     - name
                     type: object
+                  sourcePvc:
+                    description: >-
+                      PVC whose backup a populated PVC requests in its annotation
+                      `kopiur.home-operations.com/source-pvc`.
+                    nullable: true
+                    type: string
                   volume:
                     description: Populated PersistentVolume, recorded before it is rebound.
                     nullable: true
@@ -1482,6 +1488,76 @@ spec:
               targetUnchanged:
                 description: The Restore failed before it changed the target.
                 type: boolean
+              test:
+                description: Results of the restore test, if the Restore belongs to one.
+                nullable: true
+                properties:
+                  lastPassed:
+                    description: Most recent run that passed.
+                    nullable: true
+                    properties:
+                      durationSeconds:
+                        description: Seconds that the restore and the command took together.
+                        format: int64
+                        type: integer
+                      endTime:
+                        description: Time at which the run ended.
+                        format: date-time
+                        type: string
+                      failure:
+                        description: Cause of the failure. Unset if the run passed.
+                        nullable: true
+                        type: string
+                      jobUid:
+                        description: UID of the run's Job, which the operator deletes afterwards.
+                        type: string
+                      output:
+                        description: End of the output of a failed command.
+                        nullable: true
+                        type: string
+                    required:
+                    - durationSeconds
+                    - endTime
+                    - jobUid
+                    type: object
+                  lastRun:
+                    description: Most recent run that has ended.
+                    nullable: true
+                    properties:
+                      durationSeconds:
+                        description: Seconds that the restore and the command took together.
+                        format: int64
+                        type: integer
+                      endTime:
+                        description: Time at which the run ended.
+                        format: date-time
+                        type: string
+                      failure:
+                        description: Cause of the failure. Unset if the run passed.
+                        nullable: true
+                        type: string
+                      jobUid:
+                        description: UID of the run's Job, which the operator deletes afterwards.
+                        type: string
+                      output:
+                        description: End of the output of a failed command.
+                        nullable: true
+                        type: string
+                    required:
+                    - durationSeconds
+                    - endTime
+                    - jobUid
+                    type: object
+                  message:
+                    description: What the current run is doing or waiting for.
+                    nullable: true
+                    type: string
+                  waitingSince:
+                    description: Time since which the current run has neither restored data nor run its command.
+                    format: date-time
+                    nullable: true
+                    type: string
+                type: object
               timing:
                 description: Start and end of the restore.
                 nullable: true

@@ -1331,7 +1331,9 @@ spec:
                   forceHashPercent:
                     description: >-
                       Chance, in percent, that a backup reads a file again although its size and
-                      modification time are unchanged. 100 reads every file. Defaults to 0.
+                      modification time are unchanged. 100 reads every file. Unless this is 0, a backup
+                      also reads every file when it detects that a database file changed without a new
+                      modification time.
                     maximum: 100.0
                     minimum: 0.0
                     nullable: true
@@ -1379,7 +1381,7 @@ spec:
                         nullable: true
                         type: integer
                       schedule:
-                        description: When to run. If unset, only the `run-requested` annotation starts a run.
+                        description: When to run. If unset, only `kubectl holdfast verify` starts a run.
                         nullable: true
                         properties:
                           cron:
@@ -1447,7 +1449,7 @@ spec:
                         nullable: true
                         type: integer
                       schedule:
-                        description: When to run. If unset, only the `run-requested` annotation starts a run.
+                        description: When to run. If unset, only `kubectl holdfast verify` starts a run.
                         nullable: true
                         properties:
                           cron:
@@ -1672,6 +1674,22 @@ spec:
                 format: date-time
                 nullable: true
                 type: string
+              manualVerification:
+                description: Last handled request for verification, as made by `kubectl holdfast verify`.
+                nullable: true
+                properties:
+                  error:
+                    description: Why a check cannot start.
+                    nullable: true
+                    type: string
+                  request:
+                    description: >-
+                      Value of the `run-requested` annotation. The results of the checks have the
+                      same `request`.
+                    type: string
+                required:
+                - request
+                type: object
               observedGeneration:
                 description: Generation most recently observed by the operator.
                 format: int64
