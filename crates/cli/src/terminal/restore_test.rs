@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_api::restore_test::TestResult;
+use holdfast_api::restore_test::{TestResult, TestStatus};
 use holdfast_api::{Restore, names};
 use holdfast_core::units;
 use jiff::Timestamp;
@@ -16,6 +16,7 @@ use crate::client::objects;
 use crate::client::restore_test::{self, RestoreTest};
 use crate::client::text::printable;
 use crate::terminal::style::ago;
+use crate::terminal::submit::MAX_POLL_ERRORS;
 
 /// Says when the test last passed, and how long that took.
 pub fn last_pass(test: &RestoreTest, now: Timestamp) -> String {
@@ -74,12 +75,16 @@ async fn wait(
     job: &Job,
     deadline: Option<Instant>,
 ) -> Result<TestResult> {
+    let mut errors = 0;
     let mut shown = String::new();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // The Job is read first, because the operator deletes it after recording the result.
-        let exists = objects::find::<Job>(connection, &job.name_any()).await?.is_some();
-        let status = objects::get::<Restore>(connection, test).await?.test_status();
+        let polled = poll(connection, test, job).await;
+        errors = if polled.is_err() { errors + 1 } else { 0 };
+        if (1..=MAX_POLL_ERRORS).contains(&errors) {
+            continue;
+        }
+        let (exists, status) = polled?;
         if let Some(result) = status
             .last_run
             .filter(|result| job.metadata.uid.as_ref() == Some(&result.job_uid))
@@ -100,4 +105,12 @@ async fn wait(
             shown = message;
         }
     }
+}
+
+/// Returns whether the Job exists, and the test's status.
+async fn poll(connection: &Connection, test: &str, job: &Job) -> Result<(bool, TestStatus)> {
+    // The Job is read first, because the operator deletes it after recording the result.
+    let exists = objects::find::<Job>(connection, &job.name_any()).await?.is_some();
+    let status = objects::get::<Restore>(connection, test).await?.test_status();
+    Ok((exists, status))
 }

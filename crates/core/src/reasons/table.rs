@@ -290,7 +290,7 @@ reasons! {
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";
         RestoreTestFailed: Error, NoCommand, "The last run of a restore test failed, so the application may not work with its newest backup.";
         RestoreTestOverdue: Error, NoCommand, "A restore test has no result a day after its scheduled time.";
-        RestoreTestOutdated: Warning, NoCommand, "The application's image differs from that of its restore test. Update the test with `kubectl holdfast protect --test`.";
+        RestoreTestOutdated: Warning, NoCommand, "The application has a new image, or a PVC that its restore tests do not cover. Update the test with `kubectl holdfast protect --test`.";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
         CheckFailed: Error, Run(&["kubectl holdfast doctor {scope}"]), "The [notification Job](../notifications.md) cannot read the cluster, or a namespace has too many objects to check.";
         NoBackup: Error, NewBackup, "A PVC has no backup after a day, and no SnapshotSchedule runs its policy. Create a schedule, or back up manually.";

@@ -1,6 +1,6 @@
 //! Finds restore tests that failed, did not run, or no longer match their application.
 
-use holdfast_api::names;
+use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::Timetable;
 use jiff::{SignedDuration, Timestamp};
@@ -18,11 +18,49 @@ const GRACE: SignedDuration = SignedDuration::from_hours(24);
 
 /// The problems of all restore tests, each reported for the test's policy.
 pub fn findings(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
+    let policies = inventory.typed::<SnapshotPolicy>();
     inventory
         .restore_tests
         .iter()
         .flat_map(|test| of_test(inventory, test, now))
+        .chain(
+            policies
+                .iter()
+                .filter_map(|policy| untested_pvc(inventory, policy)),
+        )
         .collect()
+}
+
+/// Reports an application's PVC that the policy's tests do not restore, such as that of a new replica.
+fn untested_pvc(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Finding> {
+    let name = policy.name_any();
+    let namespace = policy.metadata.namespace.as_deref();
+    let tests = inventory
+        .restore_tests
+        .iter()
+        .filter(|test| test.restore.metadata.namespace.as_deref() == namespace && test.policy() == name);
+    let tested = Vec::from_iter(tests.flat_map(|test| test.copies().into_keys()));
+    if tested.is_empty() {
+        return None;
+    }
+    let is_mounted = |pvc: &str| {
+        inventory
+            .applications
+            .iter()
+            .any(|one| one.namespace.as_deref() == namespace && one.pod_with(pvc).is_some())
+    };
+    let pvc = policy
+        .reported_pvcs()
+        .into_iter()
+        .find(|pvc| !tested.contains(pvc) && is_mounted(pvc))?;
+    let object = kubectl_argument("SnapshotPolicy", names::GROUP, &name, namespace);
+    let message = format!("No restore test covers PVC {pvc}.");
+    let update = format!(
+        "kubectl holdfast protect {} --name {name} -n {} --test",
+        word(pvc)?,
+        namespace?
+    );
+    Some(Finding::new(Warning, &object, Reason::RestoreTestOutdated, &message).command(update))
 }
 
 fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Finding> {
@@ -36,7 +74,9 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
         ..Finding::new(severity, &object, reason, &format!("Restore test {name} {text}"))
     };
     let protect = format!("kubectl holdfast protect {pvc} --name {policy} -n {namespace}");
-    let update = format!("{protect} --test  # updates the test after the application has changed");
+    let update = format!(
+        "{protect} --test  # updates the test after the application has changed; --no-test removes it"
+    );
     let run = format!("kubectl holdfast verify {policy} -n {namespace}  # runs the test now");
     let Some(spec) = test.cron_job.as_ref().and_then(|cron_job| cron_job.spec.as_ref()) else {
         let missing = finding(

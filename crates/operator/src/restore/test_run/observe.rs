@@ -64,6 +64,14 @@ pub async fn run(ctx: &Context, job: Job, with_warnings: bool) -> Result<Run, Er
         let params = ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
         events = read::list(&ctx.api(&namespace), &params).await?;
     }
+    // The scheduler always warns about the pod while its volumes are being restored.
+    if pod
+        .iter()
+        .flat_map(|pod| &pod.spec)
+        .any(|spec| spec.node_name.is_some())
+    {
+        events.retain(|event| event.reason.as_deref() != Some("FailedScheduling"));
+    }
     events.sort_by_key(|event| event.creation_timestamp());
     let newest = BTreeMap::from_iter(events.into_iter().map(|event| (event.reason, event.message)));
     let warnings = newest.into_values().flatten().collect();

@@ -12,9 +12,11 @@ use k8s_openapi::api::core::v1::ContainerState;
 use kube::ResourceExt as _;
 
 /// How long a run waits for something that can be slow, such as provisioning or an image pull.
-const STARTUP_LIMIT: SignedDuration = SignedDuration::from_mins(10);
-/// How long a run waits for a restore that reports an error, such as an unreachable repository.
+const STARTUP_LIMIT: SignedDuration = SignedDuration::from_mins(30);
+/// How long a run waits for a restore that only a user can unblock.
 const ERROR_LIMIT: SignedDuration = SignedDuration::from_secs(90);
+/// How often a run tries to reach the repository. With the backoff, these attempts take about half an hour.
+const MAX_ATTEMPTS: u32 = 8;
 /// The most characters of a message, which can quote any number of events.
 const MAX_MESSAGE: usize = 2_000;
 
@@ -170,7 +172,7 @@ fn restore_failure(facts: &RestoreFacts) -> Option<String> {
     describe(
         bound_pvcs(facts).iter().find(|pvc| !is_populated(pvc))?,
         "The storage ignored dataSourceRef and bound another volume. In the test's CronJob, set a storageClassName \
-         that supports volume populators.",
+         that supports volume populators, or remove the test with `protect --no-test`.",
     )
 }
 
@@ -179,12 +181,15 @@ fn restore_progress(facts: &RestoreFacts) -> Option<Verdict> {
     let pvc = facts
         .target_pvc()
         .filter(|pvc| !facts.has_ended() && !pvc.waits_for_consumer)?;
-    let ready = conditions::get(&facts.view.status.as_ref()?.conditions, conditions::READY)?;
+    let status = facts.view.status.as_ref()?;
+    let ready = conditions::get(&status.conditions, conditions::READY)?;
     let restoring = format!(
         "Restoring a copy of PVC {}.",
         pvc.source_pvc().unwrap_or(&pvc.name)
     );
-    let limit = match Reason::parse(&ready.reason)?.severity() {
+    let reason = Reason::parse(&ready.reason)?;
+    let limit = match reason.severity() {
+        _ if reason == Reason::BackendUnreachable && status.attempts < Some(MAX_ATTEMPTS) => STARTUP_LIMIT,
         Severity::Normal => return Some(Verdict::Running(restoring)),
         Severity::Transient => STARTUP_LIMIT,
         Severity::Warning | Severity::Error => ERROR_LIMIT,

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaimTemplate, PodSpec, ResourceRequirements, SecurityContext, TypedObjectReference,
     Volume, VolumeMount, VolumeResourceRequirements,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
@@ -161,6 +162,9 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
             .storage_class_name
             .clone()
     });
+    // The copy of a static volume gets the default class, so that it does not use up another static volume.
+    let is_provisioned = pvc.annotations().contains_key(names::STORAGE_PROVISIONER);
+    let own_class = spec.storage_class_name.filter(|_| is_provisioned);
     let template = PersistentVolumeClaimTemplate {
         metadata: Some(ObjectMeta {
             annotations: Some([(names::SOURCE_PVC.to_owned(), name.clone())].into()),
@@ -171,10 +175,13 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
             resources: spec
                 .resources
                 .map(|own| VolumeResourceRequirements { limits: None, ..own }),
-            // The copy of a static volume without a class gets the default class.
-            storage_class_name: chosen_class
-                .or(spec.storage_class_name)
-                .filter(|class| !class.is_empty()),
+            storage_class_name: chosen_class.or(own_class),
+            // No existing volume matches, and provisioners that would ignore `dataSourceRef`, such as local-path, refuse a PVC
+            // with a selector. Kubernetes does not apply the selector to the volume that the operator hands over.
+            selector: Some(LabelSelector {
+                match_labels: Some([(names::RESTORE_TEST_LABEL.to_owned(), test.to_owned())].into()),
+                match_expressions: None,
+            }),
             volume_mode: spec.volume_mode,
             data_source_ref: Some(TypedObjectReference {
                 api_group: Some(names::GROUP.into()),

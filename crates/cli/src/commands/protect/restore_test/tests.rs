@@ -249,3 +249,39 @@ fn doctor_reports_failed_overdue_and_outdated_tests() {
         assert_eq!(String::from_iter(found), expected);
     }
 }
+
+#[test]
+fn copy_never_takes_a_static_volume() {
+    for (is_provisioned, class) in [(true, json!("disks")), (false, Value::Null)] {
+        let mut state = fixture::state();
+        deploy(&mut state, &simple_pod("wiki:1"));
+        for pvc in &mut state.inventory.pvcs {
+            pvc.spec.get_or_insert_default().storage_class_name = Some("disks".into());
+            let provisioner = (names::STORAGE_PROVISIONER.to_owned(), "driver".to_owned());
+            pvc.annotations_mut()
+                .extend(is_provisioned.then_some(provisioner));
+        }
+        let plan = planned(&state, &["photos"], "--test check").unwrap();
+        let spec = &pod_of(&plan.tests[0])["volumes"][0]["ephemeral"]["volumeClaimTemplate"]["spec"];
+        assert!(
+            spec["storageClassName"] == class && spec["selector"].is_object(),
+            "{spec}"
+        );
+    }
+}
+
+#[test]
+fn doctor_reports_a_new_pvc_that_no_test_restores() {
+    let mut state = tested();
+    let mut pod = simple_pod("wiki:1");
+    pod["volumes"] = json!([claim("photos"), claim("db-1")]);
+    deploy(&mut state, &pod);
+    state.inventory.insert_policy(&["photos", "db-0", "db-1"]);
+    let found = checks::all(&state.inventory, "ops", now());
+    assert!(
+        found
+            .iter()
+            .any(|one| one.message == "No restore test covers PVC db-1."),
+        "{found:?}"
+    );
+}
