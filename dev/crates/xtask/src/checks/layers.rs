@@ -47,6 +47,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository_state::lock::Locks"),
     ("context", "backup::exec::HookRunner"),
     ("context", "jobs::driver::limits::WaitList"),
+    ("context", "jobs::driver::last_success::LastSuccess"),
     ("context", "recycle_bin::Review"),
     // The bin and the delete Jobs are stages of one reconcile, whose state is in `deletion`.
     ("deletion", "purge"),
