@@ -306,7 +306,7 @@ impl Cache {
         self.read().jobs.get(key).cloned()
     }
 
-    /// The keys that a change of this Job requeues.
+    /// The objects to reconcile when this Job changes.
     #[must_use]
     pub fn affected_by(&self, job: &JobView) -> BTreeSet<Dirty> {
         let mut dirty = BTreeSet::new();

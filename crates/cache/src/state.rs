@@ -179,7 +179,7 @@ pub struct State {
     pub(super) selection: selection::Index,
     pub(super) terminating_pvcs: BTreeSet<ObjectKey>,
     pub(super) deleted_temporary_pvcs: u64,
-    /// For each selectable PVC that names a volume populator, that Restore.
+    /// The Restore that each selectable PVC names as its volume populator.
     populators: BTreeMap<ObjectKey, ObjectKey>,
     /// The policies that list each PVC by name.
     policies_by_pvc: HashMap<ObjectKey, BTreeSet<ObjectKey>>,

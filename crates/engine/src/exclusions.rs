@@ -7,13 +7,13 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// From the Cache Directory Tagging Specification.
+/// The first bytes of a `CACHEDIR.TAG` file, from the Cache Directory Tagging Specification.
 const CACHE_SIGNATURE: [u8; 43] = *b"Signature: 8a477f597d28d172789f06886806bc55";
 
 /// A directory of a source, with the ignore rules that apply to its entries.
 pub(crate) struct Directory {
     pub(crate) path: PathBuf,
-    /// The rules of the outermost directory come first.
+    /// The ignore rules of the directory and its ancestors, outermost first.
     rules: Vec<Arc<Gitignore>>,
 }
 

@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 const REDO_LOG: &str = "ib_logfile0";
 /// Databases and memory-mapped files consist of whole pages of this many bytes.
 const PAGE: u64 = 4096;
-/// Excludes the shared-memory files of SQLite and LMDB, which change through a mapping but hold no data.
+/// The size of the smallest sampled file. It excludes the shared-memory files of SQLite and LMDB, which hold no data.
 const MIN_BYTES: u64 = 128 << 10;
 /// The most bytes that a backup reads for the sample, apart from redo logs.
 const MAX_BYTES: u64 = 32 << 20;
-/// Keeps the snapshot's tag short.
+/// The most files in a sample, which keeps the snapshot's tag short.
 const MAX_FILES: usize = 8;
 
 /// A file that may be sampled. The order of the fields gives redo logs and then newer files priority.
@@ -37,7 +37,7 @@ struct Candidate {
 pub struct Candidates(BTreeSet<Candidate>);
 
 impl Candidates {
-    /// Considers a regular file.
+    /// Adds a regular file if it is a redo log or has the size of a database file.
     pub(crate) fn add(&mut self, path: &Path, file: &Metadata) {
         let bytes = file.len();
         let is_redo_log = path.ends_with(REDO_LOG);

@@ -7,7 +7,7 @@ use holdfast_engine::ProgressCounter;
 use holdfast_protocol::progress::{Progress, REPORT_INTERVAL};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 
-/// The log gets one line per minute, so that progress does not bury other messages.
+/// The number of progress reports for each log line. One line per minute keeps the log readable.
 const REPORTS_PER_LOG_LINE: u64 = 12;
 
 /// Runs `work`, and meanwhile logs `counter` and posts it to the operator, if there is a `client`. A failed post is

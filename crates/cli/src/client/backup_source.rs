@@ -32,7 +32,7 @@ impl<'a> BackupSource<'a> {
         }
     }
 
-    /// This source, and its forms without the PVC, the repository or both.
+    /// This source, and copies of it that omit the PVC, the repository or both, as a Snapshot that has not started may.
     pub fn with_partial_forms(self) -> [Self; 4] {
         let without_pvc = Self { pvc: None, ..self };
         let without_repository = |source| Self {
@@ -47,7 +47,7 @@ impl<'a> BackupSource<'a> {
         ]
     }
 
-    /// For example, `PVC db, policy app, repository vault`.
+    /// Formats the source for a message, such as `PVC db, policy app, repository vault`.
     pub fn describe(self) -> String {
         let names = [
             ("PVC", self.pvc),

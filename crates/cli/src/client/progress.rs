@@ -18,12 +18,12 @@ use crate::client::snapshots;
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
     pub bytes_done: u64,
-    /// `None` if unknown. Otherwise positive, and at least `bytes_done`.
+    /// The bytes to process, if known. The total is positive, and at least `bytes_done`.
     pub bytes_total: Option<u64>,
 }
 
 impl Progress {
-    /// Converts the byte counts of a status. Returns `None` if they say nothing yet.
+    /// Converts the byte counts of a status. Returns `None` if nothing is processed yet and the total is unknown.
     pub fn new(done: i64, total: Option<i64>) -> Option<Self> {
         // Files can grow during a backup, and kopia rounds its counts.
         let total = total.filter(|total| *total > 0).map(|total| total.max(done));
@@ -54,7 +54,7 @@ pub struct Running {
     /// The PVC that is read or written.
     pub pvc: Option<String>,
     pub started: Option<Timestamp>,
-    /// `None` until the mover's first report.
+    /// The bytes processed; `None` until the mover's first report.
     pub progress: Option<Progress>,
 }
 

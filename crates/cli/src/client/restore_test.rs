@@ -18,7 +18,7 @@ use crate::client::{objects, runs};
 #[derive(Debug)]
 pub struct RestoreTest {
     pub restore: Restore,
-    /// `None` if the CronJob was deleted, so that the test no longer runs.
+    /// The CronJob that starts the test's runs; `None` if it was deleted.
     pub cron_job: Option<CronJob>,
 }
 

@@ -8,7 +8,7 @@ use holdfast_api::snapshot::{Stats, Timing};
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use jiff::{SignedDuration, Timestamp};
 
-/// How long a measurement is usable. Later backups then begin to leave the recycle bin, although their data stays.
+/// How long a measurement is usable. The estimate drifts, because it omits purged backups whose data is still stored.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The end time and the new stored bytes of each backup, by the repository's unique ID and then by snapshot ID.

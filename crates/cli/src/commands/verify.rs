@@ -26,7 +26,7 @@ pub struct Args {
     timeout: Option<SignedDuration>,
 }
 
-/// Succeeds only if every check and every restore test of the policy passed.
+/// Runs the policy's checks and then its restore tests. Fails unless all of them pass.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let policy: SnapshotPolicy = objects::get(connection, &target::policy(&args.policy)?).await?;
     let deadline = args.timeout.and_then(submit::deadline);

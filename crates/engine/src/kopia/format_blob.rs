@@ -14,7 +14,7 @@ use std::{fs, io, thread};
 const FORMAT_BLOB: &str = "kopia.repository";
 /// The blob with the Object Lock settings. Old repositories lack it.
 const RETENTION_BLOB: &str = "kopia.blobcfg";
-/// Short, because a connected kopia can report the id in about the same time.
+/// The time limit for reading the unique id. It is short, because a connected kopia reports the id about as fast.
 const ID_TIMEOUT: Duration = Duration::from_secs(2);
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(10);
 

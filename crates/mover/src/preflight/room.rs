@@ -92,7 +92,7 @@ impl Room {
         holes > self.written / 10
     }
 
-    /// The part of `saved` that falls to the written files, if a whole snapshot of `total` bytes saves that much.
+    /// The bytes that the written files save, in proportion to a snapshot of `total` bytes that saves `saved` bytes.
     pub(super) fn share_of(&self, saved: u64, total: u64) -> u64 {
         let share = u128::from(saved) * u128::from(self.written.min(total)) / u128::from(total.max(1));
         share.try_into().unwrap_or(saved)

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 
-/// The operator does not watch the pods of applications.
+/// How often a waiting Restore checks the application's pods, which the operator does not watch.
 const POD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 /// Without a limit, a forgotten Restore would overwrite newer data the next time that the application restarts.
 const MAX_WAIT: SignedDuration = SignedDuration::from_hours(1);

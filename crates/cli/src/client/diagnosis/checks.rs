@@ -131,7 +131,7 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     findings
 }
 
-/// A warning while the rollback appears to be in progress, and otherwise an error.
+/// Reports an unfinished rollback: as a warning while it appears to be in progress, and otherwise as an error.
 fn unfinished_rollback(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Finding {
     let runs = inventory.objects.iter().filter(|(_, object)| {
         object.metadata.namespace.as_ref() == Some(&stopped.namespace)

@@ -15,7 +15,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// An error in a namespace that could not be checked is never resolved.
+    /// Compares the `reported` errors with those of `check`. An error in a namespace that was not checked stays open.
     pub fn between(reported: &BTreeSet<ErrorKey>, check: &Check) -> Self {
         let is_resolved = |key: &&ErrorKey| check.covers(&key.namespace) && !check.errors.contains_key(key);
         let resolved = BTreeSet::from_iter(reported.iter().filter(is_resolved).cloned());

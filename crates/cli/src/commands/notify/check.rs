@@ -17,7 +17,7 @@ use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
 use crate::client::text::printable;
 
-/// Two checks and the deliveries must fit in the deadline of the chart's Job.
+/// The time limit of one check. Two checks and the deliveries must fit in the deadline of the chart's Job.
 const TIMEOUT: Duration = Duration::from_secs(200);
 /// Maximum bytes of JSON kept for one namespace, which is enough for several hundred protected PVCs.
 const MAX_NAMESPACE_BYTES: usize = 8 << 20;
@@ -27,7 +27,7 @@ const MAX_TEXT: usize = 400;
 /// Identifies an error from one check to the next.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ErrorKey {
-    /// `None` for an error that concerns the whole cluster.
+    /// The namespace of the error; `None` if it concerns the whole cluster.
     pub namespace: Option<String>,
     /// The reason and its subject, on one line.
     pub title: String,

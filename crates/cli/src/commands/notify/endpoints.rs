@@ -24,7 +24,7 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// `variable` reads an environment variable.
+    /// Reads the URLs and the CA bundle through `variable`, which returns the value of an environment variable.
     ///
     /// # Errors
     /// If neither URL is set, or a URL or the CA bundle is invalid.

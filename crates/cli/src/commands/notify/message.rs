@@ -58,7 +58,7 @@ fn list(entries: &[(&str, &ErrorKey)], changes: &Changes, check: &Check) -> Stri
     lines.concat()
 }
 
-/// For example, `no errors` or `1 error`.
+/// Formats a number of errors, such as `no errors` or `1 error`.
 pub fn count(errors: usize) -> String {
     match errors {
         0 => "no errors".to_owned(),

@@ -14,7 +14,7 @@ use kube::ResourceExt;
 use kube::runtime::WatchStreamExt;
 use std::sync::Arc;
 
-/// The operations that users wait for. Their Jobs stay after the result is recorded, and so keep their locks until they end.
+/// The operations whose results are recorded early, because users wait for them. Their Jobs keep their locks until they end.
 const OPERATIONS: [&str; 3] = [names::OP_BACKUP, names::OP_RESOLVE, names::OP_RESTORE];
 
 /// Whether a backup, lookup or restore Job has done its work in one of its `pods`, and will complete on its own.

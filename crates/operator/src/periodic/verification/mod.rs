@@ -153,7 +153,7 @@ fn modes(policy: &SnapshotPolicy) -> Vec<(Mode, Option<PeriodicSchedule>)> {
     modes
 }
 
-/// The policy's request, unless a check is running or waits for its turn.
+/// The value of `status.manualVerification`. `None` without a request, and while a check is running or queued.
 fn handled(policy: &SnapshotPolicy, activity: &Activity) -> Option<HandledRequest> {
     let error = match activity {
         Activity::Idle(_) => None,

@@ -19,7 +19,7 @@ use observe::Run;
 
 pub use observe::watch_test_jobs;
 
-/// The operator does not watch the pods of tests.
+/// How often the operator reads the pod of a running test, which it does not watch.
 const POD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// How long a Job stays after it has passed, so that its CronJob can set `lastSuccessfulTime` for health checks.
 const PASSED_JOB_TTL: SignedDuration = SignedDuration::from_secs(5);

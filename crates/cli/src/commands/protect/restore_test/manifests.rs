@@ -12,7 +12,7 @@ use crate::commands::protect::manifests::populator;
 use crate::commands::protect::plan::PolicyPlan;
 use crate::commands::protect::state::NamespaceState;
 
-/// Weekly, after the default times of the backup and the verification.
+/// The default schedule of a restore test: weekly, after the default times of the backup and the verification.
 const SCHEDULE: &str = "H 6 * * 0";
 /// The time limit of a run, including its restores. A run thus fails before `doctor` reports it as overdue.
 const DEADLINE_SECONDS: i64 = 23 * 3600;

@@ -1,4 +1,4 @@
-//! Finds the pods and containers that a policy's restore tests imitate.
+//! Finds the pods and containers from which a policy's restore tests are derived.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::commands::protect::state::NamespaceState;
 
 /// One pod of an application, for which `protect` creates a restore test.
 pub struct Subject<'a> {
-    /// The first container is the one to test.
+    /// The application's pod, with the container to test first.
     pub pod: PodSpec,
     /// The pod's PVCs that the policy backs up, by volume name.
     pub protected: BTreeMap<String, &'a PersistentVolumeClaim>,

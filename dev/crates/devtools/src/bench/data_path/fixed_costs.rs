@@ -41,7 +41,7 @@ pub fn run(harness: &Harness, limits: &Limits, scratch: &Path) -> Result<()> {
     tokio::runtime::Runtime::new()?.block_on(Box::pin(run_commands(harness, limits, &repositories)))
 }
 
-/// `repositories` has each available engine, with its repository on S3 if a selected part needs that.
+/// Runs the `commands` parts for each engine in `repositories`, with its S3 repository if a selected part needs one.
 async fn run_commands(
     harness: &Harness,
     limits: &Limits,

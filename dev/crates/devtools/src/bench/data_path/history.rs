@@ -54,7 +54,8 @@ fn with_kopia<'a>(setup: &'a Setup, home: &Path, versions: &[PathBuf]) -> Result
     Ok(repository)
 }
 
-/// Every backup loads all indexes, so each batch starts in an empty local repository and then moves to S3.
+/// Creates the Restic repository. Every backup loads all indexes, so each batch is written to an empty local repository and
+/// then uploaded.
 fn with_restic<'a>(setup: &'a Setup, home: &Path, versions: &[PathBuf]) -> Result<Repository<'a>> {
     let server = setup.s3.as_deref().context("the benchmark has no S3 server")?;
     let mut repository = Repository::create_at(setup, Client::Mover, None)?;
