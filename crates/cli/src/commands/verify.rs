@@ -37,7 +37,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 /// Requests the policy's checks, waits for them and prints their results.
 ///
 /// # Errors
-/// Fails if a check finds damage or cannot run, if the policy has no backup, or if `deadline` passes.
+/// Fails if a check finds damage or cannot run, if a PVC has no backup, or if `deadline` passes.
 async fn check_backups(
     connection: &Connection,
     policy: &SnapshotPolicy,
@@ -93,7 +93,7 @@ async fn wait(connection: &Connection, before: &SnapshotPolicy, deadline: Option
 /// The results of one request.
 #[derive(Debug, Default)]
 struct Report {
-    /// One line for each check, and for each PVC that was not checked.
+    /// One line for each check.
     lines: String,
     /// Why the verification failed; empty if it passed.
     problems: Vec<String>,
@@ -103,7 +103,7 @@ impl Report {
     fn of(policy: &SnapshotPolicy, handled: &HandledRequest) -> Self {
         let mut report = Self::default();
         report.problems.extend(handled.error.as_deref().map(printable));
-        let mut has_run = false;
+        let name = policy.name_any();
         for repository in policy.spec.repository_refs() {
             let kind = repository.kind.as_str();
             for pvc in policy.reported_pvcs() {
@@ -113,14 +113,10 @@ impl Report {
                     &format!("{kind}/{}/{pvc}", repository.name),
                     &handled.request,
                 );
-                has_run |= !runs.is_empty();
-                if runs.is_empty() {
-                    let why = if handled.error.is_some() {
-                        "not checked"
-                    } else {
-                        "no backup yet"
-                    };
-                    report.lines.push_str(&format!("{subject}: {why}\n"));
+                if runs.is_empty() && handled.error.is_none() {
+                    report.problems.push(format!(
+                        "{subject} has no backup to verify: take one with `kubectl holdfast backup {name}`"
+                    ));
                 }
                 for (mode, run) in runs {
                     // A run with an error repeats the damage that an earlier run found.
@@ -133,11 +129,10 @@ impl Report {
                 }
             }
         }
-        if !has_run && report.problems.is_empty() {
-            let name = policy.name_any();
-            report.problems.push(format!(
-                "policy/{name} has no backup to verify: take one with `kubectl holdfast backup {name}`"
-            ));
+        if policy.reported_pvcs().is_empty() {
+            report
+                .problems
+                .push(format!("policy/{name} selects no PVC: correct its spec.sources"));
         }
         report
     }
@@ -196,11 +191,11 @@ mod tests {
         assert_eq!(
             report("new", None).lines,
             "PVC a in Repository nas: quick check passed\n\
-             PVC b in Repository nas: quick check failed\n\
-             PVC c in Repository nas: no backup yet\n"
+             PVC b in Repository nas: quick check failed\n"
         );
-        assert_eq!(report("new", None).problems, ["damaged"]);
+        let problems = report("new", None).problems;
+        assert_eq!(problems[0], "damaged");
+        assert!(problems[1].starts_with("PVC c in Repository nas has no backup"));
         assert_eq!(report("newer", Some("blocked")).problems, ["blocked"]);
-        assert!(report("newer", None).problems[0].contains("no backup to verify"));
     }
 }
