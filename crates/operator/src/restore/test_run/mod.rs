@@ -21,6 +21,8 @@ pub use observe::watch_test_jobs;
 
 /// How often the operator reads the pod of a running test, which it does not watch.
 const POD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+/// How long a run waits before it reports warning events, which also occur during a normal start.
+const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(45);
 /// How long a Job stays after it has passed, so that its CronJob can set `lastSuccessfulTime` for health checks.
 const PASSED_JOB_TTL: SignedDuration = SignedDuration::from_secs(5);
 
@@ -42,7 +44,10 @@ pub async fn reconcile(ctx: &Context, mut facts: RestoreFacts, now: Timestamp) -
     // Between runs, this step deletes the mover Jobs and their temporary PVCs.
     let mut step = RestoreStep::AwaitPvc;
     if let Some(job) = job {
-        let run = observe::run(ctx, job, before.waiting_since.is_some()).await?;
+        let is_slow = before
+            .waiting_since
+            .is_some_and(|since| now.duration_since(since) > USUAL_STARTUP);
+        let run = observe::run(ctx, job, is_slow).await?;
         ignore_other_pvcs(&mut facts, &run);
         after = verdict::next_status(&facts, &run, now);
         step = decide(&facts, now);
