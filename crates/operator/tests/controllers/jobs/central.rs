@@ -410,9 +410,8 @@ async fn central_job_takes_its_placement_from_a_pod_but_not_from_a_template() {
         put(&fixture, path, "app", workload);
         let (_, job) = start(&fixture, names::OP_RESTORE).await;
         let spec = &job["spec"]["template"]["spec"];
-        for field in ["affinity", "tolerations"] {
-            assert_eq!(spec[field].to_string().contains("chosen"), follows, "{spec}");
-        }
+        assert_eq!(spec["affinity"].to_string().contains("chosen"), follows, "{spec}");
+        assert!(spec["tolerations"].is_null(), "{spec}");
     }
 }
 

@@ -100,7 +100,8 @@ async fn failed_restore_fails_the_run_at_once() {
     settle(&fixture).await;
     fixture.server.edit(&restore_path(), |restore| {
         restore["status"]["phase"] = json!("Failed");
-        restore["status"]["failure"] = json!({ "class": "OperationFailed", "message": "A blob is missing." });
+        restore["status"]["failure"] =
+            json!({ "kopiaErrorClass": "OperationFailed", "message": "A blob is missing." });
     });
     assert_fails(&fixture, "A blob is missing.").await;
 }
