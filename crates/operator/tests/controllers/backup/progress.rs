@@ -16,6 +16,8 @@ async fn mover_progress_is_in_the_status_only_while_the_backup_runs() {
     });
     fixture.projecting("a");
     fixture.runs("a").await;
+    // The operator accepts reports once it has seen the Job.
+    fixture.reconcile_snapshot("a").await;
     let shown = || fixture.server.get(&snapshot_path("a")).unwrap()["status"]["progress"].take();
     assert!(shown().is_null());
 
