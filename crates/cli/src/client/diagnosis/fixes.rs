@@ -530,8 +530,14 @@ mod tests {
     fn every_error_has_a_remedy_whose_first_command_deletes_no_data() {
         for &reason in Reason::ALL {
             let is_error = reason.severity() == holdfast_core::reasons::Severity::Error;
-            // `checks` adds the commands of these two.
-            if is_error && ![Reason::OperatorUnavailable, Reason::RollbackUnfinished].contains(&reason) {
+            // `checks` adds the commands of these reasons.
+            let exempt = [
+                Reason::OperatorUnavailable,
+                Reason::RollbackUnfinished,
+                Reason::RestoreTestFailed,
+                Reason::RestoreTestOverdue,
+            ];
+            if is_error && !exempt.contains(&reason) {
                 assert_ne!(reason.remedy(), Remedy::NoCommand, "{reason}");
             }
             for kind in KINDS.into_iter().filter(|_| reason.severity() != Normal) {
