@@ -7,7 +7,7 @@ use std::{fs, io, thread};
 
 use anyhow::Result;
 use holdfast_e2e::{objects, testkit::KEYS};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::site::Site;
 use super::{Context, eventually};
