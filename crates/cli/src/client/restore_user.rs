@@ -1,7 +1,10 @@
 //! The flags that name the user of a restore. Without them, the operator chooses the user.
 
 use anyhow::{Context as _, Result};
+use holdfast_api::names;
 use serde_json::{Value, json};
+
+use super::MANAGER;
 
 /// The fields of a security context that select a user or need the namespace's consent.
 const USER_FIELDS: [&str; 6] = [
@@ -75,4 +78,12 @@ impl RestoreUser {
             None => self.privileged.then(|| "--privileged".to_owned()),
         }
     }
+}
+
+/// Returns the `kubectl` command that allows backup and restore Jobs in `namespace` to run as root.
+pub fn allow_root_command(namespace: &str) -> String {
+    format!(
+        "kubectl annotate namespace {namespace} {}=true --overwrite --field-manager={MANAGER}",
+        names::PRIVILEGED_MOVERS
+    )
 }

@@ -75,7 +75,7 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
     };
     let protect = format!("kubectl holdfast protect {pvc} --name {policy} -n {namespace}");
     let update = format!(
-        "{protect} --test  # updates the test after the application has changed; --no-test removes it"
+        "{protect} --test  # follows changes of the application; --test COMMAND changes the command, --no-test removes the test"
     );
     let run = format!("kubectl holdfast verify {policy} -n {namespace}  # runs the test now");
     let Some(spec) = test.cron_job.as_ref().and_then(|cron_job| cron_job.spec.as_ref()) else {

@@ -12,6 +12,7 @@ use super::Args;
 use super::plan::PolicyPlan;
 use super::state::NamespaceState;
 use crate::client::connect::Connection;
+use crate::client::restore_user::allow_root_command;
 use crate::client::{MANAGER, objects, snapshots};
 use crate::terminal::prompt;
 
@@ -77,7 +78,7 @@ pub async fn settle(
     bail!(
         "{problem}. Nothing was changed. Have an administrator allow root (also in Git, if you use GitOps), and \
          repeat the command:\n    {}{alternative}",
-        allow_command(namespace)
+        allow_root_command(namespace)
     )
 }
 
@@ -92,13 +93,6 @@ async fn allow(connection: &Connection, dry_run: bool) -> Result<()> {
         .await
         .map(drop)
         .map_err(|error| objects::failed("patch", "namespaces", None, error))
-}
-
-fn allow_command(namespace: &str) -> String {
-    format!(
-        "kubectl annotate namespace {namespace} {}=true --overwrite --field-manager={MANAGER}",
-        names::PRIVILEGED_MOVERS
-    )
 }
 
 /// The commands that switch to root those `policies` whose backups could not read a file.
@@ -123,7 +117,7 @@ pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotP
         return None;
     }
     if !state.allows_root {
-        commands.insert(0, allow_command(namespace));
+        commands.insert(0, allow_root_command(namespace));
     }
     Some(format!("To back up as root:\n    {}", commands.join("\n    ")))
 }
@@ -140,7 +134,7 @@ pub fn restore_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> O
     (needs_root && !state.allows_root).then(|| {
         format!(
             "Warning: only root can restore these files with their owners. To allow that:\n    {}",
-            allow_command(&state.namespace)
+            allow_root_command(&state.namespace)
         )
     })
 }

@@ -31,7 +31,8 @@ pub fn describe(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namespace:
         });
         paragraphs.push(format!(
             "No policy backs up these PVCs yet. Start your applications and check their data. Then apply your \
-             policies, or create new ones. These have the default schedule and no hooks, and their retention (--keep) \
+             policies, or create new ones. These have the default schedule, no hooks and no restore test (--test), \
+             and their retention (--keep) \
              can prune the earlier backups:{}",
             String::from_iter(commands)
         ));

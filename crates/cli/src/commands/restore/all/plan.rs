@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::client::recovery::{self, Choice};
+use crate::client::restore_user::allow_root_command;
 use crate::client::runs::Run as _;
 use crate::client::snapshots;
 use crate::client::text::printable;
@@ -109,7 +110,11 @@ impl<'a> RecoveryPlan<'a> {
             }
         }
         if self.candidates().next().is_some() {
-            text.push_str("Unless the namespace allows root Jobs, all files of a PVC get one owner.\n");
+            text.push_str(&format!(
+                "Unless the namespace allows root Jobs, all files of a PVC get one owner. To allow them, first run \
+                 `{}`.\n",
+                allow_root_command(namespace)
+            ));
         }
         if self.steps.iter().any(|step| step.action == Action::Exists) {
             text.push_str(&format!(
