@@ -1,4 +1,4 @@
-//! Takes the result of a backup or restore as soon as its container has exited with code 0
+//! Takes the result of a backup or snapshot lookup as soon as its container has exited with code 0
 //! (`docs/design/backups.md#early-results`). Kubernetes marks the Job as complete about two seconds later.
 
 use super::output;
@@ -15,9 +15,9 @@ use kube::runtime::WatchStreamExt;
 use std::sync::Arc;
 
 /// The operations whose results are recorded early, because users wait for them. Their Jobs keep their locks until they end.
-const OPERATIONS: [&str; 3] = [names::OP_BACKUP, names::OP_RESOLVE, names::OP_RESTORE];
+const OPERATIONS: [&str; 2] = [names::OP_BACKUP, names::OP_RESOLVE];
 
-/// Whether a backup, lookup or restore Job has done its work in one of its `pods`, and will complete on its own.
+/// Whether a backup or lookup Job has done its work in one of its `pods`, and will complete on its own.
 pub(super) fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
     job.label(names::OP_LABEL)
         .is_some_and(|label| OPERATIONS.contains(&label))
@@ -25,7 +25,7 @@ pub(super) fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
         && pods.iter().all(|pod| has_succeeded(pod) || has_failed(pod))
 }
 
-/// Whether a backup, lookup or restore Job has done its work and will complete on its own. Lists the Job's pods.
+/// Whether a backup or lookup Job has done its work and will complete on its own. Lists the Job's pods.
 pub async fn is_completing(ctx: &Context, job: &JobView) -> Result<bool, Error> {
     Ok(is_imminent(job, &output::pods(&ctx.client, job).await?))
 }

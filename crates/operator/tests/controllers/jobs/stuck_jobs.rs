@@ -230,7 +230,7 @@ async fn only_a_successful_backup_is_recorded_before_its_job_ends() {
 }
 
 #[tokio::test]
-async fn restore_completes_before_its_jobs_and_keeps_their_logs() {
+async fn restore_waits_for_its_job_and_keeps_the_log_of_its_lookup() {
     let (fixture, _) = start(KINDS[1], json!({})).await;
     fixture.finish_restore_job(json!({ "restored": { "snapshot_id": "k", "files": 1, "bytes": 100 } }));
     let jobs = fixture.server.under(JOBS);
@@ -241,7 +241,7 @@ async fn restore_completes_before_its_jobs_and_keeps_their_logs() {
     for _ in 0..2 {
         reconcile(&fixture, KINDS[1]).await;
     }
-    assert_eq!(reconcile(&fixture, KINDS[1]).await["phase"], "Completed");
+    assert_eq!(reconcile(&fixture, KINDS[1]).await["phase"], "Restoring");
     for (job, _) in &jobs {
         assert_left_to_complete(&fixture, job);
     }

@@ -45,7 +45,16 @@ async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {
     scenario.back_up("one", "disk").await?;
     assert_eq!(seen(), before);
 
-    // Control: with only a read-only mount, the kubelet does change ownership.
+    // Control: with only a read-only mount, the kubelet does change ownership, once no other pod mounts the volume.
+    let jobs: Api<Job> = lab.api(ns);
+    until("the backup Job to complete", TIMEOUT, || async {
+        let status = jobs.get("one").await?.status.unwrap_or_default();
+        Ok(match status.completion_time {
+            Some(_) => Poll::Ready(()),
+            None => Poll::Pending(format!("{status:?}")),
+        })
+    })
+    .await?;
     let mut other = objects::shell_job(ns, "other", &lab.tools_image, &["disk".to_owned()], "true");
     other["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
     pods::run(&lab, other, TIMEOUT).await?;

@@ -207,8 +207,9 @@ async fn new_pvc_waits_for_quota_and_is_never_offered_to_a_provisioner() -> Resu
     run(&s, "kubectl delete quota/pvcs").await?;
     completed(&lab, &s.namespace, "back").await?;
     let pvc = lab.api::<PersistentVolumeClaim>(&s.namespace).get("copy").await?;
+    // Kubernetes adds this annotation to a PVC that was created without `volumeName`, the only kind that it provisions.
     assert_eq!(
-        pvc.annotations().get("volume.kubernetes.io/storage-provisioner"),
+        pvc.annotations().get("pv.kubernetes.io/bound-by-controller"),
         None
     );
     assert_eq!(pvc.metadata.owner_references, None);
