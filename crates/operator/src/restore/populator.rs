@@ -21,7 +21,8 @@ pub fn next_pvc(facts: &RestoreFacts) -> RestoreStep {
         .unwrap_or(RestoreStep::Idle(None))
 }
 
-/// Completes a failed populator once other Restores, such as those of a rollback, have filled the PVCs that it could not.
+/// Marks a failed volume populator Restore as completed once other Restores, such as those of a rollback, have
+/// restored its PVCs.
 fn resolve_failure(facts: &RestoreFacts, populate: &Populate) -> Option<RestoreStep> {
     let pvc = facts.target_pvc().filter(|pvc| pvc.was_restored)?;
     let is_resolved = facts.phase() == Some(RestorePhase::Failed) && unfilled(populate).next().is_none();

@@ -13,7 +13,7 @@ use crate::client::kinds::kubectl_argument;
 use crate::client::restore_test::RestoreTest;
 use crate::client::text::word;
 
-/// How long after its scheduled time a run must have a result.
+/// The delay after a restore test's scheduled time at which `doctor` reports a missing result as overdue.
 const GRACE: SignedDuration = SignedDuration::from_hours(24);
 
 /// The problems of all restore tests, each reported for the test's policy.

@@ -14,7 +14,8 @@ use kube::ResourceExt;
 use kube::runtime::WatchStreamExt;
 use std::sync::Arc;
 
-/// The operations whose results are recorded early, because users wait for them. Their Jobs keep their locks until they end.
+/// The operations whose results the operator records when the container exits, before the Job is complete. Such a Job
+/// keeps its repository lock until it is complete.
 const OPERATIONS: [&str; 2] = [names::OP_BACKUP, names::OP_RESOLVE];
 
 /// Whether a backup or lookup Job has done its work in one of its `pods`, and will complete on its own.

@@ -150,7 +150,7 @@ async fn application_resumes_as_soon_as_the_volume_snapshot_is_taken() {
     assert_eq!(test.condition("HooksSucceeded").0, "True");
 }
 
-/// No worker runs, so no poll can requeue the Snapshot. The clock is simulated.
+/// The test starts no reconcile workers, so only the VolumeSnapshot watch can requeue the Snapshot. The clock is simulated.
 #[tokio::test(start_paused = true)]
 async fn pause_ends_on_the_event_of_the_volume_snapshot() {
     let test = Test::freezing("Snapshot");

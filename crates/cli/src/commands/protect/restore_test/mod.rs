@@ -175,7 +175,7 @@ impl TestPlan {
     }
 }
 
-/// Creates or updates an object of a test with server-side apply. Fails if an unrelated object has its name.
+/// Applies a restore test's CronJob, Restore or NetworkPolicy server-side. Fails if an unrelated object has its name.
 async fn apply<K: Object>(
     connection: &Connection,
     manifest: &Value,

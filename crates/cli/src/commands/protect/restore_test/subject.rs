@@ -107,7 +107,7 @@ impl Subject<'_> {
         Ok(())
     }
 
-    /// Adds the image pull Secrets that the pod gets from its ServiceAccount, which the test does not use.
+    /// Copies the `imagePullSecrets` of the application's ServiceAccount, because the test pod runs without that account.
     pub fn inherit_pull_secrets(&mut self, accounts: &[ServiceAccount]) {
         let own = accounts
             .iter()
