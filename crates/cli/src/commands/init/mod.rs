@@ -96,7 +96,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
     let name = flags.name.as_deref().unwrap_or(DEFAULT_NAME);
     let old: Option<Repository> = objects::find(connection, name).await?;
-    let manifest = manifest(args, namespace, name, old.as_ref())?;
+    let mut manifest = manifest(args, namespace, name, old.as_ref())?;
+    let given = args.password_file.as_deref().map(read_password).transpose()?;
+    let replaced = unused_password::find(connection, old.as_ref(), given.as_deref()).await?;
+    if let Some(secret) = &replaced {
+        manifest["spec"]["encryption"]["passwordSecretRef"]["name"] =
+            json!(unused_password::replacement_name(name, secret));
+    }
     runs::validate(&manifest)?;
     let mut wanted: Repository = serde_json::from_value(manifest.clone())?;
     let connected = old.as_ref().filter(|old| has_connected(old));
@@ -106,21 +112,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let spec = connected.map_or(&wanted.spec, |old| &old.spec);
 
     let reference = &spec.encryption.password_secret_ref;
-    let mut stored = objects::find::<Secret>(connection, &reference.name).await?;
-    let given = args.password_file.as_deref().map(read_password).transpose()?;
-    let repositories = objects::list::<Repository>(connection, Some(namespace), None).await?;
-    let replaced =
-        stored.take_if(|secret| given.is_some() && unused_password::is_unused(secret, &repositories));
-    let stored = stored.map(|secret| {
-        secret
-            .data
-            .unwrap_or_default()
-            .remove(&reference.key)
-            .unwrap_or_default()
-            .0
-    });
+    let stored = objects::find::<Secret>(connection, &reference.name).await?;
+    let stored = stored.as_ref().map(|secret| value(secret, &reference.key));
     let has_backups = args.existing || connected.is_some();
-    let password = new_password(stored.as_deref(), given, has_backups, &reference.name, namespace)?;
+    let password = new_password(stored, given, has_backups, &reference.name, namespace)?;
     let password = password.map(|password| password_secret(namespace, spec, &password));
     // The environment may hold a user's personal keys, which must not replace keys that work.
     let is_ready = old.as_ref().and_then(Run::outcome) == Some(true);
@@ -150,9 +145,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         all.push(manifest);
         return flags.preview_all(&all);
     }
-    if let Some(secret) = &replaced {
-        unused_password::delete(connection, secret).await?;
-    }
     if let Some(password) = &password {
         unused_password::record(&mut wanted, &runs::create(connection, password, false).await?);
     }
@@ -164,6 +156,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         Some(old) if is_ready => old.clone(),
         Some(old) => retry(connection, old, &wanted, flags.wait).await?,
     };
+    if let Some(secret) = &replaced {
+        unused_password::delete(connection, secret, &repository).await?;
+    }
     report(connection, flags, repository).await
 }
 
@@ -282,6 +277,16 @@ fn without_newline(text: &str) -> &str {
     text.strip_suffix('\r').unwrap_or(text)
 }
 
+fn is_same_password(stored: &[u8], given: &str) -> bool {
+    without_newline(&String::from_utf8_lossy(stored)) == given
+}
+
+/// The value of a Secret's key; empty if the key is missing.
+fn value<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {
+    let found = secret.data.as_ref().and_then(|data| data.get(key));
+    found.map_or(&[], |bytes| &bytes.0)
+}
+
 /// The password to store, or `None` if the Secret exists.
 fn new_password(
     stored: Option<&[u8]>,
@@ -291,7 +296,7 @@ fn new_password(
     namespace: &str,
 ) -> Result<Option<String>> {
     match (stored, given) {
-        (Some(stored), Some(given)) if without_newline(&String::from_utf8_lossy(stored)) != given => bail!(
+        (Some(stored), Some(given)) if !is_same_password(stored, &given) => bail!(
             "Secret {secret} already holds another password, so nothing was changed. Omit --password-file to use \
              it. If no backup was made with it, delete it and try again:\n    kubectl delete secret {secret} -n {namespace}"
         ),
@@ -427,6 +432,7 @@ async fn retry(
         current.annotations_mut().extend(wanted.annotations().clone());
         current.spec.engine = wanted.spec.engine;
         current.spec.backend = wanted.spec.backend.clone();
+        current.spec.encryption = wanted.spec.encryption.clone();
         current.spec.create.get_or_insert_default().enabled = wanted.spec.create.is_some();
         let api = scoped::<Repository>(connection, namespace);
         let params = PostParams {
@@ -447,7 +453,10 @@ async fn retry(
     .await?;
     let attempt = |one: &Repository| one.status.as_ref()?.connection.as_ref()?.next_attempt_at;
     for _ in 0..NOTICE_WAIT {
-        if !wait || current.outcome() != Some(false) || attempt(&current) != attempt(old) {
+        let is_observed = conditions::get(current.conditions(), conditions::READY)
+            .is_none_or(|ready| ready.observed_generation == current.metadata.generation);
+        let is_new = current.outcome() != Some(false) || attempt(&current) != attempt(old);
+        if !wait || (is_observed && is_new) {
             break;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -5,6 +5,7 @@
 
 use anyhow::Result;
 use holdfast_api::{Repository, names};
+use holdfast_core::jobs::short_hash;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Preconditions};
@@ -32,8 +33,37 @@ pub fn is_unused(secret: &Secret, all: &[Repository]) -> bool {
     !super::has_connected(only) && recorded.is_some() && recorded == secret.metadata.uid.as_ref()
 }
 
-/// Deletes the Secret, unless it was replaced after it was read.
-pub async fn delete(connection: &Connection, secret: &Secret) -> Result<()> {
+/// Returns the Repository's password Secret if it is unused and holds another password than `given`.
+pub async fn find(
+    connection: &Connection,
+    repository: Option<&Repository>,
+    given: Option<&str>,
+) -> Result<Option<Secret>> {
+    let (Some(repository), Some(given)) = (repository, given) else {
+        return Ok(None);
+    };
+    let reference = &repository.spec.encryption.password_secret_ref;
+    let secret = objects::find::<Secret>(connection, &reference.name).await?;
+    let all = objects::list(connection, Some(&connection.namespace), None).await?;
+    Ok(secret.filter(|secret| {
+        is_unused(secret, &all) && !super::is_same_password(super::value(secret, &reference.key), given)
+    }))
+}
+
+/// The name of the Secret that replaces `old`. The name must change, because a kubelet gives new pods its cached copy
+/// of an immutable Secret until no pod on the node uses that name.
+pub fn replacement_name(repository: &str, old: &Secret) -> String {
+    format!(
+        "{repository}-password-{}",
+        short_hash(&old.uid().unwrap_or_default())
+    )
+}
+
+/// Deletes the Secret, unless the Repository still refers to it because it has connected in the meantime.
+pub async fn delete(connection: &Connection, secret: &Secret, repository: &Repository) -> Result<()> {
+    if repository.spec.encryption.password_secret_ref.name == secret.name_any() {
+        return Ok(());
+    }
     let namespace = Some(connection.namespace.as_str());
     let params = DeleteParams::default().preconditions(Preconditions {
         uid: secret.uid(),

@@ -71,10 +71,20 @@ async fn two_commands_protect_an_application() -> Result<()> {
     // As in a new cluster: the storage has backups, and at first the user forgets to give their password.
     let again = format!("{init} --name recovered");
     user.expect(&again, 1, "--existing --password-file").await?;
+    // While a pod mounts the wrong password, as a Job that retries does, the kubelet keeps that Secret cached.
+    let mut holder = objects::idle_deployment(ns, "holder", &lab.tools_image, "password");
+    let volume = &mut holder["spec"]["template"]["spec"]["volumes"][0];
+    *volume = serde_json::json!({ "name": volume["name"], "secret": { "secretName": "recovered-password" } });
+    lab.create(holder).await?;
+    kubectl("rollout status deployment/holder --timeout=5m").await?;
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), &password)?;
     let existing = format!("{again} --existing --password-file {}", file.path().display());
     user.expect(&existing, 0, "kubectl holdfast snapshots").await?;
+    assert_eq!(
+        kubectl("get secret recovered-password --ignore-not-found").await?,
+        ""
+    );
 
     kubectl("delete deployment/wiki pvc/pages --timeout=3m").await?;
     user.expect("restore --all --yes --timeout 4m", 0, "succeeded")
