@@ -6,6 +6,7 @@ use crate::metrics::BackupMetrics;
 use crate::recycle_bin::Review;
 use crate::repository_state::lock::Locks;
 use crate::settings::Settings;
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 pub use holdfast_runtime::Error;
 use holdfast_runtime::clock::Clock;
@@ -16,7 +17,9 @@ use holdfast_runtime::queue::Queue;
 use holdfast_runtime::results::Results;
 use holdfast_runtime::review::{KubeReviewer, Reviews};
 use holdfast_runtime::store::{Record, Store};
-use holdfast_runtime::write::{Namespaced, Writer};
+use holdfast_runtime::watch;
+use holdfast_runtime::write::{Namespaced, Object, Writer};
+use kube::runtime::WatchStreamExt as _;
 
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeSet, HashMap};
@@ -109,6 +112,21 @@ impl Context {
     #[must_use]
     pub fn api<K: Namespaced>(&self, namespace: &str) -> kube::Api<K> {
         kube::Api::namespaced(self.client.clone(), namespace)
+    }
+
+    /// Watches the objects that match a label selector in all namespaces, without caching them. The stream yields each
+    /// object that is listed, changed or deleted. It logs and retries errors, and never ends.
+    pub fn changes<K>(&self, kind: K::DynamicType, selector: &str) -> BoxStream<'static, K>
+    where
+        K: Object<DynamicType: Send> + Send + 'static,
+    {
+        let plural = K::plural(&kind).into_owned();
+        let config = watch::config(self.settings.streaming_lists).labels(selector);
+        watch::stream::<K>(self.client.clone(), kind, config, &self.events, &self.leadership)
+            .touched_objects()
+            .inspect_err(move |error| tracing::warn!(%error, "cannot watch {plural}; retrying"))
+            .filter_map(|change| std::future::ready(change.ok().and_then(|object| object.0.ok())))
+            .boxed()
     }
 
     /// Returns a client for the ConfigMaps in which the operator stores state of type `T`.

@@ -13,7 +13,7 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::{Api, DynamicObject, ObjectMeta};
+use kube::api::{Api, DynamicObject};
 use serde::Serialize;
 use serde_json::json;
 
@@ -168,30 +168,28 @@ impl Inventory {
             }
             tests => self.restore_tests = tests?,
         }
+        self.read_applications::<Deployment>(connection, scope, |one| one.spec.as_ref()?.replicas)
+            .await?;
+        self.read_applications::<StatefulSet>(connection, scope, |one| one.spec.as_ref()?.replicas)
+            .await
+    }
+
+    /// Adds the workloads of one kind to [`Self::applications`] and [`Self::rollbacks`].
+    async fn read_applications<K: Object + Serialize + Into<Application>>(
+        &mut self,
+        connection: &Connection,
+        scope: &Scope,
+        replicas: fn(&K) -> Option<i32>,
+    ) -> Result<()> {
         let tested = BTreeSet::from_iter(self.restore_tests.iter().map(|test| test.restore.namespace()));
-        let is_needed = |workload: &ObjectMeta| {
-            let has_rollback = workload
-                .annotations
-                .iter()
-                .any(|all| all.contains_key(names::ROLLBACK));
-            has_rollback || !scope.all_namespaces || tested.contains(&workload.namespace)
+        let is_needed = |workload: &K| {
+            let has_rollback = workload.annotations().contains_key(names::ROLLBACK);
+            has_rollback || !scope.all_namespaces || tested.contains(&workload.namespace())
         };
-        for found in self
-            .optional_where::<Deployment>(connection, scope, |one| is_needed(&one.metadata))
-            .await?
-        {
-            let replicas = found.spec.as_ref().and_then(|spec| spec.replicas);
+        let kind = K::kind(&()).to_lowercase();
+        for found in self.optional_where(connection, scope, is_needed).await? {
             self.rollbacks
-                .extend(Unfinished::of("deployment", &found.metadata, replicas));
-            self.applications.push(found.into());
-        }
-        for found in self
-            .optional_where::<StatefulSet>(connection, scope, |one| is_needed(&one.metadata))
-            .await?
-        {
-            let replicas = found.spec.as_ref().and_then(|spec| spec.replicas);
-            self.rollbacks
-                .extend(Unfinished::of("statefulset", &found.metadata, replicas));
+                .extend(Unfinished::of(&kind, found.meta(), replicas(&found)));
             self.applications.push(found.into());
         }
         Ok(())

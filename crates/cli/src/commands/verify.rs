@@ -60,19 +60,16 @@ async fn check_backups(
 /// Waits until the operator has handled a newer request than that of `before`. Another user may have made that request.
 async fn wait(connection: &Connection, before: &SnapshotPolicy, deadline: Option<Instant>) -> Result<Report> {
     let name = before.name_any();
-    let mut errors = 0;
+    let mut errors = submit::PollErrors::default();
     loop {
         ensure!(
             deadline.is_none_or(|deadline| Instant::now() < deadline),
             "timed out waiting for the verification of policy/{name}: see `kubectl holdfast logs policy/{name}`"
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let result = objects::get::<SnapshotPolicy>(connection, &name).await;
-        errors = if result.is_err() { errors + 1 } else { 0 };
-        if (1..=submit::MAX_POLL_ERRORS).contains(&errors) {
+        let Some(policy) = errors.tolerate(objects::get::<SnapshotPolicy>(connection, &name).await)? else {
             continue;
-        }
-        let policy = result?;
+        };
         let request = policy.annotations().get(names::RUN_REQUESTED);
         ensure!(
             request.is_some() && request != before.annotations().get(names::RUN_REQUESTED),

@@ -16,7 +16,7 @@ use crate::client::objects;
 use crate::client::restore_test::{self, RestoreTest};
 use crate::client::text::printable;
 use crate::terminal::style::ago;
-use crate::terminal::submit::MAX_POLL_ERRORS;
+use crate::terminal::submit::PollErrors;
 
 /// Says when the test last passed, and how long that took.
 pub fn last_pass(test: &RestoreTest, now: Timestamp) -> String {
@@ -75,16 +75,13 @@ async fn wait(
     job: &Job,
     deadline: Option<Instant>,
 ) -> Result<TestResult> {
-    let mut errors = 0;
+    let mut errors = PollErrors::default();
     let mut shown = String::new();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let polled = poll(connection, test, job).await;
-        errors = if polled.is_err() { errors + 1 } else { 0 };
-        if (1..=MAX_POLL_ERRORS).contains(&errors) {
+        let Some((exists, status)) = errors.tolerate(poll(connection, test, job).await)? else {
             continue;
-        }
-        let (exists, status) = polled?;
+        };
         if let Some(result) = status
             .last_run
             .filter(|result| job.metadata.uid.as_ref() == Some(&result.job_uid))

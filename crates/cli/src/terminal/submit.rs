@@ -19,7 +19,7 @@ use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::transcript;
 
 /// Consecutive failed polls, one per second, after which waiting stops.
-pub const MAX_POLL_ERRORS: u32 = 30;
+const MAX_POLL_ERRORS: u32 = 30;
 
 /// Flags of the commands that create an object.
 #[derive(Debug, Clone, clap::Args)]
@@ -158,6 +158,21 @@ pub fn deadline(timeout: SignedDuration) -> Option<Instant> {
         .filter(|_| !timeout.is_zero())
 }
 
+/// Counts consecutive failed polls, so that a restart of the API server does not end a wait.
+#[derive(Debug, Default)]
+pub struct PollErrors(u32);
+
+impl PollErrors {
+    /// Returns the result of a poll, or `None` for an error until too many polls in a row have failed.
+    pub fn tolerate<T, E>(&mut self, polled: Result<T, E>) -> Result<Option<T>, E> {
+        self.0 = if polled.is_err() { self.0 + 1 } else { 0 };
+        match polled {
+            Err(_) if self.0 <= MAX_POLL_ERRORS => Ok(None),
+            polled => polled.map(Some),
+        }
+    }
+}
+
 /// The error that [`wait`] returns when `--timeout` expires. The timeout does not cancel the operation in the cluster.
 #[derive(Debug)]
 pub struct TimedOut {
@@ -198,7 +213,7 @@ pub async fn wait_unless<K: Run>(
     let namespace = object.namespace();
     let api = scoped::<K>(connection, namespace.as_deref());
     let mut display = ProgressDisplay::new(title.clone(), verbose);
-    let mut errors = 0;
+    let mut errors = PollErrors::default();
     loop {
         transcript::update(|transcript| transcript.needs_quota = needs_quota(&object));
         if object.outcome().is_some() || gives_up(&object) {
@@ -210,21 +225,12 @@ pub async fn wait_unless<K: Run>(
         }
         display.show(message, object.progress())?;
         objects::changed(&api, &object, Duration::from_secs(1)).await;
-        match api.get_opt(&object.name_any()).await {
-            Ok(found) => {
-                let same = found.filter(|found| found.uid() == object.uid());
-                object = same.with_context(|| format!("{title} was deleted before it finished"))?;
-                errors = 0;
-            }
-            Err(_) if errors < MAX_POLL_ERRORS => errors += 1,
-            Err(error) => {
-                return Err(objects::failed(
-                    "get",
-                    &K::plural(&()),
-                    namespace.as_deref(),
-                    error,
-                ));
-            }
+        let polled = errors
+            .tolerate(api.get_opt(&object.name_any()).await)
+            .map_err(|error| objects::failed("get", &K::plural(&()), namespace.as_deref(), error))?;
+        if let Some(found) = polled {
+            let same = found.filter(|found| found.uid() == object.uid());
+            object = same.with_context(|| format!("{title} was deleted before it finished"))?;
         }
     }
 }

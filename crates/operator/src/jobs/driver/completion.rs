@@ -6,12 +6,9 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use futures::StreamExt;
-use holdfast_api::decode::Decoded;
 use holdfast_api::names;
-use holdfast_runtime::watch;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use kube::runtime::WatchStreamExt;
 use std::sync::Arc;
 
 /// The operations whose results the operator records when the container exits, before the Job is complete. Such a Job
@@ -55,14 +52,10 @@ fn has_failed(pod: &Pod) -> bool {
 /// Requeues a Snapshot or Restore when the container of its Job succeeds. Caches nothing and never returns.
 pub async fn watch_pods(ctx: Arc<Context>) {
     let selector = format!("{} in ({})", names::OP_LABEL, OPERATIONS.join(","));
-    let config = watch::config(ctx.settings.streaming_lists).labels(&selector);
-    let events = watch::stream::<Pod>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
-    let mut changes = events.applied_objects().boxed();
-    while let Some(change) = changes.next().await {
-        match change {
-            Ok(Decoded(Ok(pod))) if has_succeeded(&pod) => requeue(&ctx, &pod),
-            Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cannot watch mover pods; retrying"),
+    let mut changes = ctx.changes::<Pod>((), &selector);
+    while let Some(pod) = changes.next().await {
+        if has_succeeded(&pod) {
+            requeue(&ctx, &pod);
         }
     }
 }

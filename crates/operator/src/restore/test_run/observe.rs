@@ -8,15 +8,15 @@ use holdfast_runtime::read;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::ResourceExt as _;
-use kube::api::{Api, ListParams};
+use kube::api::ListParams;
 use kube::core::PartialObjectMeta;
-use kube::runtime::{WatchStreamExt as _, watcher};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// One run of a restore test.
 pub struct Run {
     pub job: Job,
+    /// The Job's newest pod. The Job replaces a pod that was evicted.
     pub pod: Option<Pod>,
     /// The newest warning event of each reason for the pod, or for the Job if it has no pod.
     pub warnings: Vec<String>,
@@ -24,20 +24,12 @@ pub struct Run {
 
 /// Requeues the Restore of a restore test whenever one of the test's Jobs changes. Never returns.
 pub async fn watch_test_jobs(ctx: Arc<Context>) {
-    let api = Api::<PartialObjectMeta<Job>>::all(ctx.client.clone());
-    let config =
-        holdfast_runtime::watch::config(ctx.settings.streaming_lists).labels(names::RESTORE_TEST_LABEL);
-    let mut changes = watcher(api, config).default_backoff().touched_objects().boxed();
-    while let Some(change) = changes.next().await {
-        match change {
-            Ok(job) => {
-                let test = job.labels().get(names::RESTORE_TEST_LABEL);
-                let key = test.map(|name| ObjectKey::new(job.namespace().unwrap_or_default(), name));
-                if let Some(key) = key.filter(|key| ctx.cache.restore(key).is_some()) {
-                    ctx.queues.restores.add(key);
-                }
-            }
-            Err(error) => tracing::warn!(%error, "cannot watch the Jobs of restore tests; retrying"),
+    let mut changes = ctx.changes::<PartialObjectMeta<Job>>((), names::RESTORE_TEST_LABEL);
+    while let Some(job) = changes.next().await {
+        let test = job.labels().get(names::RESTORE_TEST_LABEL);
+        let key = test.map(|name| ObjectKey::new(job.namespace().unwrap_or_default(), name));
+        if let Some(key) = key.filter(|key| ctx.cache.restore(key).is_some()) {
+            ctx.queues.restores.add(key);
         }
     }
 }
@@ -57,7 +49,7 @@ pub async fn run(ctx: &Context, job: Job, with_warnings: bool) -> Result<Run, Er
     let job_uid = job.uid().unwrap_or_default();
     let params = ListParams::default().labels(&format!("batch.kubernetes.io/controller-uid={job_uid}"));
     let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &params).await?;
-    let pod = pods.into_iter().min_by_key(|pod| pod.creation_timestamp());
+    let pod = pods.into_iter().max_by_key(|pod| pod.creation_timestamp());
     let mut events: Vec<Event> = Vec::new();
     if with_warnings {
         let uid = pod.as_ref().and_then(|pod| pod.uid()).unwrap_or(job_uid);
