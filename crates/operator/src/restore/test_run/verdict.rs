@@ -8,7 +8,7 @@ use holdfast_api::restore::{Resolution, RestorePhase};
 use holdfast_api::restore_test::{TestResult, TestStatus};
 use holdfast_core::reasons::{Reason, Severity};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::ContainerState;
+use k8s_openapi::api::core::v1::{ContainerState, PodCondition};
 use kube::ResourceExt as _;
 
 /// How long a run waits for something that can be slow, such as provisioning or an image pull.
@@ -69,16 +69,23 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
 }
 
 fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
+    // The exit code of an interrupted command says nothing about the backup, even if it is 0.
+    if disruption(run).is_some() {
+        let message = "The test's pod was evicted. Waiting for its replacement.";
+        return stopped(run).unwrap_or_else(|| Verdict::Waiting(message.into(), STARTUP_LIMIT));
+    }
     if let Some(cause) = restore_failure(facts) {
         return Verdict::Failed(cause);
     }
     let command = command_state(run).cloned().unwrap_or_default();
     if let Some(exit) = command.terminated {
         if exit.exit_code != 0 {
-            let reason = exit.reason.unwrap_or_default();
+            // The runtime reports `Error` unless it knows a cause, such as `OOMKilled`.
+            let cause = exit.reason.filter(|reason| reason != "Error");
             return Verdict::Failed(format!(
-                "The command exited with code {} ({reason}).",
-                exit.exit_code
+                "The command exited with code {}{}.",
+                exit.exit_code,
+                cause.map_or_else(String::new, |cause| format!(" ({cause})"))
             ));
         }
         return match bound_pvcs(facts) {
@@ -86,20 +93,8 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
             _ => Verdict::Passed,
         };
     }
-    let mut conditions = run
-        .job
-        .status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten());
-    if let Some(end) =
-        conditions.find(|c| matches!(c.type_.as_str(), "Failed" | "Complete") && c.status == "True")
-    {
-        let of_pod = run
-            .pod
-            .as_ref()
-            .and_then(|pod| pod.status.as_ref()?.message.clone());
-        let cause = of_pod.or(end.message.clone()).unwrap_or_default();
-        return Verdict::Failed(format!("The test's pod was stopped or deleted: {cause}"));
+    if let Some(failed) = stopped(run) {
+        return failed;
     }
     if command.running.is_some() {
         return Verdict::Running("The command is running.".into());
@@ -115,6 +110,33 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
             STARTUP_LIMIT,
         )
     })
+}
+
+/// The condition that Kubernetes sets on the run's pod when it evicts or preempts the pod.
+fn disruption(run: &Run) -> Option<&PodCondition> {
+    let conditions = run.pod.as_ref()?.status.as_ref()?.conditions.as_ref()?;
+    conditions
+        .iter()
+        .find(|c| c.type_ == "DisruptionTarget" && c.status == "True")
+}
+
+/// The failure of a run whose command has no result. `None` until the Job has ended.
+fn stopped(run: &Run) -> Option<Verdict> {
+    let conditions = run.job.status.as_ref()?.conditions.as_ref()?;
+    let end = conditions
+        .iter()
+        .find(|c| matches!(c.type_.as_str(), "Failed" | "Complete") && c.status == "True")?;
+    let of_pod = run
+        .pod
+        .as_ref()
+        .and_then(|pod| pod.status.as_ref()?.message.clone());
+    let cause = of_pod
+        .or_else(|| disruption(run)?.message.clone())
+        .or(end.message.clone())
+        .unwrap_or_default();
+    Some(Verdict::Failed(format!(
+        "The test's pod was stopped or deleted: {cause}"
+    )))
 }
 
 /// The state of the container that runs the command. A webhook may have added other containers to the pod.

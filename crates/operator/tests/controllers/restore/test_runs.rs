@@ -74,6 +74,25 @@ async fn successful_command_passes_only_on_a_populated_volume() {
 }
 
 #[tokio::test]
+async fn evicted_command_has_no_result_until_its_job_ends() {
+    for code in [0, 137] {
+        let fixture = run(json!({ "terminated": { "exitCode": code } }), Some("restored"));
+        fixture.server.edit(&restore_path(), |r| {
+            r["status"]["finishedPvcUids"] = json!(["copy"])
+        });
+        fixture.server.edit("/api/v1/namespaces/backup/pods/run", |pod| {
+            pod["status"]["conditions"] =
+                json!([{ "type": "DisruptionTarget", "status": "True", "message": "preempted" }])
+        });
+        assert!(settle(&fixture).await["lastRun"].is_null());
+        fixture.server.edit(&format!("{JOBS}/run"), |job| {
+            job["status"]["conditions"] = json!([{ "type": "Failed", "status": "True" }])
+        });
+        assert_fails(&fixture, "preempted").await;
+    }
+}
+
+#[tokio::test]
 async fn run_without_progress_fails_with_its_obstacle() {
     let no_image = run(
         json!({ "waiting": { "message": "no such image" } }),

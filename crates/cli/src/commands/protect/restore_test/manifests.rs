@@ -7,6 +7,7 @@ use holdfast_core::schedule::cron;
 use k8s_openapi::api::core::v1::{PodSpec, Volume};
 use serde_json::{Value, json};
 
+use super::pod::describe_command;
 use crate::client::restore_test::RestoreTest;
 use crate::commands::protect::manifests::populator;
 use crate::commands::protect::plan::PolicyPlan;
@@ -16,6 +17,8 @@ use crate::commands::protect::state::NamespaceState;
 const SCHEDULE: &str = "H 6 * * 0";
 /// The time limit of a run, including its restores. A run thus fails before `doctor` reports it as overdue.
 const DEADLINE_SECONDS: i64 = 23 * 3600;
+/// How often a run starts again after its pod was evicted. The test itself may cause the node pressure.
+const MAX_EVICTIONS: i32 = 2;
 /// How long a finished Job stays if the operator does not delete it.
 const TTL_SECONDS: i64 = 24 * 3600;
 /// The longest policy name that leaves room for the suffixes within a CronJob's 52 characters.
@@ -69,7 +72,11 @@ impl PlannedTest {
             "annotations": { "linkerd.io/inject": "disabled" },
         });
         let job = json!({
-            "backoffLimit": 0,
+            "backoffLimit": MAX_EVICTIONS,
+            "podFailurePolicy": { "rules": [
+                { "action": "Count", "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
+                { "action": "FailJob", "onExitCodes": { "operator": "NotIn", "values": [0] } },
+            ] },
             "activeDeadlineSeconds": DEADLINE_SECONDS,
             "ttlSecondsAfterFinished": TTL_SECONDS,
             "template": { "metadata": pod_metadata, "spec": pod },
@@ -91,6 +98,15 @@ impl PlannedTest {
             }),
             summary: summary(name, &schedule, pod),
         })
+    }
+}
+
+/// Describes a schedule that came from [`SCHEDULE`] in words, and returns any other as it is written.
+fn describe_schedule(cron: &str) -> String {
+    let minute = cron.strip_suffix(SCHEDULE.trim_start_matches('H'));
+    match minute.and_then(|minute| minute.parse::<u8>().ok()) {
+        Some(minute) => format!("Sundays at 06:{minute:02}"),
+        None => cron.to_owned(),
     }
 }
 
@@ -121,11 +137,13 @@ fn summary(name: &str, schedule: &str, pod: &PodSpec) -> String {
         }
     };
     format!(
-        "Restore test {name} runs the command in the image {} of container {}.\n  Schedule: {schedule}\n  Restored \
+        "Restore test {name} runs in the image {} of container {}.\n  Command: {}\n  Schedule: {}\n  Restored \
          volumes: {}\n  Empty volumes: {}\n  Network: denied, if the cluster enforces NetworkPolicies and no other one \
          allows the traffic\n",
         container.image.as_deref().unwrap_or_default(),
         container.name,
+        describe_command(container.command.as_deref().unwrap_or_default()),
+        describe_schedule(schedule),
         paths(|volume| volume.ephemeral.is_some()),
         paths(|volume| volume.empty_dir.is_some()),
     )

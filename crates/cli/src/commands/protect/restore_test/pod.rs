@@ -14,6 +14,7 @@ use kube::api::ObjectMeta;
 
 use super::subject::Subject;
 use crate::client::restore_test::RestoreTest;
+use crate::client::text::printable;
 
 /// The capabilities that the baseline Pod Security Standard allows a container to add.
 const BASELINE_CAPABILITIES: [&str; 13] = [
@@ -36,6 +37,18 @@ const BASELINE_CAPABILITIES: [&str; 13] = [
 pub fn shell_command(script: &str) -> Vec<String> {
     // The kubelet reduces `$$` to `$`.
     vec!["sh".into(), "-ec".into(), script.replace("$$", "$$$$")]
+}
+
+/// The first line of the script in a [`shell_command`].
+pub fn describe_command(command: &[String]) -> String {
+    let script = command
+        .last()
+        .map_or("", |script| script.trim())
+        .replace("$$$$", "$$");
+    match script.split_once('\n') {
+        Some((first, _)) => format!("{} …", printable(first)),
+        None => printable(&script),
+    }
 }
 
 /// The pod of the test named `test`. The copies keep the StorageClasses that they have in the `current` test.

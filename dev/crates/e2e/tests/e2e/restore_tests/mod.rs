@@ -3,8 +3,12 @@
 mod postgres;
 
 use crate::reader::Reader;
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::names;
 use holdfast_e2e::{Lab, Scenario, eventually, objects};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use kube::api::{EvictParams, ListParams};
 use serde_json::{Value, json};
 
 /// A namespace with a repository that enforces the restricted Pod Security Standard.
@@ -95,6 +99,36 @@ async fn command_runs_on_a_copy_with_config_maps_and_without_secrets() -> Result
     only_results_remain(scenario).await?;
     reader.follow("stop-protecting", "Stop the backups").await?;
     scenario.kubectl("wait --for=delete cronjob/wiki-restore-test netpol/wiki-restore-test kopiarestore/wiki-restore-test").await?;
+    reader.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn evicted_test_runs_again_on_a_new_copy() -> Result<()> {
+    let reader = with_repository("evicted").await?;
+    let scenario = &reader.scenario;
+    scenario.lab.create(wiki(scenario)).await?;
+    let protect = "kubectl holdfast protect deployment/wiki --schedule @yearly -n shop --test 'rm /volumes/data/blob; sleep 20'";
+    let evict = eventually("the test's command to run", || async {
+        let pods = scenario.lab.api::<Pod>(&scenario.namespace);
+        let running = ListParams::default()
+            .labels(names::RESTORE_TEST_LABEL)
+            .fields("status.phase=Running");
+        let pod = pods
+            .list(&running)
+            .await?
+            .items
+            .pop()
+            .context("no pod is running")?;
+        Ok(pods.evict(&pod.name_any(), &EvictParams::default()).await?)
+    });
+    let parts = [
+        "Command: rm /volumes",
+        "Sundays at 06:",
+        "wiki-restore-test passed in",
+    ];
+    tokio::try_join!(expect(&reader, protect, &parts), evict)?;
+    only_results_remain(scenario).await?;
     reader.scenario.end().await
 }
 
