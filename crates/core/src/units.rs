@@ -1,4 +1,11 @@
-//! Formats sizes, durations and snapshot IDs for messages and tables.
+//! Formats counts, sizes, durations and snapshot IDs for messages and tables.
+
+/// A number followed by a noun with a regular plural: `1 file`, `2 files`.
+#[must_use]
+pub fn count<N: std::fmt::Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
+    let suffix = if number == N::from(1) { "" } else { "s" };
+    format!("{number} {noun}{suffix}")
+}
 
 /// A size in binary units, rounded down to one decimal: `512 B`, `1.4 GiB`. Negative sizes count as 0.
 #[must_use]

@@ -51,7 +51,7 @@ pub struct Running {
     pub namespace: Option<String>,
     /// `snapshot/NAME` or `restore/NAME`.
     pub object: String,
-    /// The PVC that is read or written.
+    /// The PVC that is read or written; `None` for the temporary copy of a restore test.
     pub pvc: Option<String>,
     pub started: Option<Timestamp>,
     /// The bytes processed; `None` until the mover's first report.
@@ -67,7 +67,11 @@ impl Running {
         });
         let restores = restores.iter().filter_map(|restore| {
             let status = restore.status.as_ref()?;
-            let pvc = status.target.as_ref().and_then(|target| target.pvc_ref.as_ref());
+            let pvc = status
+                .target
+                .as_ref()
+                .and_then(|target| target.pvc_ref.as_ref())
+                .filter(|_| !restore.is_test());
             let started = status.timing.as_ref().and_then(|timing| timing.start_time);
             let copies_data = restore.spec.target.browse.is_none() && !restore.spec.dry_run;
             (copies_data && status.phase? == RestorePhase::Restoring)

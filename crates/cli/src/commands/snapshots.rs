@@ -31,9 +31,9 @@ fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<
         .count();
     (count > 0).then(|| {
         format!(
-            "The recycle bin has {count} deleted backup{}. To list and undelete backups, start with: kubectl holdfast \
+            "The recycle bin has {}. To list and undelete backups, start with: kubectl holdfast \
              deletions {}",
-            if count == 1 { "" } else { "s" },
+            holdfast_core::units::count(count, "deleted backup"),
             namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
         )
     })

@@ -1,5 +1,7 @@
 //! Formats the findings that `status` and `doctor` print.
 
+use holdfast_core::units;
+
 use crate::client::diagnosis::{Finding, Severity};
 use crate::client::text::printable;
 use crate::terminal::style::Style;
@@ -33,7 +35,7 @@ pub fn count(findings: &[Finding]) -> String {
             .iter()
             .filter(|finding| finding.severity == severity)
             .count();
-        format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+        units::count(number, noun)
     });
     parts.join(", ")
 }

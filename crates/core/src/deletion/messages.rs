@@ -110,17 +110,16 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
 
 fn hold_cause(repository: &RepositoryPlan) -> String {
     let threshold = repository.threshold.unwrap_or_default();
+    let pending = match repository.count {
+        1 => format!("1 deletion is pending on {}", repository.key),
+        count => format!("{count} deletions are pending on {}", repository.key),
+    };
     if repository.is_at_threshold() {
-        format!(
-            "{} deletions are pending on {}, the threshold is {threshold}",
-            repository.count, repository.key
-        )
+        format!("{pending}, the threshold is {threshold}")
     } else {
         format!(
-            "{} deletions are pending on {}, below the threshold of {threshold}, but they are part of \
-             a mass deletion that is already held; the hold remains when the count drops or a \
-             repository object is deleted",
-            repository.count, repository.key
+            "{pending}, below the threshold of {threshold}, but part of a mass deletion that is already held; the \
+             hold remains when the count drops or a repository object is deleted"
         )
     }
 }

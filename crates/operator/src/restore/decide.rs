@@ -526,21 +526,24 @@ pub(super) fn done_message(facts: &RestoreFacts) -> String {
         .map(|n| n.owners + n.modes + n.times + n.xattrs + n.special_files);
     let caveat = match count {
         Some(0) => String::new(),
-        Some(count)
+        Some(count) => {
+            let subject = match count {
+                1 => "1 file attribute or special file was".to_owned(),
+                _ => format!("{count} file attributes or special files were"),
+            };
             if facts
                 .view
                 .spec
                 .options
                 .as_ref()
-                .is_some_and(|o| o.skip_existing == Some(true)) =>
-        {
-            format!(
-                " At least {count} file attributes or special files were not restored (see \
-             status.notRestored); skipExisting prevents a full check."
-            )
-        }
-        Some(count) => {
-            format!(" {count} file attributes or special files were not restored; see status.notRestored.")
+                .is_some_and(|o| o.skip_existing == Some(true))
+            {
+                format!(
+                    " At least {subject} not restored (see status.notRestored); skipExisting prevents a full check."
+                )
+            } else {
+                format!(" {subject} not restored; see status.notRestored.")
+            }
         }
         None => " Owners, modes and times were not verified. Unless skipExisting is set, see the Job's \
          log."
@@ -548,8 +551,7 @@ pub(super) fn done_message(facts: &RestoreFacts) -> String {
     };
     let restored = match progress.files_restored {
         _ if facts.targets_block_volume() => "the block volume".to_owned(),
-        1 => "1 file".to_owned(),
-        count => format!("{count} files"),
+        count => holdfast_core::units::count(count, "file"),
     };
     let larger = status.resolved.and_then(|resolved| resolved.larger_snapshot_time);
     let shrank = larger.map_or_else(String::new, |time| {

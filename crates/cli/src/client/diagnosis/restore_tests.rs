@@ -70,7 +70,7 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
     let pvc = test.copies().into_keys().find_map(word).unwrap_or("PVC");
     let object = kubectl_argument("SnapshotPolicy", names::GROUP, policy, Some(&namespace));
     let finding = |severity, reason: Reason, text: &str| Finding {
-        source: Some(format!("cronjob/{name} -n {namespace}")),
+        source: Some(format!("cronjob/{name}")),
         ..Finding::new(severity, &object, reason, &format!("Restore test {name} {text}"))
     };
     let protect = format!("kubectl holdfast protect {pvc} --name {policy} -n {namespace}");

@@ -270,9 +270,8 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         eprintln!("warning: skipped {} devices, sockets or pipes", summary.skipped);
     }
     Ok(format!(
-        "Downloaded {} {} ({}) from the backup of {:.0} to {shown}.\n",
-        summary.files,
-        if summary.files == 1 { "file" } else { "files" },
+        "Downloaded {} ({}) from the backup of {:.0} to {shown}.\n",
+        holdfast_core::units::count(summary.files, "file"),
         bytes(summary.bytes),
         backup.started
     ))

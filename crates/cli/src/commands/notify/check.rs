@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_api::names;
+use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -74,10 +74,21 @@ impl Check {
                 "The namespace's objects are too many or too large to check. Delete those that are not needed.",
             );
         }
-        for finding in checks::all(&inventory, &connection.namespace, Timestamp::now()) {
-            self.add(finding.namespace().map(str::to_owned), &finding);
-        }
+        self.add_all(&checks::all(&inventory, &connection.namespace, Timestamp::now()));
         Ok(())
+    }
+
+    /// Records the errors among the findings. A repository's hold stands for the held Snapshots in its namespace.
+    pub fn add_all(&mut self, findings: &[Finding]) {
+        let holds = findings
+            .iter()
+            .filter(|finding| finding.reason == conditions::MASS_DELETION_HELD);
+        let held = BTreeSet::from_iter(holds.map(Finding::namespace));
+        for finding in findings {
+            if finding.reason != conditions::DELETION_HELD || !held.contains(&finding.namespace()) {
+                self.add(finding.namespace().map(str::to_owned), finding);
+            }
+        }
     }
 
     /// Records a finding if it is an error in a namespace that was read completely.

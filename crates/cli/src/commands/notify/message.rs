@@ -1,5 +1,6 @@
 //! Decides whether a notification is due, and writes its text.
 
+use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 
 use super::changes::{Changes, round_robin};
@@ -13,7 +14,9 @@ const REMINDER: SignedDuration = SignedDuration::from_hours(24);
 
 /// The message to send, if one is due. `state` already includes the changes.
 pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) -> Option<String> {
-    let total = count(state.errors.len().max(check.errors.len()));
+    // The state lacks the errors that are unconfirmed or exceed its size.
+    let unrecorded = check.errors.len().saturating_sub(state.errors.len());
+    let total = count(state.errors.len() + unrecorded);
     let mut text = match state.sent_at {
         None => format!("Holdfast notifications are set up. The backups have {total}.\n"),
         Some(at) if changes.is_empty() && (state.errors.is_empty() || now.duration_since(at) < REMINDER) => {
@@ -26,6 +29,7 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
     let ongoing = round_robin(state.errors.difference(&changes.new)).map(|key| ("ONGOING", key));
     text += &list(
         &Vec::from_iter(new.chain(resolved).chain(ongoing)),
+        unrecorded,
         changes,
         check,
     );
@@ -36,7 +40,7 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
 }
 
 /// Lists as many labelled errors as fit, and uses the remaining space for the messages of the new ones.
-fn list(entries: &[(&str, &ErrorKey)], changes: &Changes, check: &Check) -> String {
+fn list(entries: &[(&str, &ErrorKey)], unrecorded: usize, changes: &Changes, check: &Check) -> String {
     let mut room = MAX_LIST_BYTES;
     let mut fits = |line: &String| room.checked_sub(line.len()).map(|rest| room = rest).is_some();
     let titles = entries.iter().map(|(label, key)| match &key.namespace {
@@ -52,8 +56,9 @@ fn list(entries: &[(&str, &ErrorKey)], changes: &Changes, check: &Check) -> Stri
                 .filter(&mut fits),
         );
     }
-    if lines.len() < entries.len() {
-        lines.push(format!("{} more are not shown.\n", entries.len() - lines.len()));
+    let omitted = entries.len() - lines.len() + unrecorded;
+    if omitted > 0 {
+        lines.push(format!("Not shown: {}.\n", count(omitted)));
     }
     lines.concat()
 }
@@ -62,7 +67,6 @@ fn list(entries: &[(&str, &ErrorKey)], changes: &Changes, check: &Check) -> Stri
 pub fn count(errors: usize) -> String {
     match errors {
         0 => "no errors".to_owned(),
-        1 => "1 error".to_owned(),
-        _ => format!("{errors} errors"),
+        _ => units::count(errors, "error"),
     }
 }

@@ -31,9 +31,7 @@ fn after_backups(results: &[bool]) -> Check {
 
 fn check_of(inventory: &Inventory) -> Check {
     let mut check = Check::default();
-    for finding in checks::all(inventory, "ops", now()) {
-        check.add(finding.namespace().map(str::to_owned), &finding);
-    }
+    check.add_all(&checks::all(inventory, "ops", now()));
     check
 }
 
@@ -98,6 +96,25 @@ fn held_deletions_and_failed_verifications_are_sent() {
         let text = message_at(0, &mut State::default(), &check_of(&inventory)).unwrap();
         assert!(text.contains(&format!("NEW [shop] {expected}")), "{text}");
     }
+}
+
+#[test]
+fn held_deletion_is_listed_once() {
+    let mut inventory = Inventory::default();
+    for (kind, type_) in [("Snapshot", "DeletionHeld"), ("Repository", "MassDeletionHeld")] {
+        let conditions = [condition(type_, "True", "ThresholdExceeded", "")];
+        inventory.insert(kind, "x", 1, json!({}), json!({ "conditions": conditions }));
+        let text = message_at(0, &mut State::default(), &check_of(&inventory)).unwrap();
+        assert_eq!(text.matches("DeletionHeld").count(), 1, "{text}");
+    }
+}
+
+#[test]
+fn message_accounts_for_an_unconfirmed_error() {
+    let state = State::default();
+    let changes = Changes::between(&state.errors, &after_backups(&[true]));
+    let text = message::compose(&state, &changes, &after_backups(&[false]), now()).unwrap();
+    assert!(text.contains("have 1 error.\nNot shown: 1 error."), "{text}");
 }
 
 #[test]

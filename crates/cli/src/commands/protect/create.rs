@@ -81,7 +81,7 @@ pub fn plan(
         policy: PlannedObject::new("SnapshotPolicy", &state.namespace, name, spec)?,
         schedule: Some(schedule),
         requests_root,
-        pruning_warning: adoption_warning(state, &pvc_names),
+        pruning_warning: adoption_warning(state, args, &pvc_names),
         pvcs: pvc_names,
     })
 }
@@ -110,12 +110,18 @@ fn consistency_notes(method: CopyMethod, volumes: usize) -> String {
     notes
 }
 
-fn adoption_warning(state: &NamespaceState, pvcs: &[String]) -> Option<String> {
+fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) -> Option<String> {
     let earlier = state.earlier_backups(pvcs);
+    // With `--yes`, the user gets no chance to follow this advice.
+    let advice = if args.yes {
+        ""
+    } else {
+        " If you are recovering from a disaster, restore first."
+    };
     (earlier > 0).then(|| {
         format!(
             "PVC {} has backups that belong to no policy ({earlier}). The new policy may take them over and prune \
-             them, and its first backup becomes the newest. If you are recovering from a disaster, restore first.",
+             them, and its first backup becomes the newest.{advice}",
             pvcs.join(", ")
         )
     })

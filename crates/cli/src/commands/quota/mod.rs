@@ -77,13 +77,5 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 }
 
-/// `1 quota record`, `2 quota records`.
-fn artifacts(count: usize) -> String {
-    match count {
-        1 => "1 quota record".to_owned(),
-        count => format!("{count} quota records"),
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@ use anyhow::{Result, anyhow};
 use holdfast_api::diff::merge_patch;
 use holdfast_api::ledger::{Artifact, ArtifactStatus};
 use holdfast_api::names;
+use holdfast_core::units;
 use holdfast_quota_core::convert;
 use holdfast_quota_core::transitions::{WriteOff, write_off};
 use holdfast_quota_core::{Change, Ledger, Record, State};
@@ -18,7 +19,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 use super::permissions::{self, Permission};
-use super::{artifacts, render, report};
+use super::{render, report};
 use crate::client::MANAGER;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::failure::{Code, failure};
@@ -266,7 +267,7 @@ pub fn prompt_text(records: &[Record]) -> String {
     };
     format!(
         "{}, {}{unknown}, will no longer count against the quota of {}. The data is not deleted.",
-        artifacts(records.len()),
+        units::count(records.len(), "quota record"),
         bytes(known),
         namespaces.into_iter().collect::<Vec<_>>().join(", ")
     )
@@ -329,7 +330,7 @@ fn after(output: &JsonOutput, style: Style) -> String {
         text.push_str(&format!(
             "{} {}, {}. No data was deleted.\n",
             style.good("Written off:"),
-            artifacts(output.written_off.len()),
+            units::count(output.written_off.len(), "quota record"),
             bytes(output.bytes)
         ));
     }

@@ -318,8 +318,15 @@ fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Fa
         status.phase = Some(SnapshotPhase::Pending);
         status.job = None;
         let user = retry.user.as_ref().and_then(|user| user.uid);
+        // The mover advises users to set the user, which this retry does for them.
+        let changes_user = user.is_some() && super::pod::security::retry_user(view).is_none();
+        let cause = if changes_user {
+            "The Job's user lacks access to some files"
+        } else {
+            message.trim_end_matches('.')
+        };
         let message = format!(
-            "{message} The backup will be retried{} after {}.",
+            "{cause}. The backup will be retried{} after {}.",
             user.map_or_else(String::new, |uid| format!(" as user {uid}")),
             retry.next_attempt_at
         );

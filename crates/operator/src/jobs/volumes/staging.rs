@@ -236,7 +236,11 @@ async fn ensure(
     let cause = match find(&api, &name).await? {
         Some(old) if !is_owned(&old, owner) => "an unrelated object has that name. Delete it.".to_owned(),
         Some(old) if old.metadata.deletion_timestamp.is_some() => {
-            "the copy from an earlier attempt is still being deleted.".to_owned()
+            let message = format!(
+                "Waiting for the deletion of {} {name}, which an earlier attempt created.",
+                resource.kind
+            );
+            return Err(blocked(Reason::WaitingForVolume, message));
         }
         Some(old) => return Ok(old),
         None => {

@@ -109,8 +109,9 @@ fn usable_repository(
     access::check_namespace(&ctx.cache, &repository, &key.namespace)?;
     if !access::is_initialized(&repository) || repository.spec.suspend {
         let message = format!(
-            "Cannot verify backups: {} is suspended or not connected.",
-            repository.key
+            "Cannot verify backups: {} is suspended or not connected. For the cause and its fix, run `kubectl holdfast \
+             doctor -n {}`.",
+            repository.key, key.namespace
         );
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
