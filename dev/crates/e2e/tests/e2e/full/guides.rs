@@ -72,6 +72,8 @@ async fn replication_continues_after_a_password_change_and_kopia_restores_the_co
     reader.scenario.lab.create(replication).await?;
     replicate(&reader, "lastReplicated", |time| !time.is_empty()).await?;
 
+    // The pod of the browse session keeps the old password in the kubelet's cache.
+    reader.run("kubectl holdfast ls wiki -n shop").await?;
     reader.follow("change-password", "Kopia").await?;
     reader.follow("change-password", "Replace the Secret").await?;
     replicate(&reader, "conditions", |text| {
