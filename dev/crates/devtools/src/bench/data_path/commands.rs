@@ -73,7 +73,9 @@ impl<'a> Cluster<'a> {
             terminal: &self.terminal,
             namespace,
         };
-        application.run(&format!("{init} --engine {engine}")).await?;
+        let init = format!("{init} --engine {engine}");
+        // A new Service refuses connections until kube-proxy has added its endpoints.
+        eventually("the repository to connect", || application.run(&init)).await?;
         application
             .run(&format!("kubectl rollout status deployment/{APP}"))
             .await?;
