@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions as c, names};
 use holdfast_core::reasons::{self, Reason};
+use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -267,10 +268,10 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
     let findings = sources.into_iter().map(|((namespace, _, path), found)| {
         let object = kubectl_argument("Snapshot", names::GROUP, &found[0].name_any(), namespace.as_deref());
         let message = format!(
-            "No policy manages {} restore points of {}, so retention never prunes them and they count against any \
+            "No policy manages {} of {}. Retention never prunes such backups, and they count against any \
              quota. A policy with the same identity adopts them, unless a user chose to retain them. If their \
              schedule was just deleted, do nothing: their policy adopts them again within a few minutes.",
-            found.len(),
+            units::count(found.len(), "restore point"),
             path.unwrap_or("an unknown path"),
         );
         let namespace = namespace.unwrap_or_default();

@@ -16,6 +16,7 @@ use holdfast_api::backend::{Backend, BackendSecret, Storage};
 use holdfast_api::repository::{Engine, RepositorySpec};
 use holdfast_api::{Repository, conditions, names};
 use holdfast_core::reasons::Reason;
+use holdfast_core::units;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
@@ -473,7 +474,8 @@ fn failure(repository: &Repository) -> String {
         let secret = &repository.spec.encryption.password_secret_ref.name;
         return format!(
             "{at} holds a repository that the password in Secret {secret} does not open. To use its backups, run init \
-             again with --existing --password-file FILE. For a new repository, choose another URL."
+             again with --existing --password-file FILE, where FILE has that repository's password. For a new \
+             repository, choose another URL."
         );
     }
     if reason == Some(Reason::RepositoryNotInitialized) && !has_connected(repository) {
@@ -509,11 +511,13 @@ fn summary(repository: &Repository, missing: &[MissingPvc]) -> String {
             "To back up a PVC, or the PVCs of a workload:\n    kubectl holdfast protect PVC -n {namespace}\n    kubectl holdfast protect deployment/NAME -n {namespace}"
         ),
         count if !missing.is_empty() => format!(
-            "The repository has {count} backups. {} To restore every missing PVC:\n    kubectl holdfast restore --all -n {namespace}",
+            "The repository has {}. {} To restore every missing PVC:\n    kubectl holdfast restore --all -n {namespace}",
+            units::count(count, "backup"),
             recovery::missing::describe(missing)
         ),
         count => format!(
-            "The repository has {count} backups. To list them:\n    kubectl holdfast snapshots -n {namespace}"
+            "The repository has {}. To list the backups:\n    kubectl holdfast snapshots -n {namespace}",
+            units::count(count, "backup")
         ),
     };
     let password = &repository.spec.encryption.password_secret_ref;

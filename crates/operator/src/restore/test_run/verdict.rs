@@ -71,7 +71,7 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
 fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
     // The exit code of an interrupted command says nothing about the backup, even if it is 0.
     if disruption(run).is_some() {
-        let message = "The test's pod was evicted. Waiting for its replacement.";
+        let message = "The test's pod was evicted.";
         return stopped(run).unwrap_or_else(|| Verdict::Waiting(message.into(), STARTUP_LIMIT));
     }
     if let Some(cause) = restore_failure(facts) {
@@ -130,13 +130,16 @@ fn stopped(run: &Run) -> Option<Verdict> {
         .pod
         .as_ref()
         .and_then(|pod| pod.status.as_ref()?.message.clone());
-    let cause = of_pod
+    let cause = match end.reason.as_deref() {
+        Some("BackoffLimitExceeded") => "was evicted or rejected by its node too often",
+        Some("DeadlineExceeded") => "exceeded the activeDeadlineSeconds of its Job",
+        _ => "was stopped or deleted before the command finished",
+    };
+    let details = of_pod
         .or_else(|| disruption(run)?.message.clone())
-        .or(end.message.clone())
         .unwrap_or_default();
-    Some(Verdict::Failed(format!(
-        "The test's pod was stopped or deleted: {cause}"
-    )))
+    let message = format!("The test's pod {cause}. {details}");
+    Some(Verdict::Failed(message.trim_end().to_owned()))
 }
 
 /// The state of the container that runs the command. A webhook may have added other containers to the pod.

@@ -86,9 +86,10 @@ async fn evicted_command_has_no_result_until_its_job_ends() {
         });
         assert!(settle(&fixture).await["lastRun"].is_null());
         fixture.server.edit(&format!("{JOBS}/run"), |job| {
-            job["status"]["conditions"] = json!([{ "type": "Failed", "status": "True" }])
+            job["status"]["conditions"] =
+                json!([{ "type": "Failed", "status": "True", "reason": "BackoffLimitExceeded" }])
         });
-        assert_fails(&fixture, "preempted").await;
+        assert_fails(&fixture, "too often. preempted").await;
     }
 }
 
