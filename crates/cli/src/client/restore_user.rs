@@ -2,9 +2,12 @@
 
 use anyhow::{Context as _, Result};
 use holdfast_api::names;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::MANAGER;
+use super::connect::Connection;
 
 /// The fields of a security context that select a user or need the namespace's consent.
 const USER_FIELDS: [&str; 6] = [
@@ -78,6 +81,15 @@ impl RestoreUser {
             None => self.privileged.then(|| "--privileged".to_owned()),
         }
     }
+}
+
+/// Whether the connection's namespace allows Jobs to run as root. Returns false if the Namespace cannot be read.
+pub async fn allows_root(connection: &Connection) -> bool {
+    let api = Api::<Namespace>::all(connection.client.clone());
+    api.get(&connection.namespace).await.is_ok_and(|namespace| {
+        let value = namespace.annotations().get(names::PRIVILEGED_MOVERS);
+        value.is_some_and(|value| value == "true")
+    })
 }
 
 /// Returns the `kubectl` command that allows backup and restore Jobs in `namespace` to run as root.

@@ -10,6 +10,7 @@ use super::Console;
 use super::http::Params;
 use super::render::Page;
 use crate::client::objects;
+use crate::client::restore_user::allows_root;
 use crate::commands::restore::all::plan::{Action, RecoveryPlan};
 use crate::terminal::scan;
 use crate::terminal::transcript::{SharedTranscript, recording};
@@ -30,12 +31,13 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
     let pvcs = objects::list(&connection, Some(namespace), None).await?;
     let restores = objects::list(&connection, Some(namespace), None).await?;
     let plan = RecoveryPlan::new(&snapshots, None, &pvcs, &restores);
+    let remarks = plan.remarks(namespace, allows_root(&connection).await);
     Ok(Page::new(
         "recovery.html",
         json!({
             "steps": Vec::from_iter(plan.steps.iter().map(|step| step.row(None))),
             "count": plan.steps.iter().filter(|step| step.action == Action::Restore).count(),
-            "remarks": plan.remarks(namespace), "left_out": plan.left_out(namespace),
+            "remarks": remarks, "left_out": plan.left_out(namespace),
             "warnings": transcript.take().warnings,
         }),
     ))

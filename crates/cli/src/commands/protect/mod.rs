@@ -215,7 +215,7 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
         flags.say(&format!(
             "The policy and the schedule exist, but the backup has not succeeded. {}",
             remedy.as_deref().unwrap_or(
-                "To try again, run `protect` for the PVC or workload, with other flags if necessary."
+                "To change their settings or to repeat a failed backup, run `protect` for the PVC or workload."
             )
         ))?;
     } else if let Some(warning) = state.and_then(|state| root::restore_warning(&state, policies)) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::{Snapshot, names};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::inventory::Inventory;
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
+use crate::client::restore_user::allows_root;
 use crate::client::snapshots;
 
 /// The objects that `protect` reads to choose a policy's settings.
@@ -48,20 +49,13 @@ impl NamespaceState {
             Err(error) if RequestInfo::forbidden(&error) => None,
             Err(error) => return Err(objects::failed("list", &resource.plural, None, error)),
         };
-        let own = Api::<Namespace>::all(connection.client.clone())
-            .get(namespace)
-            .await;
         let applications = format!("!{},!{}", names::OP_LABEL, names::RESTORE_TEST_LABEL);
         Ok(Self {
             namespace: namespace.to_owned(),
             inventory,
             pods: objects::list(connection, Some(namespace), Some(&applications)).await?,
             classes,
-            allows_root: own.is_ok_and(|own| {
-                own.annotations()
-                    .get(names::PRIVILEGED_MOVERS)
-                    .is_some_and(|v| v == "true")
-            }),
+            allows_root: allows_root(connection).await,
         })
     }
 

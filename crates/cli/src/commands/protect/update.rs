@@ -38,7 +38,7 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
     changed.extend(schedule.iter().any(PlannedObject::changes).then_some("schedule"));
     Ok(PolicyPlan {
         summary: if changed.is_empty() {
-            format!("Policy {name} is unchanged.")
+            format!("The backup settings of policy {name} are unchanged.")
         } else {
             format!("Policy {name} of PVC {} gets new settings: {}.", pvcs.join(", "), changed.join(", "))
         },

@@ -18,6 +18,7 @@ use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::client::recovery::{self, Choice};
+use crate::client::restore_user::allows_root;
 use crate::client::runs::{self, Run as _};
 use crate::client::source::Source;
 use crate::terminal::{output, prompt, restore_check, scan, submit, transcript};
@@ -34,7 +35,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let pvcs = objects::list(connection, Some(namespace), None).await?;
     let restores = objects::list(connection, Some(namespace), None).await?;
     let mut plan = RecoveryPlan::new(&snapshots, args.backup.at, &pvcs, &restores);
-    flags.say(&plan.describe(namespace, args.storage_class.as_deref()))?;
+    let allows_root = allows_root(connection).await;
+    flags.say(&plan.describe(namespace, allows_root, args.storage_class.as_deref()))?;
     if flags.dry_run.is_some() {
         let mut manifests = Vec::new();
         for step in plan.steps.iter().filter(|step| step.action == Action::Restore) {

@@ -96,20 +96,20 @@ impl<'a> RecoveryPlan<'a> {
     }
 
     /// A table of the steps, and the remarks on them. `class` replaces the recorded StorageClasses.
-    pub fn describe(&self, namespace: &str, class: Option<&str>) -> String {
+    pub fn describe(&self, namespace: &str, allows_root: bool, class: Option<&str>) -> String {
         let rows = self.steps.iter().map(|step| step.row(class));
-        table(COLUMNS.map(|heading| (heading, true)), rows) + &self.remarks(namespace)
+        table(COLUMNS.map(|heading| (heading, true)), rows) + &self.remarks(namespace, allows_root)
     }
 
     /// What the user should know about the steps before confirming, one remark per line.
-    pub fn remarks(&self, namespace: &str) -> String {
+    pub fn remarks(&self, namespace: &str, allows_root: bool) -> String {
         let mut text = String::new();
         for step in self.candidates() {
             for remark in step.choice.remarks() {
                 text.push_str(&format!("{}: {}\n", step.choice.pvc, printable(&remark)));
             }
         }
-        if self.candidates().next().is_some() {
+        if !allows_root && self.candidates().next().is_some() {
             text.push_str(&format!(
                 "Unless the namespace allows root Jobs, all files of a PVC get one owner. To allow them, first run \
                  `{}`.\n",
@@ -213,7 +213,9 @@ mod tests {
                 Action::Restore
             ]
         );
-        let text = plan.describe("a", None);
+        let text = plan.describe("a", false, None);
+        assert!(text.contains(&allow_root_command("a")), "{text}");
+        assert!(!plan.remarks("a", true).contains("root"));
         assert!(
             text.contains("snapshot/emptied-1 of") && text.contains("Not restored: later."),
             "{text}"
