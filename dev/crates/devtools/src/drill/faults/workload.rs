@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Read as _;
+use std::os::unix::fs::chown;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,6 +25,8 @@ pub const HELD: &str = "held";
 pub const REPOSITORIES: [&str; 3] = [ACTIVE[0], ACTIVE[1], HELD];
 /// The name of the source PVC, the Secret and the ResourceQuota.
 pub const APP: &str = "app";
+/// The owner of the source file. The namespace admits no root pods, so Holdfast would refuse to restore a file of root.
+const APP_USER: u32 = 1000;
 /// The deletion threshold, and the number of backups per round.
 pub const WAVE: usize = 2;
 
@@ -187,7 +190,9 @@ impl<'a> Workload<'a> {
     fn start_backups(&mut self, repositories: &[&'static str]) -> Result<Vec<String>> {
         let mut content = vec![0; 1 << 20];
         File::open("/dev/urandom")?.read_exact(&mut content)?;
-        fs::write(self.volume(APP)?.join("file"), &content)?;
+        let file = self.volume(APP)?.join("file");
+        fs::write(&file, &content)?;
+        chown(&file, Some(APP_USER), Some(APP_USER))?;
         let mut snapshots = Vec::new();
         for &repository in repositories {
             self.created += 1;
@@ -303,7 +308,6 @@ fn manifests(env: &Environment<'_>, namespace: &str) -> Result<Vec<Value>> {
     for name in REPOSITORIES {
         env.storage.bucket(name)?;
         let mut repository = objects::repository(namespace, name, "", APP, None);
-        // The chart sets the recovery window, because the earlier release has no such field.
         repository["spec"]["deletionProtection"] = json!({ "threshold": WAVE });
         repository["spec"]["engine"] = json!(if name == KOPIA { "Kopia" } else { "Restic" });
         repository["spec"]["backend"] = json!({ "s3": {
