@@ -171,7 +171,9 @@ pub fn assess(
     let flooded = lost(Class::Flood);
     let mut last = unreplaced_holds(entries, kept);
     last.extend(last_snapshots(entries, kept));
-    let holds_last = !last.is_empty() && is_backed_up();
+    // A policy is needed only for the hold to begin. Otherwise, deleting the policy would replace the approval.
+    let was_held = entries.iter().any(|entry| entry.hold == Some(Hold::LastSnapshot));
+    let holds_last = !last.is_empty() && (was_held || is_backed_up());
     for (index, entry) in entries.iter_mut().enumerate() {
         let day = entry.backup.day();
         let exceeded = match entry.class {

@@ -712,6 +712,19 @@ async fn acknowledged_deletion_that_was_never_held_enters_the_bin() {
 }
 
 #[tokio::test]
+async fn deleting_the_policy_does_not_release_the_last_snapshot() {
+    let mut bin = Bin::new(1, 10).await;
+    bin.delete(&["s0"]).await;
+    bin.fixture.server.remove(&policy_path());
+    bin.pass(80).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    assert_eq!(bin.holds(), ["LastSnapshot"]);
+    bin.approve().await;
+    bin.pass(2).await;
+    assert_eq!(bin.destroyed, ["s0"]);
+}
+
+#[tokio::test]
 async fn backups_of_an_emptied_volume_do_not_release_the_last_snapshot() {
     let mut bin = Bin::new(1, 10).await;
     bin.set_size("s0", 1_000);

@@ -108,6 +108,18 @@ fn last_complete_snapshot_is_held_while_the_source_is_backed_up() {
 }
 
 #[test]
+fn last_snapshot_stays_held_without_its_policy_until_it_is_approved() {
+    let mut entries = [entry(0, Class::Unusual, 0)];
+    for backed_up in [true, false] {
+        recycle_bin::assess(&mut entries, &[], RULES, false, || backed_up);
+        assert_eq!(entries[0].hold, Some(Hold::LastSnapshot));
+    }
+    entries[0].approved = true;
+    recycle_bin::assess(&mut entries, &[], RULES, false, || false);
+    assert_eq!(entries[0].hold, None);
+}
+
+#[test]
 fn acknowledgement_covers_only_holds_that_began_before_it_was_seen() {
     for (effective, seen, covered) in [(100, 101, true), (99, 101, false), (9_999, 100, false)] {
         let acknowledgement = RecordedAcknowledgement {
