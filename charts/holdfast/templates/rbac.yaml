@@ -30,14 +30,13 @@ rules:
   - apiGroups: [kopiur.home-operations.com]
     resources: [deletedsnapshots]
     verbs: [get, list, watch, create, patch, delete]
-  # The operator writes only the status of these kinds.
   - apiGroups: [kopiur.home-operations.com]
     resources: [restores, repositoryreplications]
     verbs: [get, list, watch]
-  # Delete the Restore of a browse session that has ended.
+  # Record a Restore's UID in an annotation, and delete the Restore of a browse session that has ended.
   - apiGroups: [kopiur.home-operations.com]
     resources: [restores]
-    verbs: [delete]
+    verbs: [patch, delete]
   # The operator manages a Maintenance for each repository that has none.
   - apiGroups: [kopiur.home-operations.com]
     resources: [maintenances]

@@ -26,6 +26,7 @@ pub mod maintenance;
 pub mod manifest;
 pub mod mover;
 pub mod names;
+pub mod one_time;
 pub mod policy;
 pub mod reference;
 pub mod replication;

@@ -167,6 +167,9 @@ pub const RUN_REQUESTED: &str = "kopiur.home-operations.com/run-requested";
 /// Annotation on a Maintenance: mode of the requested run, `quick` or `full` (default). On a maintenance or
 /// verification Job: its mode.
 pub const RUN_MODE: &str = "kopiur.home-operations.com/run-mode";
+/// Annotation on a manual Snapshot, or a Restore that is no volume populator: the object's own UID, recorded before it
+/// first acts. An object with another UID is a copy, and does not run.
+pub const STARTED_UID: &str = "kopiur.home-operations.com/started-uid";
 /// Annotation on a PVC: UID of the Restore that created it.
 pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";
 /// Annotation on a PVC that a Restore created: the time at which it received its volume.

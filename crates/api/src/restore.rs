@@ -315,6 +315,8 @@ pub struct RestoreStatus {
     pub timing: Option<Timing>,
     /// Job that runs the restore.
     pub job: Option<JobStatus>,
+    /// UID of the Job that writes the files, once it has been created.
+    pub job_uid: Option<String>,
     /// The user and group of the Job. User 0 keeps the owners of the files, and any other user gets all files.
     pub user: Option<RecordedUser>,
     /// The Restore failed before it changed the target.
@@ -322,6 +324,8 @@ pub struct RestoreStatus {
     pub target_unchanged: bool,
     /// Number of Jobs that were replaced, for example because the repository was unreachable.
     pub attempts: Option<u32>,
+    /// Number of pods that were killed without leaving a result, usually for lack of memory. The third fails the Restore.
+    pub crashes: Option<u32>,
     /// Earliest time of the next retry.
     pub next_attempt_at: Option<Timestamp>,
     /// Cause of the failure.
@@ -356,7 +360,7 @@ pub enum RestorePhase {
 
 /// Snapshot selected for a restore.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedRestore {
     /// Whether a matching snapshot was found.
@@ -377,7 +381,7 @@ pub struct ResolvedRestore {
     pub start_time: Option<Timestamp>,
     /// Logical size of the snapshot in bytes, if known.
     pub size_bytes: Option<i64>,
-    /// The user and groups that the backup ran with, if the repository was queried and records them.
+    /// The user and groups that the backup ran with, if the snapshot records them.
     pub backup_user: Option<RecordedUser>,
     /// The user and groups of the pod that used the source PVC, if the snapshot records them.
     pub application_user: Option<RecordedUser>,
@@ -395,6 +399,50 @@ pub struct ResolvedRestore {
     /// Time the snapshot was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,
+}
+
+impl ResolvedRestore {
+    /// Adds what the backup recorded about its source.
+    #[must_use]
+    pub fn with_source(self, source: RecordedSource) -> Self {
+        let RecordedSource {
+            backup_user,
+            application_user,
+            application_access,
+            omitted,
+            owners,
+            volume,
+        } = source;
+        Self {
+            backup_user,
+            application_user,
+            application_access,
+            omitted,
+            owners,
+            volume,
+            ..self
+        }
+    }
+}
+
+/// What a backup recorded about its source, from which a restore chooses its user and the settings of a new PVC.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecordedSource {
+    /// The user and groups that the backup ran with.
+    pub backup_user: Option<RecordedUser>,
+    /// The user and groups of the pod that used the source PVC.
+    pub application_user: Option<RecordedUser>,
+    /// How the application got access to the files: OneUser, Root or ByOwner.
+    pub application_access: Option<String>,
+    /// What the backup did not store although the policy did not exclude it, such as hard links.
+    pub omitted: Option<String>,
+    /// The most common owners and groups of the files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub owners: Vec<RecordedUser>,
+    /// The settings of the source PVC.
+    pub volume: Option<RecordedVolume>,
 }
 
 /// The settings of a PVC that was backed up.

@@ -91,6 +91,8 @@ pub struct SnapshotStatus {
     pub origin: Option<Origin>,
     /// The snapshot as stored in the repository.
     pub snapshot: Option<RecordedSnapshot>,
+    /// What the backup recorded about its source. With it, a restore of the whole volume needs no Job to look it up.
+    pub source: Option<Box<crate::restore::RecordedSource>>,
     /// What the repository records about a discovered snapshot.
     pub discovered: Option<Discovered>,
     /// Start and end of the backup.

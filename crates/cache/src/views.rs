@@ -66,6 +66,9 @@ pub struct SnapshotStatusView {
     pub origin: Option<Origin>,
     /// The snapshot in the repository.
     pub snapshot: Option<RecordedSnapshot>,
+    /// What the backup recorded about its source. Write-only: not cached.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<holdfast_api::restore::RecordedSource>>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Sizes and file counts.

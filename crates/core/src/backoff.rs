@@ -24,6 +24,13 @@ pub const REPOSITORY: Backoff = Backoff {
     max: SignedDuration::from_mins(10),
 };
 
+/// Backoff of a restore that was interrupted while it wrote: 10 seconds to 2 minutes. The maximum is short because an
+/// application is waiting for the volume.
+pub const RESTORE: Backoff = Backoff {
+    initial: SignedDuration::from_secs(10),
+    max: SignedDuration::from_mins(2),
+};
+
 /// Backoff of failed maintenance, verification and replication: 1 minute to 24 hours. The maximum is long because one
 /// attempt can download a whole backup.
 pub const PERIODIC: Backoff = Backoff {

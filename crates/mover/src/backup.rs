@@ -228,6 +228,7 @@ fn report(
         files_failed: sizes.files_failed,
         omitted: info.tags.get(TAG_OMITTED).cloned(),
         restore_needs_root: BackupMetadata::from_tags(&info.tags).is_some_and(restore_needs_root),
+        resolved: Some(Box::new(crate::resolve::describe(info))),
     };
     log(&serde_json::json!({ "taken": snapshot }).to_string());
     *taken += 1;

@@ -86,33 +86,44 @@ fn omitted(info: &SnapshotInfo) -> Option<String> {
     (!text.is_empty()).then(|| start.map(|(_, character)| character).collect())
 }
 
+/// What the snapshot itself records, regardless of the other snapshots and of the cluster that reads it.
+pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
+    let metadata = BackupMetadata::from_tags(&info.tags);
+    ResolvedSnapshot {
+        snapshot_id: info.id.clone(),
+        source: info.source.clone(),
+        start_time: info.start,
+        backup_user: metadata.as_ref().map(|tag| tag.user.clone().into()),
+        application_user: metadata
+            .as_ref()
+            .and_then(|tag| tag.application.clone().map(Box::new)),
+        volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
+        size_bytes: info.sizes.map(|s| s.size_bytes),
+        application_access: metadata
+            .as_ref()
+            .and_then(|tag| tag.access.clone())
+            .filter(|name| FileAccess::parse(name).is_some()),
+        omitted: omitted(info),
+        owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
+        larger_snapshot_time: None,
+        other_cluster: None,
+    }
+}
+
 pub(crate) fn resolve_in(
     listing: &Listing,
     cluster: &str,
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
     let wants_newest = wanted.snapshot_id.is_none() && wanted.as_of.is_none() && wanted.offset == 0;
-    let describe = |info: &SnapshotInfo| {
-        let metadata = BackupMetadata::from_tags(&info.tags);
-        ResolvedSnapshot {
-            snapshot_id: info.id.clone(),
-            source: info.source.clone(),
-            start_time: info.start,
-            backup_user: metadata.as_ref().map(|tag| tag.user.clone().into()),
-            application_user: metadata
-                .as_ref()
-                .and_then(|tag| tag.application.clone().map(Box::new)),
-            volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
-            size_bytes: info.sizes.map(|s| s.size_bytes),
-            application_access: metadata
-                .as_ref()
-                .and_then(|tag| tag.access.clone())
-                .filter(|name| FileAccess::parse(name).is_some()),
-            omitted: omitted(info),
-            owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
-            larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
-            other_cluster: info.cluster.clone().filter(|c| c != cluster),
-        }
+    let describe = |info: &SnapshotInfo| ResolvedSnapshot {
+        larger_snapshot_time: if wants_newest {
+            larger_snapshot_time(listing, info)
+        } else {
+            None
+        },
+        other_cluster: info.cluster.clone().filter(|c| c != cluster),
+        ..describe(info)
     };
     let of_identity = |info: &&SnapshotInfo| {
         info.source.username == wanted.username

@@ -271,6 +271,8 @@ pub struct TakenSnapshot {
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,
+    /// What a lookup of this snapshot would report. Left out if the outcome would not fit the termination message.
+    pub resolved: Option<Box<crate::restore::ResolvedSnapshot>>,
 }
 
 /// Why a termination message could not be decoded.
@@ -282,7 +284,7 @@ pub enum OutcomeError {
 }
 
 impl Outcome {
-    /// Encodes as JSON, truncating the error text to fit [`crate::MESSAGE_LIMIT`].
+    /// Encodes as JSON. To fit [`crate::MESSAGE_LIMIT`], drops [`TakenSnapshot::resolved`] and then truncates the error text.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut shortened = self.clone();
@@ -290,6 +292,13 @@ impl Outcome {
             let text = serde_json::to_string(&shortened).unwrap_or_default();
             if text.len() <= crate::MESSAGE_LIMIT {
                 return text;
+            }
+            if let OperationResult::BackedUp {
+                first: Some(taken), ..
+            } = &mut shortened.result
+                && taken.resolved.take().is_some()
+            {
+                continue;
             }
             let over = text.len() - crate::MESSAGE_LIMIT;
             let failure = shortened.error.iter_mut();

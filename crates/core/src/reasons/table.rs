@@ -83,6 +83,7 @@ reasons! {
         InvalidSpec: Error, FixSpec, "The spec is invalid or cannot be applied. Correct the field that the message names. Re-create a Snapshot or Restore instead of editing it.";
         InvalidSchedule: Error, FixSpec, "A cron expression, time zone or jitter is invalid. Nothing runs until you correct it.";
         InvalidRunRequest: Warning, NoCommand, "The annotation that requests a run has an invalid value and is ignored.";
+        StatusLost: Error, DESCRIBE, "The Snapshot or Restore was created again without its status, for example by Velero, so it does not run and changes no data. Delete it.";
         UndecodableObject: Error, Edit(This, "correct the field in the message"), "The operator skips the object because a field has the wrong type. Correct the field.";
         PolicyNotReady: Error, Run(&["kubectl get kopiasp -n {namespace}  # create or fix the policy first"]),
             "The SnapshotPolicy is missing, invalid or being deleted. Work continues once the policy is ready.";
@@ -115,6 +116,7 @@ reasons! {
         RepositoryBusy: Normal, NoCommand, "The operation waits for a backup, deletion, pin, scan or maintenance run in the same repository.";
         ConcurrencyLimitReached: Normal, NoCommand, "`maxConcurrentJobs` or `maxConcurrentDeleteJobs` is reached. The Job starts when another one finishes.";
         PodNotStarted: Transient, CHECK_EVENTS, "The pod has not started, or did not start before its deadline. The message gives the cause.";
+        JobInterrupted: Transient, CHECK_EVENTS, "The Job's pod was evicted, deleted or killed, or reached its deadline. Another Job continues its work.";
         OperationFailed: Error, ReadLogs, "A backup, restore, deletion, verification, replication, maintenance run or bucket listing failed. See the message and the log. A failed restore may have written part of the files.";
         JobResultMissing: Error, Edit(JobSettings, "raise spec.mover.resources if the pod ran out of memory"),
             "The pod exited without a result, for example because it ran out of memory or lost its node. Any data that it wrote remains in the repository.";
@@ -195,7 +197,6 @@ reasons! {
         StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
         StagingTimedOut: Error, Edit(Policy, "raise spec.staging.timeout"), "The VolumeSnapshot was not ready within `staging.timeout`.";
         SnapshotVanished: Error, NewBackup, "The data is missing from the repository, although Holdfast did not delete it. Retention no longer counts the Snapshot.";
-        StatusLost: Error, DESCRIBE, "The Snapshot was restored without its status. It neither runs a backup nor causes deletions until it has a status.";
         Pinned: Normal, NoCommand, "The snapshot is pinned by Holdfast, so retention never prunes it.";
         PinnedInRepository: Normal, NoCommand, "Another client pinned the snapshot. Holdfast never removes such a pin.";
         NotPinned: Normal, NoCommand, "The snapshot has no pin.";

@@ -36,6 +36,7 @@ crate::causes! {
         WaitingForVolume => WaitingForVolume,
         BackendUnreachable => BackendUnreachable,
         CredentialsRefused => CredentialsRefused,
+        JobInterrupted => JobInterrupted,
         /// A Job is selecting the snapshot.
         Resolving => Running,
         Restoring => Running,
@@ -43,6 +44,8 @@ crate::causes! {
         NoSnapshot => NoSnapshot,
         TargetAlreadyBound => TargetAlreadyBound,
         InvalidSpec => InvalidSpec,
+        /// The Restore is a copy of one that has already started.
+        Copied => StatusLost,
         /// There is no matching snapshot, and the wait is over.
         SnapshotMissing => SnapshotNotFound,
         /// The identity has snapshots of several paths.
@@ -89,10 +92,12 @@ impl RestoreReason {
             | Self::WaitingForVolume
             | Self::BackendUnreachable
             | Self::CredentialsRefused
+            | Self::JobInterrupted
             | Self::Blocked(_) => ReasonClass::Waiting,
             Self::Resolving | Self::Restoring => ReasonClass::Running,
             Self::RestoreSucceeded | Self::NoSnapshot | Self::TargetAlreadyBound => ReasonClass::Done,
             Self::InvalidSpec
+            | Self::Copied
             | Self::SnapshotMissing
             | Self::AmbiguousIdentity
             | Self::IdentityNotAllowed

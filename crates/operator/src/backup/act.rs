@@ -16,6 +16,7 @@ use crate::repository_state::snapshot_status::{update, update_conditions};
 use holdfast_api::conditions::{
     self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,
 };
+use holdfast_api::one_time::Start;
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, SnapshotPhase};
@@ -102,7 +103,8 @@ pub async fn apply(
         }
         BackupStep::StatusLost => {
             let message = "This Snapshot has lost its status, for example because another tool restored \
-             the object. No backup is run and no data is changed until the status is restored.";
+             the object. No backup is run and no data is changed. Restore the status, or delete this Snapshot, which \
+             keeps its backup in the repository.";
             update_conditions(ctx, view, now, |c| {
                 c.set(STATUS_LOST, true, Reason::StatusLost, message)
             })
@@ -148,8 +150,16 @@ pub async fn apply(
 /// Scripts find a policy's Snapshots by the `config` label, which a manually created Snapshot lacks.
 async fn add_finalizer_and_label(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
     let mut finalizers = view.metadata.finalizers.clone().unwrap_or_default();
-    finalizers.push(names::FINALIZER.to_owned());
+    if !view.has_finalizer() {
+        finalizers.push(names::FINALIZER.to_owned());
+    }
     let mut patch = serde_json::json!({ "metadata": { "finalizers": finalizers } });
+    let origin = view
+        .label(names::ORIGIN_LABEL)
+        .map_or(Origin::Manual, Origin::parse);
+    if origin == Origin::Manual && Start::of(&view.metadata) == Start::NotRecorded {
+        patch["metadata"]["annotations"][names::STARTED_UID] = view.uid().into();
+    }
     // A name that no policy can have may not be a valid label value either.
     let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
     let is_valid = |name: &str| {

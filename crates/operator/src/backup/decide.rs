@@ -4,6 +4,7 @@ use super::observe::{BackupFacts, BackupInputs};
 use crate::cache::views::JobState;
 use crate::jobs::{Blocked, MoverJob};
 use holdfast_api::conditions;
+use holdfast_api::one_time::Start;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::{Interrupted, SnapshotPhase};
 use holdfast_core::backoff;
@@ -11,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 
 #[derive(Debug, Clone)]
 pub enum BackupStep {
+    /// Add the finalizer and, to a manually created Snapshot, the annotation with its UID.
     AddFinalizer,
     /// Write the initial status of a manually created Snapshot.
     Initialize(Origin),
@@ -21,7 +23,7 @@ pub enum BackupStep {
         /// `StatusLost` is True although the status is back.
         status_restored: bool,
     },
-    /// The Snapshot was not created manually and has no status.
+    /// The Snapshot has no status although it is not a new, manually created one.
     StatusLost,
     Wait(SignedDuration),
     Blocked(Blocked),
@@ -40,7 +42,9 @@ const GRACE: SignedDuration = SignedDuration::from_secs(15);
 #[must_use]
 pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
     let view = &facts.view;
-    if !view.has_finalizer() && facts.origin != Origin::Discovered {
+    let start = Start::of(&view.metadata);
+    let is_new = facts.origin == Origin::Manual && view.phase().is_none() && start == Start::NotRecorded;
+    if is_new || (!view.has_finalizer() && facts.origin != Origin::Discovered) {
         return BackupStep::AddFinalizer;
     }
     let lost = view
@@ -50,6 +54,7 @@ pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
     let interrupted = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
     match view.phase() {
         None => match facts.origin {
+            Origin::Manual if start == Start::Copied => BackupStep::StatusLost,
             Origin::Manual => facts.pruned_at.map_or(
                 BackupStep::Initialize(Origin::Manual),
                 BackupStep::RejectRecreated,

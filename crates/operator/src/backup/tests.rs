@@ -27,7 +27,8 @@ fn facts(origin: Origin, finalizer: bool, status: Value) -> BackupFacts {
         vec![]
     };
     let view: SnapshotView = serde_json::from_value(json!({
-        "metadata": { "name": "s", "namespace": "a", "uid": "u", "creationTimestamp": created, "finalizers": finalizers },
+        "metadata": { "name": "s", "namespace": "a", "uid": "u", "creationTimestamp": created, "finalizers": finalizers,
+            "annotations": { holdfast_api::names::STARTED_UID: "u" } },
         "spec": { "policyRef": { "name": "p" } },
         "status": status,
     }))

@@ -8,6 +8,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use holdfast_api::approval::Approval;
+use holdfast_api::one_time::Start;
 use holdfast_api::repository::Engine;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
@@ -79,6 +80,15 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
     let leftovers = (!facts.leftovers.is_empty()).then(|| RestoreStep::DeleteJobs(facts.leftovers.clone()));
     if facts.has_ended() {
         return leftovers.unwrap_or_else(|| populator::next_pvc(facts));
+    }
+    if !facts.populates() && Start::of(&facts.view.metadata) == Start::Copied {
+        let message = format!(
+            "This Restore is a copy of one that has already started, for example because Velero re-created it. Nothing \
+             was written, because that could overwrite newer data. Delete it. To restore again, create a Restore \
+             without the annotation {}.",
+            holdfast_api::names::STARTED_UID
+        );
+        return RestoreStep::Fail(RestoreReason::Copied, message);
     }
     if !facts.spec_errors.is_empty() {
         return RestoreStep::Fail(RestoreReason::InvalidSpec, facts.spec_errors.join("; "));

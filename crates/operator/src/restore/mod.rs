@@ -32,7 +32,11 @@ mod user;
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
+use holdfast_api::one_time::Start;
+use holdfast_api::{Restore, names};
 use holdfast_runtime::queue::Next;
+use serde_json::json;
+use std::sync::Arc;
 
 pub use test_run::watch_test_jobs;
 
@@ -47,6 +51,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(Next::Settled);
     }
     let now = ctx.clock.now();
+    let view = record_uid(ctx, view).await?;
     let facts = observe::facts(ctx, view).await?;
     if let Some(next) = session::supervise(ctx, &facts, now).await? {
         return Ok(next);
@@ -56,4 +61,14 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     }
     let step = decide::decide(&facts, now);
     Box::pin(act::apply(ctx, &facts, step, now)).await
+}
+
+/// Records the UID of a one-time Restore before it first acts, so that a copy of the object can be recognized.
+async fn record_uid(ctx: &Context, restore: Arc<Restore>) -> Result<Arc<Restore>, Error> {
+    if restore.spec.target.populator.is_some() || Start::of(&restore.metadata) != Start::NotRecorded {
+        return Ok(restore);
+    }
+    let uid = restore.metadata.uid.as_deref().unwrap_or_default();
+    let patch = json!({ "metadata": { "annotations": { names::STARTED_UID: uid } } });
+    Ok(Arc::new(ctx.writer.update(&*restore, patch).await?))
 }

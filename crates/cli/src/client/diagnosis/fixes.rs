@@ -424,7 +424,7 @@ impl Problem<'_> {
             && self.kind == "Restore"
             && self.object.data["spec"]["target"]["populator"].is_null()
         {
-            return format!("kubectl get {object} -o yaml  # copy this to a new Restore, and {note}");
+            return format!("kubectl get {object} -o yaml  # copy its spec to a new Restore, and {note}");
         }
         edit(&object, note)
     }

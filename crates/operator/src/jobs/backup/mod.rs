@@ -9,6 +9,7 @@ mod vanished;
 pub use unrecorded::{abandoned, request_scan};
 
 use super::credentials::projection::{Consumer, ProjectedSecret};
+use super::volumes::recorded;
 use super::{MoverJob, Output, Owner, Source, UNEXPECTED_RESULT, job_name};
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
@@ -288,6 +289,7 @@ fn set_succeeded(
         duration_seconds: Some(taken.end_time.duration_since(taken.start_time).as_secs()),
     });
     status.stats = Some(stats(taken));
+    status.source = taken.resolved.as_deref().map(recorded::source).map(Box::new);
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     let reason = Reason::SnapshotCreated;
     list.set_state(State::Ready, reason, &success_message(taken));

@@ -7,8 +7,9 @@
 use crate::jobs::pod::colocation::SELECTED_NODE;
 use holdfast_api::names;
 use holdfast_api::reference::is_name;
-use holdfast_api::restore::RecordedVolume;
-use holdfast_protocol::metadata::{SourceVolume, is_label_value};
+use holdfast_api::restore::{RecordedSource, RecordedUser, RecordedVolume};
+use holdfast_protocol::metadata::{BackupUser, SourceVolume, is_label_value};
+use holdfast_protocol::restore::ResolvedSnapshot;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::ObjectMeta;
 
@@ -32,6 +33,36 @@ pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
         labels: pvc.metadata.labels.unwrap_or_default(),
     };
     volume.truncated()
+}
+
+/// Converts what a mover has read from a snapshot's tag.
+pub fn source(found: &ResolvedSnapshot) -> RecordedSource {
+    RecordedSource {
+        backup_user: found.backup_user.as_deref().map(user),
+        application_user: found.application_user.as_deref().map(user),
+        application_access: found.application_access.clone(),
+        omitted: found.omitted.clone(),
+        owners: found.owners.iter().map(user).collect(),
+        volume: found.volume.clone().map(|volume| RecordedVolume {
+            storage_class_name: volume.storage_class_name,
+            capacity: volume.capacity,
+            access_modes: volume.access_modes,
+            volume_mode: volume.volume_mode,
+            name: volume.name,
+            node: volume.node,
+            helm_release: volume.helm_release,
+            labels: volume.labels,
+        }),
+    }
+}
+
+fn user(user: &BackupUser) -> RecordedUser {
+    RecordedUser {
+        uid: user.uid.map(i64::from),
+        gid: user.gid.map(i64::from),
+        fs_group: user.fs_group.map(i64::from),
+        supplemental_groups: user.supplemental_groups.iter().copied().map(i64::from).collect(),
+    }
 }
 
 /// The metadata of a restored PVC. A copy under another name gets no labels, so that no selector or release claims it.
@@ -71,7 +102,7 @@ fn is_reserved(key: &str, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
+    use holdfast_protocol::metadata::BackupMetadata;
     use serde_json::{from_value, json};
 
     #[test]

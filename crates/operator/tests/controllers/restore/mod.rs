@@ -3,6 +3,7 @@
 mod exclusive;
 pub mod identities;
 pub mod new_pvc;
+mod one_time;
 mod populator;
 pub mod progress;
 mod test_runs;
