@@ -5,11 +5,10 @@
 
 use crate::conditions::{self, Reason};
 use crate::names;
+use crate::replication::ReplicationRun;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::core::ObjectMeta;
-use serde::Deserialize as _;
-use serde_json::Value;
 
 /// What a user approves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,12 +95,12 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Reads the approval that an object of any kind waits for from its `status`. Held deletions are not
-    /// included, because a user reviews them together with the Snapshots that they affect.
+    /// Returns the approval that an object with these conditions waits for. `last_run` is that of a
+    /// RepositoryReplication. Held deletions are not included, because a user reviews them together with the
+    /// Snapshots that they affect.
     #[must_use]
-    pub fn of(status: &Value, now: Timestamp) -> Option<Self> {
-        let conditions = Vec::<Condition>::deserialize(&status["conditions"]).ok()?;
-        conditions.into_iter().find_map(|condition| {
+    pub fn of(list: &[Condition], last_run: Option<&ReplicationRun>, now: Timestamp) -> Option<Self> {
+        list.iter().find_map(|condition| {
             let is_true = |kind| condition.type_ == kind && condition.status == "True";
             let (approval, value) = if is_true(conditions::JOURNAL_INCOMPLETE) {
                 (
@@ -111,10 +110,7 @@ impl Pending {
             } else if is_true(conditions::IDENTITY_CHANGE_HELD) {
                 (Approval::IdentityChange, time_value(now))
             } else if condition.reason == Reason::SourceSnapshotsMissing {
-                (
-                    Approval::DestinationDeletion,
-                    status["lastRun"]["approvalToken"].as_str()?.to_owned(),
-                )
+                (Approval::DestinationDeletion, last_run?.approval_token.clone()?)
             } else if condition.reason == Reason::IdentityMismatch
                 || condition.reason == Reason::SnapshotsInBin
                 // A SnapshotPolicy reports this reason in a condition of its own.
@@ -127,7 +123,7 @@ impl Pending {
             Some(Self {
                 approval,
                 value,
-                message: condition.message,
+                message: condition.message.clone(),
             })
         })
     }
@@ -145,8 +141,13 @@ mod tests {
 
     fn pending(kind: &str, status: &str, reason: Reason) -> Option<(Approval, String)> {
         let condition = json!({ "type": kind, "status": status, "reason": reason.as_str(), "message": "", "lastTransitionTime": SINCE });
-        let status = json!({ "conditions": [condition], "lastRun": { "approvalToken": "abc" } });
-        Pending::of(&status, Timestamp::UNIX_EPOCH).map(|pending| (pending.approval, pending.value))
+        let last_run = ReplicationRun {
+            approval_token: Some("abc".to_owned()),
+            ..ReplicationRun::default()
+        };
+        let list = [serde_json::from_value(condition).unwrap()];
+        Pending::of(&list, Some(&last_run), Timestamp::UNIX_EPOCH)
+            .map(|pending| (pending.approval, pending.value))
     }
 
     #[test]
@@ -188,7 +189,7 @@ mod tests {
     #[test]
     fn resolved_conditions_need_no_approval() {
         assert_eq!(pending("JournalIncomplete", "False", Reason::Acknowledged), None);
-        assert_eq!(Pending::of(&Value::Null, Timestamp::UNIX_EPOCH), None);
+        assert_eq!(Pending::of(&[], None, Timestamp::UNIX_EPOCH), None);
     }
 
     #[test]

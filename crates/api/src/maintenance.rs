@@ -18,7 +18,7 @@ pub const FULL_CRON: &str = "H H(7-11) * * *";
 
 /// Maintenance periodically compacts a repository and frees the storage that no snapshot references.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
     version = "v1alpha1",
@@ -71,6 +71,20 @@ pub struct RepositoryMaintenance {
     pub namespace: Option<String>,
     /// Pod settings for maintenance Jobs. Each field overrides `moverDefaults`.
     pub mover: Option<MoverSpec>,
+}
+
+impl Default for RepositoryMaintenance {
+    /// The defaults of the CRD.
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            schedule: None,
+            failure_policy: None,
+            takeover_policy: None,
+            namespace: None,
+            mover: None,
+        }
+    }
 }
 
 /// When a repository is maintained.

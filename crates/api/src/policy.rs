@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the snapshots. A
 /// Snapshot or SnapshotSchedule starts the backups.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
     version = "v1alpha1",
@@ -190,7 +190,7 @@ pub struct PolicyIdentity {
 
 /// One or several volumes to back up. Set exactly one of `pvc` and `pvcSelector`.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicySource {
     /// PVC in the policy's namespace.
@@ -214,6 +214,22 @@ pub struct PolicySource {
     pub read_only: bool,
     /// Not supported yet.
     pub acknowledge_live_mutation: Option<UnsupportedValue>,
+}
+
+impl Default for PolicySource {
+    /// The defaults of the CRD.
+    fn default() -> Self {
+        Self {
+            pvc: None,
+            pvc_selector: None,
+            nfs: None,
+            stream: None,
+            source_path_override: None,
+            source_path_strategy: None,
+            read_only: true,
+            acknowledge_live_mutation: None,
+        }
+    }
 }
 
 impl PolicySource {

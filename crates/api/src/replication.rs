@@ -12,7 +12,7 @@ use serde_with::skip_serializing_none;
 
 /// RepositoryReplication keeps an off-site copy of a kopia repository. The copy has the same password.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
     version = "v1alpha1",

@@ -18,7 +18,7 @@ use serde_with::skip_serializing_none;
 
 /// Repository is an encrypted kopia or restic repository that stores the backups of one namespace.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
     version = "v1alpha1",
@@ -83,7 +83,7 @@ pub struct RepositorySpec {
 }
 
 /// ClusterRepository is an encrypted kopia or restic repository shared by several namespaces.
-#[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
     version = "v1alpha1",
@@ -189,7 +189,7 @@ pub enum Engine {
 }
 
 /// How a repository is encrypted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Encryption {
     /// The Secret that holds the password. The reference may change, the password may not.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// Restore writes a snapshot into a PVC. It runs once or, as a volume populator, once for each PVC that
 /// refers to it.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
     version = "v1alpha1",
@@ -88,7 +88,7 @@ pub struct SnapshotRef {
 
 /// Snapshots of a policy.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FromPolicy {
     /// The policy's name.
@@ -110,7 +110,7 @@ pub struct FromPolicy {
 
 /// Snapshots of an identity.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FromIdentity {
     /// Username recorded with the snapshot, usually the policy name.
@@ -164,7 +164,7 @@ pub struct Browse {
 
 /// A PVC to create.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NewPvc {
     /// Name of the PVC.
@@ -212,7 +212,7 @@ pub struct Populator {}
 
 /// How files are written. By default, the restore fails if the target is not empty.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreOptions {
     /// Delete files in the target that are not in the snapshot.
@@ -246,6 +246,27 @@ pub struct RestoreOptions {
     /// Restore every readable file of a damaged snapshot. If any file is skipped, the Restore ends as Failed
     /// and names it. Cannot be combined with `enableFileDeletion`.
     pub ignore_errors: Option<bool>,
+}
+
+impl Default for RestoreOptions {
+    /// The defaults of the CRD.
+    fn default() -> Self {
+        Self {
+            enable_file_deletion: false,
+            overwrite_files: None,
+            skip_existing: None,
+            ignore_permission_errors: true,
+            skip_owners: None,
+            write_sparse_files: None,
+            write_files_atomically: None,
+            parallel: None,
+            skip_permissions: None,
+            skip_times: None,
+            overwrite_directories: None,
+            overwrite_symlinks: None,
+            ignore_errors: None,
+        }
+    }
 }
 
 impl RestoreOptions {

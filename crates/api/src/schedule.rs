@@ -10,7 +10,7 @@ use serde_with::skip_serializing_none;
 
 /// SnapshotSchedule creates Snapshots for one or more SnapshotPolicies on a cron schedule.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
     version = "v1alpha1",
@@ -44,7 +44,7 @@ pub struct SnapshotScheduleSpec {
 
 /// When snapshots are taken.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleTimes {
     /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the schedule's UID.

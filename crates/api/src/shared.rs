@@ -165,7 +165,7 @@ impl RepositoryKind {
 }
 
 /// Reference to a repository object.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryRef {
     /// Repository (default) or ClusterRepository.
@@ -231,6 +231,17 @@ pub struct SecretKeyRef {
     #[serde(default = "password_key")]
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
+}
+
+impl Default for SecretKeyRef {
+    /// The defaults of the CRD, without a name.
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            namespace: None,
+            key: password_key(),
+        }
+    }
 }
 
 pub(crate) fn default_true() -> bool {

@@ -10,14 +10,13 @@ use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use kube::Api;
-use kube::api::{Patch, PatchParams};
-use serde_json::json;
 
 use crate::client::connect::{Connection, RequestInfo};
 use crate::client::deletions::{Deletion, Listing, State};
 use crate::client::failure::is_forbidden;
 use crate::client::kinds::Kind;
-use crate::client::{MANAGER, objects, target};
+use crate::client::patch::MergePatch;
+use crate::client::{objects, target};
 
 /// Everything that one value of the annotation approves.
 #[derive(Debug)]
@@ -153,18 +152,13 @@ pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str
 
 /// Sets the annotation that approves the deletions up to the time `value`.
 pub async fn write(connection: &Connection, key: &RepositoryKey, value: &str) -> Result<()> {
-    let annotation = Approval::MassDeletion.annotation();
-    let patch = Patch::Merge(json!({ "metadata": { "annotations": { annotation: value } } }));
-    let params = PatchParams {
-        field_manager: Some(MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
+    let patch = MergePatch::annotation(Approval::MassDeletion.annotation(), value);
     let request = RequestInfo {
         verb: "patch",
         ..RequestInfo::get_repository(key)
     };
     let api = Kind::named(key.kind())?.api(connection, key.namespace());
-    let result = api.patch(key.name(), &params, &patch).await;
+    let result = patch.send(&api, key.name(), false).await;
     result.map(drop).map_err(|error| request.failed(error))
 }
 

@@ -1,8 +1,6 @@
-//! Identifies the policy, PVC and repository of a Snapshot that has not been decoded.
+//! Identifies the policy, PVC and repository of a Snapshot.
 
-use jiff::Timestamp;
-use kube::ResourceExt as _;
-use kube::api::DynamicObject;
+use holdfast_api::Snapshot;
 
 /// The names that the successive backups of one PVC to one repository share. A Snapshot that has not started may name
 /// neither a PVC nor a repository.
@@ -16,19 +14,22 @@ pub struct BackupSource<'a> {
 
 impl<'a> BackupSource<'a> {
     /// Reads the names from a Snapshot's status, or else from its spec.
-    pub fn of(snapshot: &'a DynamicObject) -> Self {
-        let spec = &snapshot.data["spec"];
-        let resolved = &snapshot.data["status"]["resolved"];
-        let pvc = resolved["sources"][0]["pvc"].as_str();
-        let repository = resolved["repository"]["name"].as_str();
+    pub fn of(snapshot: &'a Snapshot) -> Self {
+        let spec = &snapshot.spec;
+        let resolved = snapshot
+            .status
+            .as_ref()
+            .and_then(|status| status.resolved.as_ref());
+        // Kopiur records `namespace/name`.
+        let pvc = resolved.and_then(|resolved| resolved.sources.first()?.pvc.rsplit('/').next());
+        let repository = resolved.and_then(|resolved| resolved.repository.as_ref());
         Self {
             namespace: snapshot.metadata.namespace.as_deref(),
-            policy: spec["policyRef"]["name"].as_str(),
-            // Kopiur records `namespace/name`.
-            pvc: pvc
-                .and_then(|pvc| pvc.rsplit('/').next())
-                .or(spec["pvc"]["name"].as_str()),
-            repository: repository.or(spec["repository"]["name"].as_str()),
+            policy: spec.policy_ref.as_ref().map(|policy| policy.name.as_str()),
+            pvc: pvc.or(spec.pvc.as_ref().map(|pvc| pvc.name.as_str())),
+            repository: repository
+                .or(spec.repository.as_ref())
+                .map(|repository| repository.name.as_str()),
         }
     }
 
@@ -59,12 +60,4 @@ impl<'a> BackupSource<'a> {
             .filter_map(|(kind, name)| Some(format!("{kind} {}", name?)));
         Vec::from_iter(known).join(", ")
     }
-}
-
-/// The start of a backup or restore, or else the creation of the object.
-pub fn started(object: &DynamicObject) -> Option<Timestamp> {
-    let recorded = object.data["status"]["timing"]["startTime"].as_str();
-    recorded
-        .and_then(|time| time.parse().ok())
-        .or(object.creation_timestamp().map(|time| time.0))
 }

@@ -11,15 +11,14 @@ use holdfast_cache::keys::resolve;
 use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
-use kube::api::{Patch, PatchParams};
 use serde::{Serialize, Serializer};
-use serde_json::json;
 use serde_with::skip_serializing_none;
 
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
+use crate::client::patch::MergePatch;
 use crate::client::runs::Run as _;
-use crate::client::{MANAGER, objects, snapshots};
+use crate::client::{objects, snapshots};
 
 /// How far a deletion has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -171,24 +170,14 @@ impl Deletion {
 
     /// Sets a request annotation on the object. Fails if the object was replaced by another of the same name.
     pub async fn annotate(&self, connection: &Connection, key: &str) -> Result<()> {
-        let mut metadata = json!({ "annotations": { key: "true" } });
+        let mut patch = MergePatch::annotation(key, true);
         if self.kind == "Snapshot" {
-            metadata["uid"] = json!(self.uid);
+            patch = patch.if_uid(&self.uid);
         }
-        let params = PatchParams {
-            field_manager: Some(MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
         let kind = Kind::named(self.kind)?;
-        let namespace = Some(self.namespace.as_str());
-        let patch = Patch::Merge(json!({ "metadata": metadata }));
-        let result = kind
-            .api(connection, namespace)
-            .patch(&self.name, &params, &patch)
-            .await;
-        result
-            .map(drop)
-            .map_err(|error| objects::failed("patch", &kind.resource.plural, namespace, error))
+        kind.patch(connection, Some(&self.namespace), &self.name, &patch)
+            .await?;
+        Ok(())
     }
 }
 
@@ -299,6 +288,7 @@ pub fn argument(key: &RepositoryKey) -> String {
 mod tests {
     use super::*;
     use crate::fixtures::{entry, of_pvc};
+    use serde_json::json;
 
     #[test]
     fn snapshot_is_listed_once_and_only_if_its_data_is_at_stake() {

@@ -6,22 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
-use holdfast_api::repository::AllowedNamespaces;
-use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_api::shared::RepositoryKind;
+use holdfast_api::{ClusterRepository, RepositoryReplication, SnapshotPolicy, conditions, names};
 use holdfast_cache::views::allows;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::ResourceExt as _;
-use kube::api::{Api, DynamicObject};
+use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
-use serde_json::json;
 
+use crate::client::any_object::{AnyObject, Typed};
 use crate::client::application::Application;
 use crate::client::budget::Budget;
 use crate::client::connect::{Connection, RequestInfo, for_each, scoped};
 use crate::client::failure;
-use crate::client::kinds::{KINDS, Kind};
+use crate::client::kinds::KINDS;
 use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::quota::Limit;
@@ -33,21 +31,13 @@ use crate::client::text::word;
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
 
-/// The fields in which an object refers to one repository.
-const REPOSITORY_REFS: [&str; 4] = [
-    "/spec/repository",
-    "/spec/sourceRef",
-    "/spec/snapshot/repository",
-    "/status/resolved/repository",
-];
-
 /// The objects in the selected namespaces.
 #[derive(Debug, Default)]
 pub struct Inventory {
     /// Holdfast's objects. For one namespace, this has only the ClusterRepositories that its objects refer to.
-    pub objects: Vec<(&'static Kind, DynamicObject)>,
+    pub objects: Vec<AnyObject>,
     /// The other ClusterRepositories that the namespace may use.
-    pub unused_repositories: Vec<DynamicObject>,
+    pub unused_repositories: Vec<AnyObject>,
     /// Empty if a label selector hides some policies, because coverage is then unknown.
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
@@ -85,8 +75,8 @@ impl Inventory {
     /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
     /// listed.
     pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
-        Self::read_with(connection, scope, Budget::default(), |this, kind, object| {
-            this.objects.push((kind, object))
+        Self::read_with(connection, scope, Budget::default(), |this, object| {
+            this.objects.push(object)
         })
         .await
     }
@@ -96,7 +86,7 @@ impl Inventory {
         connection: &Connection,
         scope: &Scope,
         budget: Budget,
-        mut add: impl FnMut(&mut Self, &'static Kind, DynamicObject),
+        mut add: impl FnMut(&mut Self, AnyObject),
     ) -> Result<Self> {
         let mut this = Self {
             budget,
@@ -104,15 +94,22 @@ impl Inventory {
         };
         let mut installed = false;
         for kind in KINDS.iter() {
-            let namespace = scope.namespace(connection).filter(|_| kind.namespaced);
+            let namespace = if kind.namespaced {
+                scope.namespace(connection)
+            } else {
+                None
+            };
             let plural = &kind.resource.plural;
-            let labels = scope
-                .selector
-                .as_deref()
-                .filter(|_| kind.name == "SnapshotPolicy");
-            let params = this.budget.list_params().labels(labels.unwrap_or_default());
+            let mut params = this.budget.list_params();
+            if kind.is::<SnapshotPolicy>() {
+                params.label_selector = scope.selector.clone();
+            }
             let api = kind.api(connection, namespace);
-            match for_each(&api, params, |object| add(&mut this, kind, object)).await {
+            match for_each(&api, params, |object| {
+                add(&mut this, AnyObject::decode(kind, object))
+            })
+            .await
+            {
                 Ok(()) => installed = true,
                 // The chart can install backups or the quota alone.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
@@ -211,30 +208,25 @@ impl Inventory {
     /// data, and skips the Secrets that the user may not get.
     pub async fn read_passwords(&mut self, connection: &Connection) {
         let mut requests = Vec::new();
-        for (kind, object) in &self.objects {
-            let reference = &object.data["spec"]["encryption"]["passwordSecretRef"];
-            let namespace = object
-                .metadata
-                .namespace
-                .as_deref()
-                .or(reference["namespace"].as_str());
-            // A tenant writes the name, and it becomes part of a request's path.
-            let secret = reference["name"].as_str().and_then(word);
-            let (Some(secret), Some(namespace)) = (secret, namespace) else {
+        for object in &self.objects {
+            let Some(spec) = object.repository_spec() else {
                 continue;
             };
-            if !conditions::is_true(&conditions_of(object), conditions::READY) {
+            let reference = &spec.encryption.password_secret_ref;
+            let namespace = object.meta().namespace.as_ref().or(reference.namespace.as_ref());
+            // A tenant writes the name, and it becomes part of a request's path.
+            let (Some(secret), Some(namespace)) = (word(&reference.name), namespace) else {
+                continue;
+            };
+            if !conditions::is_true(object.conditions(), conditions::READY) {
                 continue;
             }
             let api = scoped::<Secret>(connection, Some(namespace));
             let password = MissingPassword {
-                repository: kind.argument(object),
-                namespace: namespace.to_owned(),
+                repository: object.argument(),
+                namespace: namespace.clone(),
                 secret: secret.to_owned(),
-                key: reference["key"]
-                    .as_str()
-                    .unwrap_or(names::PASSWORD_KEY)
-                    .to_owned(),
+                key: reference.key.clone(),
             };
             requests.push(async move {
                 let is_missing = matches!(api.get_metadata_opt(&password.secret).await, Ok(None));
@@ -289,69 +281,68 @@ impl Inventory {
         namespace: &str,
         labels: Option<&BTreeMap<String, String>>,
     ) {
-        let mut used = BTreeSet::new();
-        for (_, object) in &self.objects {
-            let single = REPOSITORY_REFS
-                .iter()
-                .filter_map(|pointer| object.data.pointer(pointer));
-            let listed = object.data["spec"]["repositories"]
-                .as_array()
-                .into_iter()
-                .flatten();
-            let shared = single
-                .chain(listed)
-                .filter(|reference| reference["kind"] == "ClusterRepository");
-            used.extend(shared.filter_map(|reference| reference["name"].as_str().map(str::to_owned)));
-        }
-        let may_use = |object: &DynamicObject| {
-            let allowed: AllowedNamespaces =
-                serde_json::from_value(object.data["spec"]["allowedNamespaces"].clone()).unwrap_or_default();
+        let single = self.objects.iter().filter_map(AnyObject::repository_ref);
+        let listed = self
+            .iter::<SnapshotPolicy>()
+            .flat_map(|policy| &policy.spec.repositories);
+        let used: BTreeSet<String> = single
+            .chain(listed)
+            .filter(|reference| reference.kind == RepositoryKind::ClusterRepository)
+            .map(|reference| reference.name.clone())
+            .collect();
+        let may_use = |repository: &ClusterRepository| {
+            let allowed = &repository.spec.allowed_namespaces;
             match labels {
-                Some(labels) => allows(&allowed, namespace, labels),
-                None => allowed.selector.is_some() || allows(&allowed, namespace, &BTreeMap::new()),
+                Some(labels) => allows(allowed, namespace, labels),
+                None => allowed.selector.is_some() || allows(allowed, namespace, &BTreeMap::new()),
             }
         };
-        for (kind, object) in std::mem::take(&mut self.objects) {
-            if kind.name != "ClusterRepository" || used.contains(&object.name_any()) {
-                self.objects.push((kind, object));
-            } else if may_use(&object) {
+        for object in std::mem::take(&mut self.objects) {
+            if !object.kind.is::<ClusterRepository>() || used.contains(&object.name_any()) {
+                self.objects.push(object);
+            } else if object.get().is_some_and(may_use) {
                 self.unused_repositories.push(object);
             }
         }
     }
 
     fn drop_other_policies(&mut self) {
-        let policies = self.typed::<SnapshotPolicy>();
-        let selected: BTreeSet<_> = policies.iter().map(|p| (p.namespace(), p.name_any())).collect();
+        let policies = self.iter::<SnapshotPolicy>();
+        let selected: BTreeSet<_> = policies.map(|p| (p.namespace(), p.name_any())).collect();
         self.restore_tests
             .retain(|test| selected.contains(&(test.restore.namespace(), test.policy().to_owned())));
-        self.objects.retain(|(_, object)| {
-            let policy = object.data["spec"]["policyRef"]["name"].as_str();
+        self.objects.retain(|object| {
+            let policy = object.policy_name();
             policy.is_none_or(|name| selected.contains(&(object.namespace(), name.to_owned())))
         });
     }
 
     /// The objects of one kind that can be decoded. `doctor` reports the others.
-    pub fn typed<K: Object>(&self) -> Vec<K> {
-        let of_kind = self.objects.iter().filter(|(kind, _)| kind.name == K::kind(&()));
-        of_kind
-            .filter_map(|(_, object)| serde_json::from_value(json!(object)).ok())
-            .collect()
+    pub fn iter<'a, K: Typed + 'a>(&'a self) -> impl Iterator<Item = &'a K> {
+        self.objects.iter().filter_map(AnyObject::get)
+    }
+
+    /// Copies of the objects that [`Self::iter`] returns.
+    pub fn typed<K: Typed>(&self) -> Vec<K> {
+        self.iter().cloned().collect()
     }
 
     /// The PVCs that no policy backs up, as `namespace/name`. Repository and temporary volumes are left out.
     pub fn uncovered_pvcs(&self) -> Vec<String> {
         let mut covered = BTreeSet::new();
-        for policy in self.typed::<SnapshotPolicy>() {
+        for policy in self.iter::<SnapshotPolicy>() {
             let pvcs = policy.reported_pvcs().into_iter();
             covered.extend(pvcs.map(|pvc| (policy.namespace(), pvc.to_owned())));
         }
-        let objects = self.objects.iter().map(|(_, object)| object);
-        for object in objects.chain(&self.unused_repositories) {
-            for field in ["backend", "destination"] {
-                let name = object.data["spec"][field]["filesystem"]["volume"]["pvc"]["name"].as_str();
-                covered.extend(name.map(|name| (object.namespace(), name.to_owned())));
-            }
+        for object in self.objects.iter().chain(&self.unused_repositories) {
+            let backend = object.repository_spec().map(|spec| &spec.backend);
+            let destination = object
+                .get::<RepositoryReplication>()
+                .map(|copy| &copy.spec.destination);
+            let pvc = backend
+                .or(destination)
+                .and_then(|backend| backend.storage().pvc_name());
+            covered.extend(pvc.map(|name| (object.namespace(), name.to_owned())));
         }
         let uncovered = self.pvcs.iter().filter(|pvc| {
             // A ClusterRepository uses the PVC of that name in every namespace.
@@ -379,16 +370,12 @@ impl Inventory {
     }
 }
 
-/// The status conditions of an object.
-pub fn conditions_of(object: &DynamicObject) -> Vec<Condition> {
-    serde_json::from_value(object.data["status"]["conditions"].clone()).unwrap_or_default()
-}
-
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use crate::client::kinds::Kind;
     use jiff::Timestamp;
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     pub fn now() -> Timestamp {
         "2026-03-20T12:00:00Z".parse().unwrap()
@@ -413,10 +400,12 @@ pub mod tests {
         let shared = |name: &str| json!({ "kind": "ClusterRepository", "name": name });
         let policy = json!({ "repositories": [shared("by-policy"), { "name": "offered" }] });
         inventory.insert("SnapshotPolicy", "app", 1, policy, json!({}));
-        let entry = json!({ "snapshot": { "repository": shared("by-bin") } });
-        inventory.insert("DeletedSnapshot", "old", 1, entry, json!({}));
+        let entry = crate::fixtures::entry("old", 1, |e| {
+            e["spec"]["snapshot"]["repository"] = shared("by-bin")
+        });
+        inventory.insert("DeletedSnapshot", "old", 1, json!(entry.spec), json!({}));
         inventory.set_aside_unused_repositories("shop", None);
-        let kept = Vec::from_iter(inventory.objects.iter().map(|(_, object)| object.name_any()));
+        let kept = Vec::from_iter(inventory.objects.iter().map(|object| object.name_any()));
         assert_eq!(kept, ["by-policy", "by-bin", "app", "old"]);
         let unused = Vec::from_iter(
             inventory
@@ -427,10 +416,29 @@ pub mod tests {
         assert_eq!(unused, ["offered"]);
     }
 
+    /// `spec`, with placeholders for the required fields that it lacks.
+    fn with_required_fields(kind: &str, spec: &Value) -> Value {
+        let mut complete = match kind {
+            "Repository" | "ClusterRepository" => json!({
+                "backend": {}, "encryption": { "passwordSecretRef": { "name": "password" } }, "allowedNamespaces": {},
+            }),
+            "SnapshotPolicy" => json!({ "sources": [] }),
+            "Restore" => json!({ "source": {}, "target": {} }),
+            "Maintenance" => json!({ "repository": { "name": "vault" } }),
+            "BackupStore" => {
+                json!({ "bucket": "b", "endpoint": "e", "credentials": { "name": "keys" }, "layout": {} })
+            }
+            _ => json!({}),
+        };
+        json_patch::merge(&mut complete, spec);
+        complete
+    }
+
     impl Inventory {
         /// Adds an object to namespace `shop`, created on this day of the month of [`now`].
         pub fn insert(&mut self, kind: &str, name: &str, day: u8, spec: Value, status: Value) {
             let metadata = json!({ "name": name, "namespace": "shop", "creationTimestamp": format!("2026-03-{day:02}T02:00:00Z") });
+            let spec = with_required_fields(kind, &spec);
             let object = json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec, "status": status });
             match kind {
                 "PersistentVolumeClaim" => self
@@ -440,7 +448,7 @@ pub mod tests {
                     serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status }))
                         .unwrap(),
                 ),
-                _ => self.objects.push((
+                _ => self.objects.push(AnyObject::decode(
                     Kind::named(kind).unwrap(),
                     serde_json::from_value(object).unwrap(),
                 )),

@@ -1,14 +1,16 @@
-//! Holdfast's resource kinds, for commands that handle objects of any kind without a Rust type.
+//! Holdfast's resource kinds, for commands that handle objects of any kind.
 
 use std::sync::LazyLock;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::{crd, names};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::{Api, ResourceExt as _};
+use kube::{Api, Resource};
 
+use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::client::patch::MergePatch;
 
 /// A custom resource kind.
 #[derive(Debug)]
@@ -57,14 +59,18 @@ impl Kind {
     }
 
     /// Gets the object `KIND/NAME`. A name alone means a SnapshotPolicy.
-    pub async fn get(connection: &Connection, argument: &str) -> Result<(&'static Self, DynamicObject)> {
+    pub async fn get(connection: &Connection, argument: &str) -> Result<AnyObject> {
         let (kind, name) = argument.split_once('/').unwrap_or(("policy", argument));
-        let kind = Self::named(kind)?;
-        Ok((kind, kind.object(connection, name).await?))
+        Self::named(kind)?.object(connection, name).await
     }
 
     /// Gets an object of this kind. Fails if it does not exist.
-    pub async fn object(&self, connection: &Connection, name: &str) -> Result<DynamicObject> {
+    pub async fn object(&'static self, connection: &Connection, name: &str) -> Result<AnyObject> {
+        Ok(AnyObject::decode(self, self.stored(connection, name).await?))
+    }
+
+    /// Like [`Self::object`], but returns all fields as they are stored, also those that the plugin does not know.
+    pub async fn stored(&self, connection: &Connection, name: &str) -> Result<DynamicObject> {
         let namespace = self.namespaced.then_some(connection.namespace.as_str());
         let found = self.api(connection, namespace).get_opt(name).await;
         found
@@ -77,18 +83,30 @@ impl Kind {
             })
     }
 
+    /// Patches an object of this kind. Returns it with all its fields, also those that the plugin does not know.
+    pub async fn patch(
+        &self,
+        connection: &Connection,
+        namespace: Option<&str>,
+        name: &str,
+        patch: &MergePatch,
+    ) -> Result<DynamicObject> {
+        let patched = patch.send(&self.api(connection, namespace), name, false).await;
+        patched.map_err(|error| objects::failed("patch", &self.resource.plural, namespace, error))
+    }
+
     /// The API in one namespace or (`None`) in all.
     pub fn api(&self, connection: &Connection, namespace: Option<&str>) -> Api<DynamicObject> {
-        match namespace.filter(|_| self.namespaced) {
-            Some(namespace) => Api::namespaced_with(connection.client.clone(), namespace, &self.resource),
-            None => Api::all_with(connection.client.clone(), &self.resource),
+        let client = connection.client.clone();
+        match namespace {
+            Some(namespace) if self.namespaced => Api::namespaced_with(client, namespace, &self.resource),
+            Some(_) | None => Api::all_with(client, &self.resource),
         }
     }
 
-    /// Calls [`kubectl_argument`] for an object of this kind.
-    pub fn argument(&self, object: &DynamicObject) -> String {
-        let namespace = object.metadata.namespace.as_deref();
-        kubectl_argument(&self.name, &self.resource.group, &object.name_any(), namespace)
+    /// Whether `K` is the Rust type of this kind.
+    pub fn is<K: Resource<DynamicType = ()>>(&self) -> bool {
+        self.name == K::kind(&())
     }
 }
 

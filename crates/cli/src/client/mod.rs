@@ -1,5 +1,6 @@
 //! Reads and changes the cluster with the user's credentials. This layer returns data and prints nothing.
 
+pub mod any_object;
 pub mod application;
 pub mod approval;
 pub mod backup_source;
@@ -12,8 +13,10 @@ pub mod failure;
 pub mod inventory;
 pub mod kinds;
 mod kubeconfig;
+pub mod manifest;
 pub mod objects;
 pub mod operator;
+pub mod patch;
 pub mod pods;
 pub mod policy_runs;
 pub mod progress;
@@ -25,6 +28,7 @@ pub mod restore_user;
 pub mod retention;
 pub mod rollback_plan;
 pub mod runs;
+pub mod schedule;
 pub mod snapshots;
 pub mod source;
 pub mod stored_size;

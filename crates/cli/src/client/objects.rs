@@ -1,4 +1,4 @@
-//! Gets, lists, watches and deletes namespaced Kubernetes objects, with kubectl's `-A` and `-l` flags.
+//! Gets, lists, watches, patches and deletes namespaced Kubernetes objects, with kubectl's `-A` and `-l` flags.
 
 use std::fmt::Debug;
 use std::pin::pin;
@@ -12,6 +12,7 @@ use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
 use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
+use crate::client::patch::MergePatch;
 
 /// The most names that an error offers instead of a missing one.
 const MAX_ALTERNATIVES: u32 = 8;
@@ -106,6 +107,29 @@ pub async fn get<K: Object>(connection: &Connection, name: &str) -> Result<K> {
             connection.namespace,
             alternatives::<K>(connection, name).await
         ),
+    }
+}
+
+/// Patches an object in the selected namespace. With `dry_run`, the API server only checks the request.
+pub async fn patch<K: Object>(
+    connection: &Connection,
+    name: &str,
+    patch: &MergePatch,
+    dry_run: bool,
+) -> Result<K> {
+    let namespace = Some(connection.namespace.as_str());
+    patch
+        .send(&scoped::<K>(connection, namespace), name, dry_run)
+        .await
+        .map_err(|error| failed("patch", &K::plural(&()), namespace, error))
+}
+
+/// The metadata of a new object.
+pub fn metadata(namespace: &str, name: &str) -> ObjectMeta {
+    ObjectMeta {
+        name: Some(name.to_owned()),
+        namespace: Some(namespace.to_owned()),
+        ..ObjectMeta::default()
     }
 }
 

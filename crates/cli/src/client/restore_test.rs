@@ -7,8 +7,8 @@ use anyhow::Result;
 use holdfast_api::{Restore, names};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaimTemplate, PodSpec};
+use kube::api::ObjectMeta;
 use kube::{Resource as _, ResourceExt as _};
-use serde_json::json;
 
 use crate::client::budget::Budget;
 use crate::client::connect::{Connection, for_each, scoped};
@@ -107,9 +107,16 @@ impl RestoreTest {
 
 /// Creates a Job from the CronJob's template, as `kubectl create job --from` does.
 pub async fn start(connection: &Connection, cron_job: &CronJob) -> Result<Job> {
-    let mut job = json!(cron_job)["spec"]["jobTemplate"].take();
-    job["metadata"]["generateName"] = json!(format!("{}-", cron_job.name_any()));
-    job["metadata"]["namespace"] = json!(cron_job.namespace());
-    job["metadata"]["ownerReferences"] = json!([cron_job.controller_owner_ref(&())]);
+    let template = cron_job.spec.clone().unwrap_or_default().job_template;
+    let job = Job {
+        metadata: ObjectMeta {
+            generate_name: Some(format!("{}-", cron_job.name_any())),
+            namespace: cron_job.namespace(),
+            owner_references: cron_job.controller_owner_ref(&()).map(|owner| vec![owner]),
+            ..template.metadata.unwrap_or_default()
+        },
+        spec: template.spec,
+        status: None,
+    };
     runs::create(connection, &job, false).await
 }

@@ -1,23 +1,12 @@
 //! The flags that name the user of a restore. Without them, the operator chooses the user.
 
 use anyhow::{Context as _, Result};
-use holdfast_api::names;
+use holdfast_api::{RestoreSpec, names};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
-use serde_json::{Value, json};
 
 use super::MANAGER;
 use super::connect::Connection;
-
-/// The fields of a security context that select a user or need the namespace's consent.
-const USER_FIELDS: [&str; 6] = [
-    "runAsUser",
-    "runAsGroup",
-    "runAsNonRoot",
-    "fsGroup",
-    "capabilities",
-    "privileged",
-];
 
 /// Flags of `restore` and `rollback`.
 #[derive(Debug, clap::Args)]
@@ -51,25 +40,32 @@ fn parse_ids(text: &str) -> Result<Ids> {
 impl RestoreUser {
     /// Makes the flags the only user in a Restore's spec. The spec has the mover settings of a policy, and the user
     /// that may read the files for a backup is not necessarily the one that should own them.
-    pub fn apply(&self, spec: &mut Value) {
-        if let Some(mover) = spec.get_mut("mover").and_then(Value::as_object_mut) {
-            mover.remove("privilegedMode");
-            mover.remove("inheritSecurityContextFrom");
-            for context in ["securityContext", "podSecurityContext"] {
-                if let Some(fields) = mover.get_mut(context).and_then(Value::as_object_mut) {
-                    fields.retain(|name, _| !USER_FIELDS.contains(&name.as_str()));
-                }
+    pub fn apply(&self, spec: &mut RestoreSpec) {
+        if let Some(mover) = &mut spec.mover {
+            mover.privileged_mode = None;
+            mover.inherit_security_context_from = None;
+            if let Some(container) = &mut mover.own.security_context {
+                container.run_as_user = None;
+                container.run_as_group = None;
+                container.run_as_non_root = None;
+                container.capabilities = None;
+                container.privileged = None;
+            }
+            if let Some(pod) = &mut mover.own.pod_security_context {
+                pod.run_as_user = None;
+                pod.run_as_group = None;
+                pod.run_as_non_root = None;
+                pod.fs_group = None;
             }
         }
         if self.privileged {
-            spec["mover"]["privilegedMode"] = json!(true);
+            spec.mover.get_or_insert_default().privileged_mode = Some(true);
         }
         if let Some(Ids { uid, gid }) = self.user {
-            let context = &mut spec["mover"]["securityContext"];
-            context["runAsUser"] = json!(uid);
-            if let Some(gid) = gid {
-                context["runAsGroup"] = json!(gid);
-            }
+            let mover = spec.mover.get_or_insert_default();
+            let container = mover.own.security_context.get_or_insert_default();
+            container.run_as_user = Some(uid.into());
+            container.run_as_group = gid.map(i64::from);
         }
     }
 

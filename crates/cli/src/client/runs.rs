@@ -1,4 +1,4 @@
-//! Creates objects from manifests, and reads the progress and outcome of those that run once.
+//! Creates objects, and reads the progress and outcome of those that run once.
 
 use anyhow::{Result, bail};
 use holdfast_api::restore::RestorePhase;
@@ -9,7 +9,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::client::MANAGER;
 use crate::client::connect::{Connection, scoped};
@@ -83,7 +82,10 @@ impl Run for Restore {
     fn progress(&self) -> Option<Progress> {
         let progress = self.status.as_ref()?.progress.as_ref()?;
         // The number of files is set only in the final counts, which the result reports.
-        Progress::new(progress.bytes_restored, progress.bytes_total).filter(|_| progress.files_restored == 0)
+        if progress.files_restored != 0 {
+            return None;
+        }
+        Progress::new(progress.bytes_restored, progress.bytes_total)
     }
 }
 
@@ -105,13 +107,10 @@ pub fn has_reason(object: &impl Run, reasons: &[Reason]) -> bool {
         .is_some_and(|ready| reasons.iter().any(|reason| ready.reason == *reason))
 }
 
-/// Fails if the operator would reject the manifest.
-pub fn validate(manifest: &Value) -> Result<()> {
-    match holdfast_api::manifest::violations(manifest)?.first() {
-        Some(violation) => bail!(
-            "the {} would be invalid: {violation}",
-            manifest["kind"].as_str().unwrap_or_default()
-        ),
+/// Fails if the operator would reject the object.
+pub fn validate<K: Object + Serialize>(object: &K) -> Result<()> {
+    match holdfast_api::manifest::violations(&serde_json::to_value(object)?)?.first() {
+        Some(violation) => bail!("the {} would be invalid: {violation}", K::kind(&())),
         None => Ok(()),
     }
 }
@@ -127,19 +126,15 @@ pub fn message(object: &impl Run) -> String {
     printable(ready.map_or("Waiting for the operator.", |ready| ready.message.as_str()))
 }
 
-/// Creates the object that `manifest` describes.
-pub async fn create<K: Object + Serialize>(
-    connection: &Connection,
-    manifest: &Value,
-    dry_run: bool,
-) -> Result<K> {
-    let namespace = manifest["metadata"]["namespace"].as_str();
+/// Creates the object in its namespace. With `dry_run`, the API server only checks the request.
+pub async fn create<K: Object + Serialize>(connection: &Connection, object: &K, dry_run: bool) -> Result<K> {
+    let namespace = object.meta().namespace.as_deref();
     let params = PostParams {
         dry_run,
         field_manager: Some(MANAGER.to_owned()),
     };
     scoped::<K>(connection, namespace)
-        .create(&params, &serde_json::from_value(manifest.clone())?)
+        .create(&params, object)
         .await
         .map_err(|error| objects::failed("create", &K::plural(&()), namespace, error))
 }

@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::mover::InheritSecurityContext;
-use holdfast_api::{ClusterRepository, DeletedSnapshot, Snapshot, SnapshotPolicy};
+use holdfast_api::restore::{
+    FromIdentity, FromPolicy, OnMissingSnapshot, RestorePolicy, RestoreSource, SnapshotRef,
+};
+use holdfast_api::shared::ProjectionUse;
+use holdfast_api::{ClusterRepository, DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_core::deletion::RepositoryKey;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use kube::{Api, ResourceExt as _};
-use serde_json::{Value, json};
 
 use crate::client::connect::Connection;
 use crate::client::text::printable;
@@ -36,9 +39,9 @@ pub struct Selection {
 
 /// A selected backup.
 #[derive(Debug)]
-pub struct Source {
-    /// A Restore's spec without the target.
-    pub spec: Value,
+pub struct SelectedBackup {
+    /// A Restore's spec with an empty target.
+    pub spec: RestoreSpec,
     /// The PVC that was backed up, if known.
     pub pvc: Option<String>,
     /// The policy that took the backup, if it exists.
@@ -51,7 +54,7 @@ pub struct Source {
     pub is_safety_backup: bool,
 }
 
-impl Source {
+impl SelectedBackup {
     /// Selects one Snapshot and looks up its policy. Without a policy, the Job gets a ClusterRepository's credentials if
     /// the user can see that the ClusterRepository offers them.
     pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
@@ -68,7 +71,7 @@ impl Source {
                 .credential_projection
                 .is_some_and(|projection| projection.allowed)
         {
-            source.spec["credentialProjection"] = json!({ "enabled": true });
+            source.spec.credential_projection = Some(ProjectionUse { enabled: true });
         }
         Ok(source)
     }
@@ -79,11 +82,15 @@ impl Source {
             .status
             .as_ref()
             .and_then(|status| status.snapshot.as_ref());
+        let source = RestoreSource {
+            snapshot_ref: Some(SnapshotRef {
+                name: snapshot.name_any(),
+                namespace: None,
+            }),
+            ..RestoreSource::default()
+        };
         Self {
-            spec: spec(
-                json!({ "snapshotRef": { "name": snapshot.name_any() } }),
-                policy.as_ref(),
-            ),
+            spec: spec(source, policy.as_ref()),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
             id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
             description: format!("Snapshot {}", snapshot.name_any()),
@@ -108,7 +115,7 @@ impl Selection {
     ///
     /// # Errors
     /// Fails if nothing has the name, or if the flags do not select one backup.
-    pub async fn resolve(&self, connection: &Connection) -> Result<Source> {
+    pub async fn resolve(&self, connection: &Connection) -> Result<SelectedBackup> {
         let name = &self.source;
         if let Some(pvc) = name.strip_prefix("pvc/") {
             return self.of_pvc(connection, pvc).await;
@@ -122,7 +129,7 @@ impl Selection {
         }
         let name = &target::any_snapshot(name)?;
         let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
-            Source::read(connection, &snapshot).await?
+            SelectedBackup::read(connection, &snapshot).await?
         } else if let Some(entry) = deletions::find_entry(connection, name).await? {
             let policy = find_policy(connection, entry.spec.snapshot.policy.as_deref()).await?;
             of_entry(&entry, policy.as_ref())
@@ -140,7 +147,7 @@ impl Selection {
 
     /// Selects among the backups of a PVC, which need neither the PVC nor its policy. The name of a policy that is gone
     /// also stands for its PVC.
-    async fn of_pvc(&self, connection: &Connection, name: &str) -> Result<Source> {
+    async fn of_pvc(&self, connection: &Connection, name: &str) -> Result<SelectedBackup> {
         let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
         let is_pvc = self.pvc.is_none() && all.iter().any(|s| snapshots::pvc(s) == Some(name));
         all.retain(|s| match is_pvc {
@@ -164,7 +171,7 @@ impl Selection {
                 self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default()
             )
         })?;
-        let mut source = Source::read(connection, choice.snapshot).await?;
+        let mut source = SelectedBackup::read(connection, choice.snapshot).await?;
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
         for remark in choice.remarks() {
             super::warn(&printable(&format!("Using {}. {remark}", source.description)));
@@ -179,15 +186,13 @@ impl Selection {
             && allows(&self.repository, snapshots::repository(snapshot))
     }
 
-    fn of_policy(&self, policy: &SnapshotPolicy) -> Result<Source> {
+    fn of_policy(&self, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
         let name = policy.name_any();
         let pvcs = policy.reported_pvcs();
         let namespace = policy.namespace().unwrap_or_default();
         // With a selector, --pvc may name a PVC that no longer exists.
-        let pvc = self
-            .pvc
-            .as_deref()
-            .or(pvcs.first().copied().filter(|_| pvcs.len() == 1));
+        let only = if pvcs.len() == 1 { Some(pvcs[0]) } else { None };
+        let pvc = self.pvc.as_deref().or(only);
         let Some((pvc, path)) = pvc.and_then(|pvc| Some((pvc, policy.spec.path_of(&namespace, pvc)?))) else {
             let names = if pvcs.is_empty() {
                 "no PVC at present".to_owned()
@@ -196,16 +201,20 @@ impl Selection {
             };
             bail!("SnapshotPolicy {name} backs up {names}: choose one with --pvc");
         };
-        let mut from = json!({ "name": name });
         let mut description = format!("the newest backup of SnapshotPolicy {name}");
-        if policy.spec.has_several_sources() {
-            from["sourcePath"] = json!(path);
-        }
         if let Some(at) = self.at {
-            from["asOf"] = json!(at);
             description.push_str(&format!(" as of {at:.0}"));
         }
-        let mut spec = spec(json!({ "fromPolicy": from }), Some(policy));
+        let source = RestoreSource {
+            from_policy: Some(FromPolicy {
+                name: name.clone(),
+                source_path: policy.spec.has_several_sources().then_some(path),
+                as_of: self.at,
+                ..FromPolicy::default()
+            }),
+            ..RestoreSource::default()
+        };
+        let mut spec = spec(source, Some(policy));
         let repositories = Vec::from_iter(policy.spec.repository_refs());
         let repository = repositories
             .iter()
@@ -216,9 +225,9 @@ impl Selection {
             })
             .with_context(|| format!("SnapshotPolicy {name} does not use that repository"))?;
         if repositories.len() > 1 {
-            spec["repository"] = json!(repository);
+            spec.repository = Some((*repository).clone());
         }
-        Ok(Source {
+        Ok(SelectedBackup {
             spec,
             pvc: Some(pvc.to_owned()),
             id: None,
@@ -246,13 +255,21 @@ async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
 }
 
 /// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.
-fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source {
+fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> SelectedBackup {
     let binned = &entry.spec.snapshot;
-    let mut identity = json!(binned.identity);
-    identity["snapshotID"] = json!(binned.id);
-    let mut spec = spec(json!({ "identity": identity }), policy);
-    spec["repository"] = json!(binned.repository);
-    Source {
+    let source = RestoreSource {
+        identity: Some(FromIdentity {
+            username: binned.identity.username.clone(),
+            hostname: binned.identity.hostname.clone(),
+            source_path: Some(binned.identity.source_path.clone()),
+            snapshot_id: Some(binned.id.clone()),
+            ..FromIdentity::default()
+        }),
+        ..RestoreSource::default()
+    };
+    let mut spec = spec(source, policy);
+    spec.repository = Some(binned.repository.clone());
+    SelectedBackup {
         spec,
         pvc: deletions::pvc_of(entry).map(str::to_owned),
         policy: policy.cloned(),
@@ -264,13 +281,18 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source 
 
 /// The Job gets the policy's credentials and pod settings, which are known to reach the repository. Only a browse
 /// session keeps the policy's user: see [`super::restore_user`].
-fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
-    // The default for a policy is to succeed with an empty volume.
-    let mut spec = json!({ "source": source, "policy": { "onMissingSnapshot": "Fail" } });
+fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
+    let mut spec = RestoreSpec {
+        source,
+        // The default for a policy is to succeed with an empty volume.
+        policy: Some(RestorePolicy {
+            on_missing_snapshot: Some(OnMissingSnapshot::Fail),
+            ..RestorePolicy::default()
+        }),
+        ..RestoreSpec::default()
+    };
     let Some(policy) = policy else { return spec };
-    if let Some(projection) = &policy.spec.credential_projection {
-        spec["credentialProjection"] = json!(projection);
-    }
+    spec.credential_projection = policy.spec.credential_projection.clone();
     if let Some(mut mover) = policy.spec.mover.clone() {
         // The workload may be stopped, so inherit the user that the backup recorded.
         if let Some(from) = &mut mover.inherit_security_context_from {
@@ -289,7 +311,7 @@ fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
         if let Some(cache) = &mut mover.own.cache {
             cache.mode = None;
         }
-        spec["mover"] = json!(mover);
+        spec.mover = Some(mover);
     }
     spec
 }
@@ -322,6 +344,7 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn time_is_absolute_or_a_date_or_an_age() {
@@ -339,7 +362,7 @@ mod tests {
 
     #[test]
     fn binned_snapshot_yields_a_valid_restore() {
-        let mut spec = of_entry(&crate::fixtures::entry("x", 1, |_| {}), None).spec;
+        let mut spec = json!(of_entry(&crate::fixtures::entry("x", 1, |_| {}), None).spec);
         assert_eq!(spec["source"]["identity"]["snapshotID"], "id-x");
         spec["target"] = json!({ "pvcRef": { "name": "data" } });
         assert_eq!(
@@ -370,7 +393,7 @@ mod tests {
         let error = selection.of_policy(&policy).unwrap_err().to_string();
         assert!(error.contains("a, b: choose one with --pvc"), "{error}");
         selection.pvc = Some("b".into());
-        let mut spec = selection.of_policy(&policy).unwrap().spec;
+        let mut spec = json!(selection.of_policy(&policy).unwrap().spec);
         assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], "/data");
         assert_eq!(spec["repository"]["name"], "far");
         assert_eq!(spec["mover"]["securityContext"]["runAsUser"], 1000);
@@ -401,7 +424,7 @@ mod tests {
                 pvc: pvc.map(str::to_owned),
                 repository: None,
             };
-            let spec = selection.of_policy(&policy).unwrap().spec;
+            let spec = json!(selection.of_policy(&policy).unwrap().spec);
             assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], path);
         }
     }

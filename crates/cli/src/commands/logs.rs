@@ -1,7 +1,7 @@
 //! `kubectl holdfast logs`: prints the log of the most recent Job that ran for a backup object.
 
 use anyhow::{Context as _, Result};
-use holdfast_api::Snapshot;
+use holdfast_api::{Snapshot, SnapshotPolicy};
 use kube::ResourceExt as _;
 use kube::api::LogParams;
 
@@ -39,14 +39,12 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
                 .or(found);
         }
     }
-    let (kind, object) = found?;
+    let object = found?;
     let name = object.name_any();
     let namespace = object.namespace();
     let mut uids = Vec::from_iter(object.uid());
-    let mut central = object.data["status"]["job"]["namespace"]
-        .as_str()
-        .map(str::to_owned);
-    if kind.name == "SnapshotPolicy" {
+    let mut central = object.job().and_then(|job| job.namespace.clone());
+    if object.kind.is::<SnapshotPolicy>() {
         let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
         all.retain(|s| snapshots::policy(s) == Some(name.as_str()));
         uids.extend(all.iter().filter_map(|s| s.uid()));
@@ -61,7 +59,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             format!(
                 "the repository uses central movers, whose logs are in namespace {central}. For the result and its \
                  errors, run `kubectl describe {}`",
-                kind.argument(&object)
+                object.argument()
             )
         })?,
         None => newest_pod(connection, namespace.as_deref(), &uids).await?,
@@ -70,8 +68,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         format!(
             "{} {name} has no Job with a pod: none has started, or the Job was cleaned up (by default \
              within an hour). See the last result with `kubectl describe {}`",
-            kind.name,
-            kind.argument(&object)
+            object.kind.name,
+            object.argument()
         )
     })?;
     eprintln!("Log of pod {}:", pod.name_any());

@@ -8,17 +8,17 @@ use anyhow::Result;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::restore_test::TestStatus;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
+use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::DynamicObject;
 use serde::Serialize;
 
+use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::diagnosis::{Finding, checks, stale};
-use crate::client::inventory::{Inventory, conditions_of};
+use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
 use crate::client::progress::Running;
 use crate::client::quota::Limit;
@@ -47,78 +47,80 @@ pub struct Args {
     output: Output,
 }
 
+/// What `status` shows. `-o json` prints it as it is.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Report {
-    repositories: Vec<RepositoryRow>,
-    running: Vec<Running>,
-    policies: Vec<PolicyRow>,
-    quotas: Vec<Limit>,
-    uncovered_pvcs: Vec<String>,
-    missing_pvcs: Vec<MissingPvc>,
-    problems: Vec<Finding>,
-    notes: Vec<String>,
+pub struct Report {
+    pub repositories: Vec<RepositoryRow>,
+    pub running: Vec<Running>,
+    pub policies: Vec<PolicyRow>,
+    pub quotas: Vec<Limit>,
+    pub uncovered_pvcs: Vec<String>,
+    pub missing_pvcs: Vec<MissingPvc>,
+    pub problems: Vec<Finding>,
+    pub notes: Vec<String>,
 }
 
+/// A Repository, a ClusterRepository or a RepositoryReplication.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct RepositoryRow {
-    kind: String,
-    namespace: Option<String>,
-    name: String,
-    state: String,
-    backend: Option<String>,
-    deletions_held: bool,
+pub struct RepositoryRow {
+    pub kind: String,
+    pub namespace: Option<String>,
+    pub name: String,
+    pub state: String,
+    pub backend: Option<String>,
+    pub deletions_held: bool,
     /// Number of snapshots in the recycle bin.
-    binned: i64,
+    pub binned: i64,
     /// The estimated bytes in storage now.
-    stored_bytes: Option<i64>,
+    pub stored_bytes: Option<i64>,
     /// The measurement on which `stored_bytes` is based.
-    measured: Option<StoredSize>,
+    pub measured: Option<StoredSize>,
 }
 
 impl RepositoryRow {
-    fn new(kind: &str, object: &DynamicObject, growth: &Growth, now: Timestamp) -> Self {
-        let status = &object.data["status"];
-        let list = conditions_of(object);
-        let measured = serde_json::from_value(status["storedSize"].clone()).ok();
-        let unique_id = status["uniqueId"].as_str().unwrap_or_default();
+    fn new(object: &AnyObject, growth: &Growth, now: Timestamp) -> Self {
+        let status = object.repository_status().cloned().unwrap_or_default();
+        let unique_id = status.unique_id.unwrap_or_default();
+        let bin = status.deletion_protection.and_then(|protection| protection.bin);
         Self {
-            kind: kind.to_owned(),
+            kind: object.kind.name.clone(),
             namespace: object.namespace(),
             name: object.name_any(),
-            state: state(&list),
-            backend: status["backend"].as_str().map(str::to_owned),
+            state: state(object.conditions()),
+            backend: status.backend,
             deletions_held: [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD]
                 .into_iter()
-                .any(|kind| conditions::is_true(&list, kind)),
-            binned: status["deletionProtection"]["bin"]["snapshots"]
-                .as_i64()
-                .unwrap_or(0),
-            stored_bytes: measured.and_then(|size| growth.estimate(unique_id, size, now)),
-            measured,
+                .any(|kind| conditions::is_true(object.conditions(), kind)),
+            binned: bin.map_or(0, |bin| bin.snapshots),
+            stored_bytes: status
+                .stored_size
+                .and_then(|size| growth.estimate(&unique_id, size, now)),
+            measured: status.stored_size,
         }
     }
 }
 
+/// The backups of one PVC to one repository.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct PolicyRow {
-    namespace: Option<String>,
-    name: String,
-    pvc: String,
-    repository: String,
-    state: String,
-    last_good: Option<Timestamp>,
-    size_bytes: Option<i64>,
-    last_verified: Option<Timestamp>,
+pub struct PolicyRow {
+    pub namespace: Option<String>,
+    pub name: String,
+    pub pvc: String,
+    pub repository: String,
+    pub state: String,
+    pub last_good: Option<Timestamp>,
+    pub size_bytes: Option<i64>,
+    pub last_verified: Option<Timestamp>,
     /// The results of the PVC's restore test, if it has one.
-    test: Option<TestStatus>,
-    next: Option<Timestamp>,
-    restore_points: Vec<Timestamp>,
-    failures: Vec<Timestamp>,
+    pub test: Option<TestStatus>,
+    pub next: Option<Timestamp>,
+    pub restore_points: Vec<Timestamp>,
+    pub failures: Vec<Timestamp>,
     /// Number of further restore points of the PVC that belong to no policy.
-    unmanaged: usize,
+    pub unmanaged: usize,
 }
 
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
@@ -153,23 +155,15 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     Ok(sections.join("\n"))
 }
 
-/// The report as `status -o json` prints it, and its findings.
-pub fn report(inventory: Inventory, now: Timestamp) -> (serde_json::Value, Vec<Finding>) {
-    let report = Report::new(inventory, now);
-    (serde_json::json!(report), report.problems)
-}
-
 impl Report {
-    fn new(inventory: Inventory, now: Timestamp) -> Self {
-        // Replications are listed too.
+    pub fn new(inventory: Inventory, now: Timestamp) -> Self {
         let repositories = inventory
             .objects
             .iter()
-            .filter(|(kind, _)| kind.name.contains("Repository"));
+            .filter(|object| object.is_repository() || object.kind.is::<RepositoryReplication>());
         let backups = inventory.typed::<Snapshot>();
         let growth = Growth::new(&backups, &inventory.typed());
-        let repositories =
-            repositories.map(|(kind, object)| RepositoryRow::new(&kind.name, object, &growth, now));
+        let repositories = repositories.map(|object| RepositoryRow::new(object, &growth, now));
         let running = Running::list(&backups, &inventory.typed());
         let mut history: BTreeMap<_, Vec<Snapshot>> = BTreeMap::new();
         for snapshot in backups {
@@ -524,8 +518,12 @@ mod tests {
         ] {
             inventory.insert_backup(pvc, day, succeeded);
         }
-        inventory.objects.last_mut().unwrap().1.data["status"]["conditions"] =
-            json!([condition("Vanished", "True", "SnapshotVanished", "")]);
+        let vanished = json!([condition("Vanished", "True", "SnapshotVanished", "")]);
+        inventory
+            .objects
+            .last_mut()
+            .unwrap()
+            .edit(|last| last["status"]["conditions"] = vanished);
         inventory.insert_discovered("web", 5);
         let backend = json!({ "backend": { "filesystem": { "volume": { "pvc": { "name": "vault" } } } } });
         let held = json!({ "conditions": [condition("MassDeletionHeld", "True", "ThresholdExceeded", "")] });

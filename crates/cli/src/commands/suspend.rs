@@ -1,14 +1,18 @@
 //! `kubectl holdfast suspend` and `resume`: set the `suspend` field of policies, schedules and repositories.
 
 use anyhow::{Result, bail, ensure};
-use kube::ResourceExt as _;
-use kube::api::{ListParams, Patch, PatchParams};
-use serde_json::json;
+use holdfast_api::{
+    ClusterRepository, Repository, RepositoryReplication, RepositoryReplicationSpec, RepositorySpec,
+    SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, SnapshotScheduleSpec,
+};
+use kube::api::ListParams;
+use kube::{Resource as _, ResourceExt as _};
 
-use crate::client::MANAGER;
+use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
+use crate::client::patch::MergePatch;
 use crate::terminal::output::{self, Output, print};
 
 const EXAMPLES: &str = "Examples:
@@ -32,50 +36,65 @@ pub struct Args {
 
 /// Runs `suspend`, or `resume` if `suspend` is false.
 pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<String> {
-    let (kind, selected) = match &args.object {
-        Some(argument) => Kind::get(connection, argument)
-            .await
-            .map(|(kind, object)| (kind, vec![object]))?,
-        None => {
-            let kind = Kind::named("policy")?;
-            let namespace = args.scope.namespace(connection);
-            let params = ListParams::default().labels(args.scope.selector.as_deref().unwrap_or_default());
-            let found = list_matching(&kind.api(connection, namespace), params).await;
-            (
-                kind,
-                found.map_err(|error| objects::failed("list", &kind.resource.plural, namespace, error))?,
-            )
-        }
+    let selected = match &args.object {
+        Some(argument) => vec![Kind::get(connection, argument).await?],
+        None => policies(connection, &args.scope).await?,
     };
     ensure!(
         !selected.is_empty(),
         "there is no SnapshotPolicy {}",
         args.scope.describe(connection)
     );
-    let patch = Patch::Merge(match kind.name.as_str() {
-        "SnapshotSchedule" => json!({ "spec": { "schedule": { "suspend": suspend } } }),
-        "SnapshotPolicy" | "Repository" | "ClusterRepository" | "RepositoryReplication" => {
-            json!({ "spec": { "suspend": suspend } })
-        }
-        other => bail!("a {other} cannot be suspended: name a policy, schedule or repository"),
-    });
-    let params = PatchParams::apply(MANAGER);
     let mut patched = Vec::new();
     for object in selected {
-        let namespace = object.metadata.namespace.as_deref();
-        let result = kind
-            .api(connection, namespace)
-            .patch(&object.name_any(), &params, &patch)
-            .await;
-        patched
-            .push(result.map_err(|error| objects::failed("patch", &kind.resource.plural, namespace, error))?);
+        let kind = object.kind;
+        let namespace = object.meta().namespace.as_deref();
+        let patch = patch(kind, suspend)?;
+        patched.push(
+            kind.patch(connection, namespace, &object.name_any(), &patch)
+                .await?,
+        );
         if !args.output.is_structured() {
             let verb = if suspend { "Suspended" } else { "Resumed" };
-            print(&format!("{verb} {}\n", kind.argument(&object)))?;
+            print(&format!("{verb} {}\n", object.argument()))?;
         }
     }
     if args.output.is_structured() {
         return args.output.serialize(&output::list(&patched));
     }
     Ok(String::new())
+}
+
+/// The selected policies, including those that cannot be decoded.
+async fn policies(connection: &Connection, scope: &Scope) -> Result<Vec<AnyObject>> {
+    let kind = Kind::named("policy")?;
+    let namespace = scope.namespace(connection);
+    let params = ListParams::default().labels(scope.selector.as_deref().unwrap_or_default());
+    let found = list_matching(&kind.api(connection, namespace), params)
+        .await
+        .map_err(|error| objects::failed("list", &kind.resource.plural, namespace, error))?;
+    Ok(found
+        .into_iter()
+        .map(|object| AnyObject::decode(kind, object))
+        .collect())
+}
+
+fn patch(kind: &Kind, suspend: bool) -> Result<MergePatch> {
+    Ok(if kind.is::<SnapshotPolicy>() {
+        MergePatch::flag(|spec: &mut SnapshotPolicySpec| &mut spec.suspend, suspend)
+    } else if kind.is::<SnapshotSchedule>() {
+        MergePatch::flag(
+            |spec: &mut SnapshotScheduleSpec| &mut spec.schedule.suspend,
+            suspend,
+        )
+    } else if kind.is::<Repository>() || kind.is::<ClusterRepository>() {
+        MergePatch::flag(|spec: &mut RepositorySpec| &mut spec.suspend, suspend)
+    } else if kind.is::<RepositoryReplication>() {
+        MergePatch::flag(|spec: &mut RepositoryReplicationSpec| &mut spec.suspend, suspend)
+    } else {
+        bail!(
+            "a {} cannot be suspended: name a policy, schedule or repository",
+            kind.name
+        )
+    })
 }

@@ -7,12 +7,11 @@ use holdfast_api::verification::{HandledRequest, VerificationRun};
 use holdfast_api::{SnapshotPolicy, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
-use kube::api::{Patch, PatchParams};
-use serde_json::json;
 
-use crate::client::connect::{Connection, scoped};
+use crate::client::connect::Connection;
+use crate::client::patch::MergePatch;
 use crate::client::text::printable;
-use crate::client::{MANAGER, objects, target};
+use crate::client::{objects, target};
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
 use crate::terminal::{output, submit};
@@ -44,12 +43,8 @@ async fn check_backups(
     deadline: Option<Instant>,
 ) -> Result<()> {
     let name = policy.name_any();
-    let namespace = Some(connection.namespace.as_str());
-    let patch = json!({ "metadata": { "annotations": { names::RUN_REQUESTED: Timestamp::now() } } });
-    scoped::<SnapshotPolicy>(connection, namespace)
-        .patch(&name, &PatchParams::apply(MANAGER), &Patch::Merge(patch))
-        .await
-        .map_err(|error| objects::failed("patch", "snapshotpolicies", namespace, error))?;
+    let patch = MergePatch::annotation(names::RUN_REQUESTED, Timestamp::now());
+    objects::patch::<SnapshotPolicy>(connection, &name, &patch, false).await?;
     tell!("policy/{name}: Verifying the backups.");
     let report = wait(connection, policy, deadline).await?;
     output::print(&output::wrap(&report.lines))?;
@@ -163,6 +158,7 @@ fn runs<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn report_has_the_results_of_this_request_for_each_pvc() {

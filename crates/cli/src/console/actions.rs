@@ -227,8 +227,8 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         workloads = workload::find(&connection, &[pvc]).await.unwrap_or_default();
     }
     let workloads = Vec::from_iter(workloads.iter().map(Workload::title));
-    let snapshot = match source.spec["source"]["snapshotRef"]["name"].as_str() {
-        Some(name) => objects::find::<Snapshot>(&connection, name).await?,
+    let snapshot = match &source.spec.source.snapshot_ref {
+        Some(named) => objects::find::<Snapshot>(&connection, &named.name).await?,
         None => None,
     };
     let policy = source.policy.as_ref();

@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::Result;
-use holdfast_api::backend::Backend;
 use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
-use serde_json::Value;
 
 use super::Console;
 use super::http::Params;
 use crate::client::deletions::Listing;
-use crate::client::diagnosis::Finding;
 use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
 use crate::client::snapshots;
@@ -28,10 +25,7 @@ pub struct Data {
     /// `None` for all namespaces.
     pub namespace: Option<String>,
     pub read_at: Timestamp,
-    /// The output of `status -o json`.
-    pub status: Value,
-    /// The problems that `status` reports.
-    pub findings: Vec<Finding>,
+    pub status: status::Report,
     /// The Snapshots are sorted newest first.
     pub listing: Listing,
     pub policies: Vec<SnapshotPolicy>,
@@ -92,12 +86,11 @@ impl Data {
                 .get("storage")?;
             Some((format!("{}/{}", pvc.namespace()?, pvc.name_any()), size.0.clone()))
         });
-        let locations = inventory.objects.iter().filter_map(|(kind, object)| {
-            let backend: Backend = serde_json::from_value(object.data["spec"]["backend"].clone()).ok()?;
-            let (url, _) = init::storage_url(backend.storage());
+        let locations = inventory.objects.iter().filter_map(|object| {
+            let (url, _) = init::storage_url(object.repository_spec()?.backend.storage());
             let key = format!(
                 "{}/{}/{}",
-                kind.name,
+                object.kind.name,
                 object.namespace().unwrap_or_default(),
                 object.name_any()
             );
@@ -108,7 +101,7 @@ impl Data {
         let policies = inventory.typed();
         let schedules = inventory.typed();
         let restores = inventory.typed();
-        let (status, findings) = status::report(inventory, Timestamp::now());
+        let status = status::Report::new(inventory, Timestamp::now());
         Self {
             locations,
             restores,
@@ -118,14 +111,8 @@ impl Data {
             policies,
             schedules,
             status,
-            findings,
             read_at: Timestamp::now(),
         }
-    }
-
-    /// A list in the output of `status`.
-    pub fn list(&self, field: &str) -> &[Value] {
-        self.status[field].as_array().map_or(&[], Vec::as_slice)
     }
 }
 

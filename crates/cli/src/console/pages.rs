@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, conditions};
 use holdfast_core::reasons::Reason;
-use jiff::Timestamp;
 use kube::ResourceExt as _;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::data::Data;
@@ -15,17 +15,42 @@ use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
 use crate::client::deletions::{Deletion, State};
-use crate::client::diagnosis::checks;
+use crate::client::diagnosis::{Finding, checks};
+use crate::client::recovery::missing::MissingPvc;
 use crate::client::retention::SAFETY_BACKUP_RETENTION;
 use crate::client::runs::{self, Run as _};
 use crate::client::snapshots::{self, size};
+use crate::commands::status::PolicyRow;
 use crate::commands::{protect, undelete};
 
 /// Maximum problems on a page.
 const PROBLEMS: usize = 20;
 
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value[field].as_str().unwrap_or_default()
+/// A finding of `doctor`, with the object and the policy that it concerns.
+#[derive(Clone, Serialize)]
+struct Problem<'a> {
+    finding: &'a Finding,
+    /// The first sentence of the message.
+    title: &'a str,
+    rest: &'a str,
+    /// In lowercase, as in kubectl's arguments.
+    kind: &'a str,
+    name: &'a str,
+    namespace: Option<&'a str>,
+    policy: Option<&'a str>,
+    needs_quota: bool,
+}
+
+/// A PVC in the overview.
+struct Volume<'a> {
+    namespace: &'a str,
+    pvc: &'a str,
+    policy: Option<&'a str>,
+    state: &'a str,
+    /// `None` if no policy backs up the PVC.
+    protected: Option<&'a PolicyRow>,
+    /// Set if the PVC does not exist and no policy names it.
+    missing: Option<&'a MissingPvc>,
 }
 
 /// Whether `undelete` would bring the backup back when it is given a policy or `--all`.
@@ -43,8 +68,7 @@ fn is_deletion_hold(reason: &str) -> bool {
     .contains(&reason)
 }
 
-/// The findings of `doctor`, each with the namespace and the policy that it concerns.
-fn problems(data: &Data) -> Vec<Value> {
+fn problems(data: &Data) -> Vec<Problem<'_>> {
     let policies: BTreeMap<_, _> = data
         .listing
         .snapshots
@@ -56,7 +80,7 @@ fn problems(data: &Data) -> Vec<Value> {
             )
         })
         .collect();
-    let described = data.findings.iter().map(|finding| {
+    let described = data.status.problems.iter().map(|finding| {
         // `kind.group/name -n namespace`.
         let mut words = finding.object.split(' ');
         let (kind, name) = words
@@ -71,25 +95,86 @@ fn problems(data: &Data) -> Vec<Value> {
             _ => None,
         };
         let (title, rest) = finding.split_message();
-        let needs_quota = finding.reason.as_str() == Reason::QuotaExceeded.as_str();
-        json!({ "needs_quota": needs_quota, "finding": finding, "title": title.trim_end_matches('.'), "rest": rest, "kind": kind, "name": name, "namespace": namespace, "policy": policy })
+        Problem {
+            finding,
+            title: title.trim_end_matches('.'),
+            rest,
+            kind,
+            name,
+            namespace,
+            policy,
+            needs_quota: finding.reason == Reason::QuotaExceeded,
+        }
     });
     described.collect()
 }
 
-/// The missing PVCs that have no row of a policy.
-fn missing_rows(data: &Data) -> Vec<Value> {
-    let key = |row| (text(row, "namespace"), text(row, "pvc"));
-    let shown = BTreeSet::from_iter(data.list("policies").iter().map(key));
-    let missing = data
-        .list("missingPvcs")
+/// The PVCs that policies back up, then the other missing PVCs, then the unprotected ones.
+fn volumes(data: &Data) -> Vec<Volume<'_>> {
+    let protected = data.status.policies.iter().map(|row| Volume {
+        namespace: row.namespace.as_deref().unwrap_or_default(),
+        pvc: &row.pvc,
+        policy: Some(&row.name),
+        state: &row.state,
+        protected: Some(row),
+        missing: None,
+    });
+    let mut all: Vec<Volume<'_>> = protected.collect();
+    let shown: BTreeSet<_> = all.iter().map(|volume| (volume.namespace, volume.pvc)).collect();
+    let missing = data.status.missing_pvcs.iter().map(|missing| Volume {
+        namespace: &missing.namespace,
+        pvc: &missing.pvc,
+        policy: missing.policy.as_deref(),
+        state: "Missing",
+        protected: None,
+        missing: Some(missing),
+    });
+    all.extend(missing.filter(|volume| !shown.contains(&(volume.namespace, volume.pvc))));
+    let unprotected = data
+        .status
+        .uncovered_pvcs
         .iter()
-        .filter(|&row| !shown.contains(&key(row)));
-    Vec::from_iter(missing.cloned().map(|mut row| {
-        row["name"] = row["policy"].take();
-        row["state"] = json!("Missing");
-        row
-    }))
+        .filter_map(|pvc| pvc.split_once('/'));
+    all.extend(unprotected.map(|(namespace, pvc)| Volume {
+        namespace,
+        pvc,
+        policy: None,
+        state: "Unprotected",
+        protected: None,
+        missing: None,
+    }));
+    all
+}
+
+fn volume_row(data: &Data, volume: &Volume<'_>, problems: &[Problem<'_>]) -> Value {
+    let Volume {
+        namespace,
+        pvc,
+        policy,
+        state,
+        protected,
+        missing,
+    } = *volume;
+    let (good, last, size) = match (protected, missing) {
+        (Some(row), _) => (row.restore_points.as_slice(), row.last_good, row.size_bytes),
+        (None, Some(missing)) => (
+            missing.restore_points.as_slice(),
+            missing.last_good,
+            missing.size_bytes,
+        ),
+        (None, None) => (&[][..], None, None),
+    };
+    let failed = protected.map_or(&[][..], |row| &row.failures);
+    let own = problems
+        .iter()
+        .filter(|one| policy.is_some() && one.policy == policy && one.namespace == Some(namespace));
+    json!({
+        "namespace": namespace, "pvc": pvc, "policy": policy, "state": state,
+        "last": last, "size": size, "next": protected.and_then(|row| row.next), "count": good.len(),
+        "capacity": data.capacities.get(&format!("{namespace}/{pvc}")),
+        "days": plot::timeline(good, failed, data.read_at), "problems": own.count(),
+        "test": protected.and_then(|row| row.test.as_ref()),
+    })
 }
 
 /// The repositories, each with its number of backups and the logical size of the newest backup of each source.
@@ -106,74 +191,56 @@ fn repository_rows(data: &Data) -> Vec<Value> {
             contents.entry(key).or_default().push(snapshot);
         }
     }
-    Vec::from_iter(data.list("repositories").iter().take(PAGE_SIZE).map(|row| {
-        let key = ["kind", "namespace", "name"]
-            .map(|field| text(row, field))
-            .join("/");
+    let rows = data.status.repositories.iter().take(PAGE_SIZE).map(|row| {
+        let key = [&row.kind, row.namespace.as_deref().unwrap_or_default(), &row.name].join("/");
         let backups = contents.remove(&key).unwrap_or_default();
         let mut seen = BTreeSet::new();
         let newest = backups
             .iter()
             .copied()
             .filter(|&s| seen.insert((s.namespace(), snapshots::pvc(s))));
-        let mut row = row.clone();
-        row["location"] = json!(data.locations.get(&key));
-        row["backups"] = json!(backups.len());
-        row["size"] = json!(newest.filter_map(size).reduce(i64::saturating_add));
-        row
-    }))
+        json!({
+            "status": row, "location": data.locations.get(&key), "backups": backups.len(),
+            "size": newest.filter_map(size).reduce(i64::saturating_add),
+        })
+    });
+    rows.collect()
 }
 
 /// Every PVC with its timeline, those that need attention first.
 pub fn overview(data: &Data, params: &Params) -> Page {
-    let uncovered = Vec::from_iter(data.list("uncoveredPvcs").iter().map(|pvc| {
-        let (namespace, pvc) = pvc
-            .as_str()
-            .and_then(|pvc| pvc.split_once('/'))
-            .unwrap_or_default();
-        json!({ "namespace": namespace, "pvc": pvc, "name": null, "state": "Unprotected" })
-    }));
-    let missing = missing_rows(data);
-    let mut rows = Vec::from_iter(data.list("policies").iter().chain(&missing).chain(&uncovered));
-    let healthy = rows.iter().filter(|row| row["state"] == "Ready").count();
-    let counts = json!({ "healthy": healthy, "missing": data.list("missingPvcs").len(),
-        "unprotected": uncovered.len(), "failing": rows.len() - healthy - uncovered.len() });
+    let status = &data.status;
+    let mut rows = volumes(data);
+    let healthy = rows.iter().filter(|row| row.state == "Ready").count();
+    let unprotected = status.uncovered_pvcs.len();
+    let counts = json!({ "healthy": healthy, "missing": status.missing_pvcs.len(),
+        "unprotected": unprotected, "failing": rows.len() - healthy - unprotected });
     let search = params.get("q").unwrap_or_default().to_lowercase();
     rows.retain(|row| {
-        ["namespace", "pvc", "name"]
+        [row.namespace, row.pvc, row.policy.unwrap_or_default()]
             .iter()
-            .any(|field| text(row, field).contains(&search))
+            .any(|name| name.contains(&search))
     });
-    rows.sort_by_key(|&row| {
-        let rank = (row["state"] == "Unprotected", row["state"] == "Ready");
-        (rank, text(row, "namespace"), text(row, "pvc"))
+    rows.sort_by_key(|row| {
+        (
+            row.state == "Unprotected",
+            row.state == "Ready",
+            row.namespace,
+            row.pvc,
+        )
     });
     let mut problems = problems(data);
     let recoverable = problems
         .iter()
-        .filter(|one| text(&one["finding"], "reason") == Reason::PvcRecoverable.as_str());
-    let recoverable = Vec::from_iter(recoverable.take(PROBLEMS).cloned());
+        .filter(|one| one.finding.reason == Reason::PvcRecoverable);
+    let recoverable: Vec<_> = recoverable.take(PROBLEMS).cloned().collect();
     // The table already shows the missing and the unprotected PVCs.
-    problems.retain(|problem| !matches!(text(problem, "kind"), "persistentvolumeclaim" | "pvc"));
-    let volumes = paged(&rows, params, |row| {
-        let times =
-            |field: &str| serde_json::from_value::<Vec<Timestamp>>(row[field].clone()).unwrap_or_default();
-        let good = times("restorePoints");
-        let failed = times("failures");
-        let own = problems.iter().filter(|one| {
-            !row["name"].is_null() && one["policy"] == row["name"] && one["namespace"] == row["namespace"]
-        });
-        json!({
-            "namespace": row["namespace"], "pvc": row["pvc"], "policy": row["name"], "state": row["state"],
-            "last": row["lastGood"], "size": row["sizeBytes"], "next": row["next"], "count": good.len(),
-            "capacity": data.capacities.get(&format!("{}/{}", text(row, "namespace"), text(row, "pvc"))),
-            "days": plot::timeline(&good, &failed, data.read_at), "problems": own.count(), "test": row["test"],
-        })
-    });
+    problems.retain(|problem| !matches!(problem.kind, "persistentvolumeclaim" | "pvc"));
+    let volumes = paged(&rows, params, |row| volume_row(data, row, &problems));
     let deletions = data.listing.deletions();
     let held = deletions.iter().filter(|one| one.state.is_held()).count();
     // The banner about held deletions leads to a page that explains them.
-    problems.retain(|problem| held == 0 || !is_deletion_hold(text(&problem["finding"], "reason")));
+    problems.retain(|problem| held == 0 || !is_deletion_hold(&problem.finding.reason));
     let unmanaged = data
         .listing
         .snapshots
@@ -183,11 +250,11 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     Page::new(
         "overview.html",
         json!({
-            "volumes": volumes, "counts": counts, "read_at": data.read_at, "notes": data.status["notes"],
+            "volumes": volumes, "counts": counts, "read_at": data.read_at, "notes": status.notes,
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)), "problem_count": problems.len(),
             "recoverable": recoverable, "repositories": repository_rows(data),
-            "repository_count": data.list("repositories").len(),
-            "running": Vec::from_iter(data.list("running").iter().take(PAGE_SIZE)),
+            "repository_count": status.repositories.len(),
+            "running": Vec::from_iter(status.running.iter().take(PAGE_SIZE)),
             "held": held, "deleted": deletions.iter().filter(|one| can_undelete(one)).count(),
             "binned": deletions.iter().filter(|one| one.kind == "DeletedSnapshot").count(),
             "unmanaged": Vec::from_iter(unmanaged.iter().take(PAGE_SIZE)),
@@ -222,7 +289,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         ))
     };
     let mut problems = problems(data);
-    problems.retain(|problem| name.is_some() && problem["policy"].as_str() == name);
+    problems.retain(|problem| name.is_some() && problem.policy == name);
     let details = policy.map(|policy| {
         let schedules = data
             .schedules
@@ -258,14 +325,15 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             ))
         });
         let row = data
-            .list("policies")
+            .status
+            .policies
             .iter()
-            .find(|row| row["name"].as_str() == name && row["pvc"].as_str() == pvc);
+            .find(|row| Some(row.name.as_str()) == name && Some(row.pvc.as_str()) == pvc);
         json!({
             "repositories": Vec::from_iter(policy.spec.repository_refs().map(|one| &one.name)),
             "schedules": Vec::from_iter(schedules),
             "keep": Vec::from_iter(keep),
-            "state": row.map(|row| &row["state"]), "next": row.map(|row| &row["next"]),
+            "state": row.map(|row| &row.state), "next": row.and_then(|row| row.next),
         })
     });
     let mut deleted = data.listing.deletions();
@@ -289,7 +357,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         "history.html",
         json!({
             "deleted": deleted.len(), "restored": restored,
-            "running": Vec::from_iter(data.list("running").iter().filter(|run| run["pvc"].as_str() == pvc)),
+            "running": Vec::from_iter(data.status.running.iter().filter(|run| run.pvc.as_deref() == pvc)),
             "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
@@ -311,9 +379,11 @@ fn backup_row(snapshot: &Snapshot) -> Value {
     let usable = snapshots::is_restore_point(snapshot);
     let deletion = Deletion::of_snapshot(snapshot);
     let is_deleted = snapshot.metadata.deletion_timestamp.is_some();
-    let kept_until = snapshots::started(snapshot)
-        .filter(|_| snapshots::is_safety_backup(snapshot))
-        .and_then(|started| started.checked_add(SAFETY_BACKUP_RETENTION).ok());
+    let kept_until = if snapshots::is_safety_backup(snapshot) {
+        snapshots::started(snapshot).and_then(|started| started.checked_add(SAFETY_BACKUP_RETENTION).ok())
+    } else {
+        None
+    };
     let needs_quota = runs::needs_quota(snapshot);
     let state = if is_deleted {
         format!("{:?}", deletion.state).replace("Pending", "Deleting")
@@ -340,10 +410,14 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
     let mut held = BTreeMap::<_, Vec<Deletion>>::new();
     let mut policies = BTreeMap::<_, usize>::new();
     for one in &all {
-        if let Some(key) = one.repository.as_ref().filter(|_| one.state.is_held()) {
+        if one.state.is_held()
+            && let Some(key) = &one.repository
+        {
             held.entry(key).or_default().push(one.clone());
         }
-        if let Some(policy) = one.policy.as_ref().filter(|_| can_undelete(one)) {
+        if can_undelete(one)
+            && let Some(policy) = &one.policy
+        {
             *policies.entry((&one.namespace, policy)).or_default() += 1;
         }
     }

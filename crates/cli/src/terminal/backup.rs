@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use holdfast_api::{Snapshot, SnapshotPolicy, conditions, names};
+use holdfast_api::shared::PolicyRef;
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
 use holdfast_core::reasons::Reason;
 use indicatif::ProgressDrawTarget;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
 
+use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, scoped};
-use crate::client::inventory::conditions_of;
 use crate::client::kinds::Kind;
 use crate::client::runs::{self, Run as _};
 use crate::client::text::printable;
@@ -52,7 +52,7 @@ pub async fn back_up(
         .map(|policy| manifest(policy, options, flags))
         .collect::<Result<Vec<_>>>()?;
     if flags.dry_run.is_some() {
-        return flags.preview::<Snapshot>(connection, &manifests).await;
+        return flags.preview(connection, &manifests).await;
     }
     // Only for the report, so a failed list does not stop the backup.
     let earlier: Vec<Snapshot> = if flags.wait {
@@ -60,7 +60,7 @@ pub async fn back_up(
         let is_local = policies
             .iter()
             .all(|policy| policy.metadata.namespace.as_deref() == here);
-        objects::list(connection, here.filter(|_| is_local), None)
+        objects::list(connection, if is_local { here } else { None }, None)
             .await
             .unwrap_or_default()
     } else {
@@ -122,7 +122,9 @@ async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Inst
                 Err(_) => (None, String::new()),
             };
             checks = if cause.is_some() { checks + 1 } else { 0 };
-            if let Some(cause) = cause.filter(|_| checks >= BLOCKED_CHECKS) {
+            if checks >= BLOCKED_CHECKS
+                && let Some(cause) = cause
+            {
                 // A progress bar is erased, but the progress lines that replace it without a terminal remain.
                 // The console shows the error above the progress lines.
                 let is_printed = ProgressDrawTarget::stderr().is_hidden() && !transcript::is_recording();
@@ -161,15 +163,12 @@ async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String>
         .spec
         .repository_refs()
         .find(|own| wanted.is_none_or(|name| *name == own.name))?;
-    let api = Kind::named(reference.kind.as_str())
-        .ok()?
-        .api(connection, namespace);
-    let Ok(repository) = api.get(&reference.name).await else {
+    let kind = Kind::named(reference.kind.as_str()).ok()?;
+    let Ok(repository) = kind.api(connection, namespace).get(&reference.name).await else {
         // Tenants may not read a ClusterRepository.
         return Some(ready.message.clone());
     };
-    let list = conditions_of(&repository);
-    runs::obstacle(&list)
+    runs::obstacle(AnyObject::decode(kind, repository).conditions())
         .map(|cause| format!("repository {} is not ready: {}", reference.name, cause.message))
 }
 
@@ -209,27 +208,33 @@ async fn pruned<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> V
     pruned
 }
 
-fn manifest(policy: &SnapshotPolicy, options: &BackupOptions<'_>, flags: &Flags) -> Result<Value> {
+fn manifest(policy: &SnapshotPolicy, options: &BackupOptions<'_>, flags: &Flags) -> Result<Snapshot> {
     let name = policy.name_any();
     let namespace = policy.namespace().unwrap_or_default();
     ensure!(
         !policy.spec.suspend,
         "SnapshotPolicy {name} is suspended: run `kubectl holdfast resume {name} -n {namespace}` first"
     );
-    let mut spec = json!({ "policyRef": { "name": name } });
-    if options.pin {
-        spec["pin"] = json!(true);
-    }
-    if let Some(description) = &options.description {
-        spec["description"] = json!(description);
-    }
-    Ok(flags.manifest("Snapshot", &namespace, &name, spec))
+    Ok(Snapshot {
+        metadata: flags.metadata(&namespace, &name),
+        spec: SnapshotSpec {
+            policy_ref: Some(PolicyRef {
+                name,
+                namespace: None,
+            }),
+            pin: options.pin,
+            description: options.description.map(str::to_owned),
+            ..SnapshotSpec::default()
+        },
+        status: None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fixtures::{now, policy, snapshot};
+    use serde_json::json;
 
     #[test]
     fn cause_of_a_blocked_backup_is_printed_once() {

@@ -6,12 +6,12 @@ use anyhow::Result;
 use holdfast_api::Restore;
 use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
+use kube::api::ObjectMeta;
 
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::runs::{self, Run};
-use crate::client::source::Source;
+use crate::client::source::SelectedBackup;
 use crate::client::text::printable;
 use crate::terminal::submit;
 
@@ -45,15 +45,19 @@ pub async fn wait_unless_blocked<K: Run>(
 /// Runs the Restores of `manifests` with `spec.dryRun`, deletes them, and returns their last state in the same order.
 pub async fn dry_run(
     connection: &Connection,
-    manifests: impl IntoIterator<Item = &Value>,
+    manifests: impl IntoIterator<Item = &Restore>,
     deadline: Option<Instant>,
 ) -> Result<Vec<Restore>> {
     let mut checks = Vec::<Restore>::new();
     let waited = async {
         for manifest in manifests {
             let mut manifest = manifest.clone();
-            manifest["metadata"] = json!({ "generateName": "check-", "namespace": connection.namespace });
-            manifest["spec"]["dryRun"] = json!(true);
+            manifest.metadata = ObjectMeta {
+                generate_name: Some("check-".to_owned()),
+                namespace: Some(connection.namespace.clone()),
+                ..ObjectMeta::default()
+            };
+            manifest.spec.dry_run = true;
             checks.push(runs::create(connection, &manifest, false).await?);
         }
         for check in &mut checks {
@@ -80,7 +84,7 @@ pub fn omissions(restore: &Restore) -> Option<String> {
 }
 
 /// The ways in which the restored files will differ from those that were backed up, each as a sentence.
-pub fn differences(check: &Restore, source: &Source) -> Vec<String> {
+pub fn differences(check: &Restore, source: &SelectedBackup) -> Vec<String> {
     let mut sentences = Vec::from_iter(omissions(check));
     if let Some(rules) = excluded_rules(source) {
         let deletes = check
@@ -111,7 +115,7 @@ pub fn owner_change(restore: &Restore) -> Option<String> {
 }
 
 /// The `ignoreRules` of the backup's policy, comma-separated. A safety backup excludes nothing.
-pub fn excluded_rules(source: &Source) -> Option<String> {
+pub fn excluded_rules(source: &SelectedBackup) -> Option<String> {
     let policy = source.policy.as_ref().filter(|_| !source.is_safety_backup)?;
     let mut rules = policy.spec.files.as_ref()?.ignore_rules.clone()?;
     rules.retain(|rule| rule != "/lost+found");

@@ -4,13 +4,14 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use holdfast_api::{conditions, names};
+use holdfast_api::conditions;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::client::connect::{Connection, scoped};
+use crate::client::manifest::Manifest;
 use crate::client::objects;
 use crate::client::runs::{Run, create, message, needs_quota, title, validate};
 use crate::client::text::printable;
@@ -42,38 +43,38 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Builds a manifest. A dry run gets a fixed name, because `kubectl apply` rejects `generateName`.
-    pub fn manifest(&self, kind: &str, namespace: &str, base: &str, spec: Value) -> Value {
+    /// The metadata of a new object whose default name starts with `base`.
+    pub fn metadata(&self, namespace: &str, base: &str) -> ObjectMeta {
         let base: String = base.chars().take(40).collect();
         let base = base.trim_end_matches(['-', '.']);
-        let (field, name) = match (&self.name, &self.dry_run) {
-            (Some(name), _) => ("name", name.clone()),
-            (None, Some(_)) => (
-                "name",
-                format!("{base}-{}", Timestamp::now().strftime("%Y%m%d-%H%M%S")),
-            ),
-            (None, None) => ("generateName", format!("{base}-")),
-        };
-        json!({
-            "apiVersion": names::API_VERSION,
-            "kind": kind,
-            "metadata": { field: name, "namespace": namespace },
-            "spec": spec,
-        })
+        match (&self.name, &self.dry_run) {
+            (Some(name), _) => objects::metadata(namespace, name),
+            // `kubectl apply` rejects `generateName`.
+            (None, Some(_)) => {
+                let time = Timestamp::now().strftime("%Y%m%d-%H%M%S");
+                objects::metadata(namespace, &format!("{base}-{time}"))
+            }
+            (None, None) => ObjectMeta {
+                generate_name: Some(format!("{base}-")),
+                namespace: Some(namespace.to_owned()),
+                ..ObjectMeta::default()
+            },
+        }
     }
 
-    /// The output of `--dry-run`. Fails if a manifest is invalid.
-    pub async fn preview<K: Run>(&self, connection: &Connection, manifests: &[Value]) -> Result<String> {
+    /// The output of `--dry-run`. Fails if an object is invalid.
+    pub async fn preview<K: Run>(&self, connection: &Connection, objects: &[K]) -> Result<String> {
         let mut lines = String::new();
-        for manifest in manifests {
-            validate(manifest)?;
+        let mut manifests = Vec::new();
+        for object in objects {
+            validate(object)?;
             if self.dry_run.as_deref() == Some("server") {
-                create::<K>(connection, manifest, true).await?;
+                create(connection, object, true).await?;
             }
-            let object: K = serde_json::from_value(manifest.clone())?;
-            lines.push_str(&format!("{} created (dry run)\n", title(&object)));
+            lines.push_str(&format!("{} created (dry run)\n", title(object)));
+            manifests.push(Manifest::of(object)?);
         }
-        self.render(manifests, lines)
+        self.render(&manifests, lines)
     }
 
     /// Prints the results. Fails if an object did not succeed.
@@ -116,17 +117,10 @@ impl Flags {
     }
 
     /// The output of `--dry-run` for manifests of different kinds: YAML documents, a JSON List, or one line for each.
-    pub fn preview_all(&self, manifests: &[Value]) -> Result<String> {
-        let line = |manifest: &Value| {
-            let kind = manifest["kind"].as_str();
-            let name = manifest["metadata"]["name"].as_str();
-            format!(
-                "{} {} created (dry run)\n",
-                kind.unwrap_or_default(),
-                name.unwrap_or_default()
-            )
-        };
-        let document = |manifest: &Value| self.output.serialize(manifest).map(|text| format!("---\n{text}"));
+    pub fn preview_all(&self, manifests: &[Manifest]) -> Result<String> {
+        let line = |manifest: &Manifest| format!("{} created (dry run)\n", manifest.title());
+        let document =
+            |manifest: &Manifest| self.output.serialize(manifest).map(|text| format!("---\n{text}"));
         match self.output {
             Output::Yaml => manifests.iter().map(document).collect(),
             Output::Json => self.output.serialize(&output::list(manifests)),
@@ -153,9 +147,10 @@ impl Flags {
 
 /// The end of a timeout. As in kubectl, 0 means unlimited.
 pub fn deadline(timeout: SignedDuration) -> Option<Instant> {
-    Instant::now()
-        .checked_add(timeout.unsigned_abs())
-        .filter(|_| !timeout.is_zero())
+    if timeout.is_zero() {
+        return None;
+    }
+    Instant::now().checked_add(timeout.unsigned_abs())
 }
 
 /// Counts consecutive failed polls, so that a restart of the API server does not end a wait.

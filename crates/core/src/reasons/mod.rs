@@ -41,8 +41,6 @@ pub enum Remedy {
     NoCommand,
     /// Edit the target as the text says.
     Edit(Target, &'static str),
-    /// Merge the JSON into the target's spec, with the effect that the text describes.
-    Patch(Target, &'static str, &'static str),
     /// Run commands that delete no data. `{this}`, `{name}`, `{policy}`, `{repository}` and `{namespace}` stand for the
     /// reporting object and the objects that it refers to. `{scope}` is `-n NAMESPACE`, or `-A` for a cluster-scoped object.
     Run(&'static [&'static str]),
@@ -82,6 +80,12 @@ pub enum Remedy {
     Upgrade,
     /// Set the reclaim policy of the repository's volume to Retain.
     RetainVolume,
+    /// Enable the repository's maintenance.
+    EnableMaintenance,
+    /// Take over the maintenance from another client.
+    ForceTakeover,
+    /// Back up the live volume instead of a copy.
+    ReadLiveVolume,
     /// Delete the object that has the needed name.
     FreeName,
     /// Refer to a repository that the namespace may use, or allow the namespace.

@@ -62,11 +62,6 @@ const CHOOSE_BACKUP: Remedy = Run(&[
     "kubectl holdfast snapshots -n {namespace}  # choose an existing backup",
     "kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}",
 ]);
-const ENABLE_MAINTENANCE: Remedy = Patch(
-    This,
-    r#"{"maintenance":{"enabled":true}}"#,
-    "only if no other client maintains the repository",
-);
 const SET_USER: Remedy = Edit(JobSettings, "set spec.mover.securityContext.runAsUser");
 const SEPARATE_STORAGE: Remedy = Edit(
     This,
@@ -192,7 +187,7 @@ reasons! {
         HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
-        StagingFailed: Error, Patch(Policy, r#"{"copyMethod":"Direct"}"#, "reads the live volume, unless you fix the cause in the message"),
+        StagingFailed: Error, ReadLiveVolume,
             "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";
         StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
         StagingTimedOut: Error, Edit(Policy, "raise spec.staging.timeout"), "The VolumeSnapshot was not ready within `staging.timeout`.";
@@ -258,14 +253,14 @@ reasons! {
     "Maintenance and replication" {
         MaintenanceConfigured: Normal, NoCommand, "A Maintenance object exists for this repository.";
         MaintenancePending: Transient, CHECK_REPOSITORY, "The operator will create a Maintenance once the repository is connected and not suspended.";
-        MaintenanceDisabled: Warning, ENABLE_MAINTENANCE, "`spec.maintenance.enabled` is false and no Maintenance refers to this repository, so Holdfast never reclaims the space of deleted snapshots. Set it to true, or create a Maintenance. A read-only repository is never maintained, whatever these settings are.";
-        MaintenanceNotConfigured: Warning, ENABLE_MAINTENANCE, "No Maintenance refers to this repository, so the space of deleted snapshots is never reclaimed. Maintenance is opt-in because the repository format does not record a maintenance owner. If no other cluster or client prunes the repository, set `spec.maintenance.enabled` to true.";
+        MaintenanceDisabled: Warning, EnableMaintenance, "`spec.maintenance.enabled` is false and no Maintenance refers to this repository, so Holdfast never reclaims the space of deleted snapshots. Set it to true, or create a Maintenance. A read-only repository is never maintained, whatever these settings are.";
+        MaintenanceNotConfigured: Warning, EnableMaintenance, "No Maintenance refers to this repository, so the space of deleted snapshots is never reclaimed. Maintenance is opt-in because the repository format does not record a maintenance owner. If no other cluster or client prunes the repository, set `spec.maintenance.enabled` to true.";
         MaintenanceNamespaceUnresolved: Warning, Edit(This, "correct or remove spec.maintenance.namespace"),
             "`spec.maintenance.namespace` must be the namespace of the Repository. For a ClusterRepository, it must be the operator's namespace or an allowed namespace. Correct or remove the field.";
         MaintenanceApplyFailed: Warning, CHECK_NAMESPACE, "The API server rejected the operator-managed Maintenance. The operator retries.";
         DuplicateMaintenance: Error, RemoveMaintenance, "An older Maintenance targets the same physical repository, and only one is allowed. Delete one of them.";
         MaintainedElsewhere: Normal, NoCommand, "Another client owns maintenance and `ownership.takeoverPolicy` is Never, so Holdfast skips it. Ownership is checked again at each scheduled run.";
-        TakeoverRequired: Error, Patch(This, r#"{"ownership":{"takeoverPolicy":"Force"}}"#, "only if the other client no longer exists"),
+        TakeoverRequired: Error, ForceTakeover,
             "Another client owns maintenance. If it is no longer in use, set `ownership.takeoverPolicy` to Force; otherwise delete this Maintenance.";
         MassDeletionHeld: Normal, NoCommand, "A mass deletion is awaiting approval on this repository. To keep accidentally deleted data recoverable, maintenance that reclaims space waits until the deletion is approved or rejected.";
         SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost snapshots that Holdfast did not delete. The destination still has them.";

@@ -8,19 +8,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use holdfast_api::{DeletedSnapshot, Restore, names};
+use holdfast_api::restore::Browse;
+use holdfast_api::{DeletedSnapshot, Restore, RestoreSpec};
 use holdfast_protocol::browse::{Backup, LIFETIME_SECONDS, PORT, Wanted, digest};
 use holdfast_protocol::work::short_id;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, PostParams};
-use serde_json::{Value, json};
 
 use super::protocol::{Client, Disconnected};
 use crate::client::connect::{Connection, RequestInfo, scoped};
 use crate::client::runs::{self, Run as _};
-use crate::client::source::Source;
+use crate::client::source::SelectedBackup;
 use crate::client::{MANAGER, objects, pods};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -78,7 +78,7 @@ impl<'a> Sessions<'a> {
     }
 
     /// Connects to a session for the source, and selects its backup if there is one. Waits without a time limit.
-    pub async fn open(&self, source: &Source) -> Result<(Client, Option<Backup>)> {
+    pub async fn open(&self, source: &SelectedBackup) -> Result<(Client, Option<Backup>)> {
         let wanted = wanted(self.connection, source).await?;
         if wanted.id.is_some()
             && let Some((client, backup)) = self.any_with(&wanted).await
@@ -125,7 +125,7 @@ impl<'a> Sessions<'a> {
         None
     }
 
-    async fn start(&self, spec: &Value) -> Result<Client> {
+    async fn start(&self, spec: &RestoreSpec) -> Result<Client> {
         let namespace = Some(self.connection.namespace.as_str());
         let api = scoped::<Restore>(self.connection, namespace);
         let params = PostParams {
@@ -159,26 +159,22 @@ impl<'a> Sessions<'a> {
         )
     }
 
-    fn manifest(&self, spec: &Value, number: u32) -> Result<Restore> {
+    fn manifest(&self, spec: &RestoreSpec, number: u32) -> Result<Restore> {
         let mut spec = spec.clone();
         // One session serves all times.
-        if let Some(from) = spec
-            .pointer_mut("/source/fromPolicy")
-            .and_then(Value::as_object_mut)
-        {
-            from.remove("asOf");
+        if let Some(from) = &mut spec.source.from_policy {
+            from.as_of = None;
         }
-        let name = format!(
-            "browse-{}",
-            &self.key.derive(&format!("name {number} {spec}"))[..10]
-        );
-        spec["target"] = json!({ "browse": { "tokenHash": digest(self.token(&name).as_bytes()) } });
-        Ok(serde_json::from_value(json!({
-            "apiVersion": names::API_VERSION,
-            "kind": "Restore",
-            "metadata": { "name": name, "namespace": self.connection.namespace },
-            "spec": spec,
-        }))?)
+        let purpose = format!("name {number} {}", serde_json::to_string(&spec)?);
+        let name = format!("browse-{}", &self.key.derive(&purpose)[..10]);
+        spec.target.browse = Some(Browse {
+            token_hash: digest(self.token(&name).as_bytes()),
+        });
+        Ok(Restore {
+            metadata: objects::metadata(&self.connection.namespace, &name),
+            spec,
+            status: None,
+        })
     }
 
     /// `None` if the session ends first.
@@ -263,11 +259,10 @@ pub async fn newest(connection: &Connection) -> Result<Wanted> {
     })
 }
 
-async fn wanted(connection: &Connection, source: &Source) -> Result<Wanted> {
-    if let Some(from) = source.spec["source"].get("fromPolicy") {
-        let as_of = serde_json::from_value(from["asOf"].clone())?;
+async fn wanted(connection: &Connection, source: &SelectedBackup) -> Result<Wanted> {
+    if let Some(from) = &source.spec.source.from_policy {
         return Ok(Wanted {
-            as_of,
+            as_of: from.as_of,
             ..newest(connection).await?
         });
     }
@@ -284,6 +279,7 @@ async fn wanted(connection: &Connection, source: &Source) -> Result<Wanted> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[tokio::test]
     async fn session_is_shared_only_by_one_users_commands() {
@@ -299,8 +295,10 @@ mod tests {
             key: Key(key.to_owned()),
             report: &report,
         });
-        let newest = json!({ "source": { "fromPolicy": { "name": "p" } } });
-        let older = json!({ "source": { "fromPolicy": { "name": "p", "asOf": "2026-01-01T00:00:00Z" } } });
+        let [newest, older] = [None, Some("2026-01-01T00:00:00Z")].map(|time| {
+            let spec = json!({ "source": { "fromPolicy": { "name": "p", "asOf": time } }, "target": {} });
+            serde_json::from_value::<RestoreSpec>(spec).unwrap()
+        });
         let mut session = mine.manifest(&newest, 0).unwrap();
         assert_eq!(holdfast_api::validate::restore(&session.spec, None), []);
         assert_eq!(session, mine.manifest(&older, 0).unwrap());

@@ -4,28 +4,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions as c, names};
+use holdfast_api::repository::Mode;
+use holdfast_api::restore::RestorePhase;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{
+    ClusterRepository, Repository, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions as c,
+    names,
+};
 use holdfast_core::reasons::{self, Reason};
 use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::ResourceExt as _;
-use kube::api::DynamicObject;
-use serde_json::{from_value, json};
+use kube::{Resource as _, ResourceExt as _};
 
 use super::Finding;
 use super::Severity::{self, Error, Warning};
 use super::fixes::{self, Fixes};
 use super::superseded::History;
-use crate::client::backup_source::{BackupSource, started};
-use crate::client::inventory::{Inventory, MissingPassword, conditions_of};
-use crate::client::kinds::{Kind, kubectl_argument};
+use crate::client::any_object::AnyObject;
+use crate::client::backup_source::BackupSource;
+use crate::client::inventory::{Inventory, MissingPassword};
+use crate::client::kinds::kubectl_argument;
+use crate::client::manifest::Manifest;
 use crate::client::operator::{DEPLOYMENT, is_paused};
 use crate::client::recovery::missing::{self, MissingPvc};
 use crate::client::rollback_plan::Unfinished;
-use crate::client::snapshots;
 use crate::client::text::word;
+use crate::client::{schedule, snapshots};
 
 /// How long the operator may take to reconcile an object, or a pod to start.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
@@ -48,35 +54,10 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     let mut findings = of_objects(inventory, operator_namespace, now);
     let all_schedules = inventory.typed::<SnapshotSchedule>();
     let policies = inventory.typed::<SnapshotPolicy>();
-    for policy in &policies {
-        if !all_schedules.iter().any(|schedule| schedules(schedule, policy)) {
-            let object = kubectl_argument(
-                "SnapshotPolicy",
-                names::GROUP,
-                &policy.name_any(),
-                policy.metadata.namespace.as_deref(),
-            );
-
-            let schedule = json!({
-                "apiVersion": names::API_VERSION,
-                "kind": "SnapshotSchedule",
-                "metadata": { "name": policy.name_any(), "namespace": policy.namespace() },
-                "spec": { "policyRef": { "name": policy.name_any() }, "schedule": { "cron": "H 2 * * *" } },
-            });
-            findings.push(
-                Finding::new(
-                    Warning,
-                    &object,
-                    Reason::NoSchedule,
-                    &Reason::NoSchedule.message(),
-                )
-                .command(format!(
-                    "echo '{schedule}' | kubectl create -f -  # backs up every night"
-                ))
-                .command(format!("kubectl holdfast backup {object}  # or backs up once")),
-            );
-        }
-    }
+    let unscheduled = policies
+        .iter()
+        .filter(|policy| !all_schedules.iter().any(|schedule| schedules(schedule, policy)));
+    findings.extend(unscheduled.map(no_schedule));
     for limit in inventory
         .limits()
         .iter()
@@ -132,18 +113,39 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     findings
 }
 
+fn no_schedule(policy: &SnapshotPolicy) -> Finding {
+    let name = policy.name_any();
+    let namespace = policy.namespace().unwrap_or_default();
+    let object = kubectl_argument("SnapshotPolicy", names::GROUP, &name, Some(&namespace));
+    let mut finding = Finding::new(
+        Warning,
+        &object,
+        Reason::NoSchedule,
+        &Reason::NoSchedule.message(),
+    );
+    if let Ok(nightly) = Manifest::of(&schedule::nightly(&namespace, &name)) {
+        finding = finding.command(format!(
+            "echo '{nightly}' | kubectl create -f -  # backs up every night"
+        ));
+    }
+    finding.command(format!("kubectl holdfast backup {object}  # or backs up once"))
+}
+
 /// Reports an unfinished rollback: as a warning while it appears to be in progress, and otherwise as an error.
 fn unfinished_rollback(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Finding {
-    let runs = inventory.objects.iter().filter(|(_, object)| {
-        object.metadata.namespace.as_ref() == Some(&stopped.namespace)
+    let mut runs = inventory.objects.iter().filter(|object| {
+        object.meta().namespace.as_ref() == Some(&stopped.namespace)
             && stopped.runs.contains(&object.name_any())
     });
-    let phases = Vec::from_iter(runs.filter_map(|(_, object)| object.data["status"]["phase"].as_str()));
-    let is_active = now.duration_since(stopped.requested_at) <= MAX_WAIT
-        || phases
-            .iter()
-            .any(|phase| !["Succeeded", "Completed"].contains(phase));
-    let has_failed = stopped.is_running || phases.contains(&"Failed");
+    let is_unfinished = |run: &AnyObject| {
+        run.snapshot_phase()
+            .is_some_and(|phase| phase != SnapshotPhase::Succeeded)
+            || run
+                .restore_phase()
+                .is_some_and(|phase| phase != RestorePhase::Completed)
+    };
+    let is_active = now.duration_since(stopped.requested_at) <= MAX_WAIT || runs.clone().any(is_unfinished);
+    let has_failed = stopped.is_running || runs.any(AnyObject::has_failed);
     let severity = if is_active && !has_failed { Warning } else { Error };
     let reason = Reason::RollbackUnfinished;
     let finding = Finding::new(severity, &stopped.workload, reason, &reason.message());
@@ -160,9 +162,14 @@ fn unfinished_rollback(inventory: &Inventory, stopped: &Unfinished, now: Timesta
 
 /// A repository stays ready when its scan fails, so no condition reports the failure.
 fn failed_scans(inventory: &Inventory) -> Vec<Finding> {
-    let findings = inventory.objects.iter().filter_map(|(kind, object)| {
-        let cause = object.data["status"]["catalog"]["lastError"].as_str()?;
-        let repository = kind.argument(object);
+    let findings = inventory.objects.iter().filter_map(|object| {
+        let cause = object
+            .repository_status()?
+            .catalog
+            .as_ref()?
+            .last_error
+            .as_ref()?;
+        let repository = object.argument();
         let message = format!("The list of backups may be incomplete, because the last scan failed: {cause}");
         let finding = Finding::new(Warning, &repository, Reason::OperationFailed, &message);
         Some(finding.command(fixes::scan(&repository)))
@@ -207,9 +214,9 @@ fn unprotected(inventory: &Inventory) -> Vec<Finding> {
         let object = format!("pvc/{} -n {namespace}", pvcs[0]);
         let mut finding = Finding::new(Warning, &object, Reason::PvcNotProtected, &message);
         finding.similar = pvcs.len() - 1;
-        let has_repository = inventory.objects.iter().any(|(kind, object)| {
-            kind.name == "ClusterRepository"
-                || (kind.name == "Repository" && object.metadata.namespace.as_deref() == Some(namespace))
+        let has_repository = inventory.objects.iter().any(|object| {
+            object.kind.is::<ClusterRepository>()
+                || (object.kind.is::<Repository>() && object.meta().namespace.as_deref() == Some(namespace))
         });
         if !has_repository && inventory.unused_repositories.is_empty() {
             finding = finding.command(format!(
@@ -244,11 +251,8 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
         pvc.is_none_or(|(namespace, pvc)| !needed.contains(&format!("{namespace}/{pvc}")))
     });
     // Holdfast cannot prune or purge the backups of a read-only repository.
-    let read_only = inventory
-        .objects
-        .iter()
-        .filter(|(_, object)| is_read_only(object));
-    let read_only = BTreeSet::from_iter(read_only.filter_map(|(_, object)| object.uid()));
+    let read_only = inventory.objects.iter().filter(|object| is_read_only(object));
+    let read_only = BTreeSet::from_iter(read_only.filter_map(|object| object.uid()));
     all.retain(|snapshot| {
         let repository = snapshot.labels().get(names::REPOSITORY_UID_LABEL);
         repository.is_none_or(|uid| !read_only.contains(uid))
@@ -285,8 +289,10 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
     findings.collect()
 }
 
-fn is_read_only(repository: &DynamicObject) -> bool {
-    repository.data["spec"]["mode"] == "ReadOnly"
+fn is_read_only(object: &AnyObject) -> bool {
+    object
+        .repository_spec()
+        .is_some_and(|spec| spec.mode == Mode::ReadOnly)
 }
 
 /// Whether the schedule creates Snapshots for the policy.
@@ -331,29 +337,28 @@ pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Find
 fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
     let fixes = Fixes::new(inventory, operator_namespace);
     let mut newest_first = Vec::from_iter(&inventory.objects);
-    newest_first.sort_by_cached_key(|(_, object)| std::cmp::Reverse(started(object)));
-    let policies = inventory.typed();
-    let mut history = History::new(&policies);
+    newest_first.sort_by_cached_key(|object| std::cmp::Reverse(object.started()));
+    let mut history = History::new(inventory.iter());
     let mut groups = BTreeMap::<_, Finding>::new();
-    for (kind, object) in newest_first {
-        let mut conditions = conditions_of(object);
-        if history.visit(kind, object) || object.metadata.deletion_timestamp.is_some() {
+    for object in newest_first {
+        let mut conditions = object.conditions().to_vec();
+        if history.visit(object) || object.meta().deletion_timestamp.is_some() {
             conditions.retain(|x| RUN_CONDITIONS.iter().all(|kind| x.type_ != *kind));
         }
-        if kind.name == "SnapshotSchedule" {
+        if object.kind.is::<SnapshotSchedule>() {
             // The condition names only one PVC. The failed Snapshots and `stale` report each of them.
             conditions.retain(|x| x.reason != Reason::BackupFailed && x.reason != Reason::BackupsOverdue);
         }
         if is_read_only(object) {
             conditions.retain(|x| x.type_ != c::MAINTENANCE_CONFIGURED);
         }
-        for mut finding in of_object(&fixes, kind, object, &conditions, now) {
-            finding.source = (kind.name == "Snapshot").then(|| BackupSource::of(object).describe());
+        for mut finding in of_object(&fixes, object, &conditions, now) {
+            finding.source = object.get().map(|snapshot| BackupSource::of(snapshot).describe());
             let group = finding.source.clone().unwrap_or_else(|| object.name_any());
             // Sorting by kind puts repositories, the usual root cause, before their policies.
             let key = (
                 object.namespace(),
-                &kind.name,
+                &object.kind.name,
                 group,
                 finding.reason.clone(),
                 finding.severity,
@@ -369,25 +374,23 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
 
 fn of_object(
     fixes: &Fixes<'_>,
-    kind: &Kind,
-    object: &DynamicObject,
+    object: &AnyObject,
     conditions: &[Condition],
     now: Timestamp,
 ) -> Vec<Finding> {
-    let argument = kind.argument(object);
+    let argument = object.argument();
     let is_old = object
         .creation_timestamp()
         .is_some_and(|created| now.duration_since(created.0) > GRACE);
-    // An entry of the bin has no status until it is held or expires.
-    if object.data["status"].is_null() && is_old && kind.name != "DeletedSnapshot" {
+    if object.lacks_status() && is_old {
         let reason = Reason::NotReconciled;
         let finding = Finding::new(Error, &argument, reason, &reason.message());
-        return vec![fixes.add(finding, Some(reason), kind, object)];
+        return vec![fixes.add(finding, Some(reason), object)];
     }
     let mut findings: Vec<Finding> = Vec::new();
-    if let Some(error) = decoding_error(kind, object) {
+    if let Some(error) = object.decoding_error() {
         findings.push(
-            Finding::new(Error, &argument, Reason::UndecodableObject, &error)
+            Finding::new(Error, &argument, Reason::UndecodableObject, error)
                 .command(format!("kubectl edit {argument}")),
         );
     }
@@ -409,7 +412,6 @@ fn of_object(
             findings.push(fixes.add(
                 Finding::new(severity, &argument, reason, &condition.message),
                 Reason::parse(&condition.reason),
-                kind,
                 object,
             ));
         }
@@ -417,55 +419,46 @@ fn of_object(
     findings
 }
 
-/// The operator skips an object that it cannot decode, so its conditions may be stale.
-fn decoding_error(kind: &Kind, object: &DynamicObject) -> Option<String> {
-    let error = match kind.name.as_str() {
-        "Snapshot" => from_value::<Snapshot>(json!(object)).err(),
-        "DeletedSnapshot" => from_value::<holdfast_api::DeletedSnapshot>(json!(object)).err(),
-        "SnapshotPolicy" => from_value::<SnapshotPolicy>(json!(object)).err(),
-        "SnapshotSchedule" => from_value::<SnapshotSchedule>(json!(object)).err(),
-        "Restore" => from_value::<holdfast_api::Restore>(json!(object)).err(),
-        "Repository" => from_value::<holdfast_api::Repository>(json!(object)).err(),
-        "ClusterRepository" => from_value::<holdfast_api::ClusterRepository>(json!(object)).err(),
-        _ => None,
-    };
-    error.map(|error| error.to_string())
-}
-
-fn severity(object: &DynamicObject, condition: &Condition, now: Timestamp) -> Option<Severity> {
-    let spec = &object.data["spec"];
+/// `None` if the condition reports no problem.
+fn severity(object: &AnyObject, condition: &Condition, now: Timestamp) -> Option<Severity> {
     if c::is_suspended(condition) {
         // An object that is paused along with another one has nothing to resume.
-        return (spec["suspend"] == true || spec["schedule"]["suspend"] == true).then_some(Warning);
+        return object.is_suspended().then_some(Warning);
     }
     let kind = c::TYPES.iter().find(|kind| condition.type_ == **kind)?;
     if condition.status != if kind.problem? { "True" } else { "False" } {
         return None;
     }
     let of_reason = Reason::parse(&condition.reason).map(Reason::severity);
-    let status = &object.data["status"];
-    let has_failed = condition.type_ == c::READY && status["phase"] == "Failed";
+    let has_failed = condition.type_ == c::READY && object.has_failed();
     let waited = now.duration_since(condition.last_transition_time.0);
-    // The command that creates a dry run or a browse session shows its failure, which puts no data at risk.
-    let is_interactive = spec["dryRun"] == true || spec["target"]["browse"].is_object();
-    // Such a restore is often repeated into another PVC, so that no later success supersedes it.
-    let is_harmless = spec["target"]["pvc"].is_object()
-        || (spec["target"]["pvcRef"].is_object() && status["targetUnchanged"] == true);
-    let is_past =
-        is_harmless && status["phase"] == "Failed" && has_stalled_for(object, HARMLESS_FAILURE, now);
+    let is_minor = object.get().is_some_and(|restore| is_minor_restore(restore, now));
     match kind.severity.or(of_reason) {
         Some(reasons::Severity::Normal) => None,
         Some(reasons::Severity::Transient) if !has_failed && waited <= MAX_WAIT => {
             (waited > GRACE).then_some(Warning)
         }
         Some(reasons::Severity::Warning) if !has_failed => Some(Warning),
-        Some(_) | None => Some(if is_interactive || is_past { Warning } else { Error }),
+        Some(_) | None => Some(if is_minor { Warning } else { Error }),
     }
 }
 
-fn has_stalled_for(object: &DynamicObject, duration: SignedDuration, now: Timestamp) -> bool {
-    c::get(&conditions_of(object), c::STALLED)
-        .is_some_and(|stalled| now.duration_since(stalled.last_transition_time.0) > duration)
+/// Whether the problems of a Restore are only warnings, because no data is at risk.
+fn is_minor_restore(restore: &Restore, now: Timestamp) -> bool {
+    let target = &restore.spec.target;
+    // The command that creates a dry run or a browse session shows its failure.
+    if restore.spec.dry_run || target.browse.is_some() {
+        return true;
+    }
+    let Some(status) = &restore.status else {
+        return false;
+    };
+    // A user often repeats a failed restore with another target PVC. No later success then supersedes the failure, so
+    // it would remain an error for ever.
+    let changed_no_data = target.pvc.is_some() || (target.pvc_ref.is_some() && status.target_unchanged);
+    let is_old = c::get(&status.conditions, c::STALLED)
+        .is_some_and(|stalled| now.duration_since(stalled.last_transition_time.0) > HARMLESS_FAILURE);
+    changed_no_data && status.phase == Some(RestorePhase::Failed) && is_old
 }
 
 #[cfg(test)]
@@ -474,6 +467,7 @@ mod tests {
     use crate::client::inventory::tests::{condition, now};
     use crate::terminal::findings::headline;
     use crate::terminal::style::Style;
+    use serde_json::{from_value, json};
 
     fn headlines(inventory: &Inventory) -> Vec<String> {
         let findings = of_objects(inventory, "ops", now());
@@ -487,9 +481,10 @@ mod tests {
         for (pvc, day) in [("db", 1), ("db", 2), ("removed", 2), ("early", 2)] {
             inventory.insert_backup(pvc, day, false);
         }
-        let not_started = &mut inventory.objects.last_mut().unwrap().1.data;
-        not_started["spec"]["pvc"] = json!({ "name": "early" });
-        not_started["status"]["resolved"].take();
+        inventory.objects.last_mut().unwrap().edit(|not_started| {
+            not_started["spec"]["pvc"] = json!({ "name": "early" });
+            not_started["status"]["resolved"].take();
+        });
         inventory.insert_backup("web", 3, true);
         assert_eq!(
             headlines(&inventory),
@@ -544,10 +539,15 @@ mod tests {
                 Some(Warning),
             ),
         ] {
-            let object = from_value(json!({ "metadata": {}, "status": { "phase": phase } })).unwrap();
+            let mut inventory = Inventory::default();
+            inventory.insert("Restore", "x", 1, json!({}), json!({ "phase": phase }));
             let condition: Condition = from_value(condition(kind, status, reason, "")).unwrap();
             let now = condition.last_transition_time.0 + SignedDuration::from_mins(minutes);
-            assert_eq!(severity(&object, &condition, now), expected, "{reason} {minutes}");
+            assert_eq!(
+                severity(&inventory.objects[0], &condition, now),
+                expected,
+                "{reason} {minutes}"
+            );
         }
     }
 
@@ -683,8 +683,8 @@ mod tests {
             let status = json!({ "conditions": [disabled] });
             inventory.insert("Repository", "old", 1, json!({ "mode": mode }), status);
             inventory.insert_discovered("db", 2);
-            inventory.objects[0].1.metadata.uid = Some("uid".to_owned());
-            let labels = inventory.objects[1].1.labels_mut();
+            inventory.objects[0].meta_mut().uid = Some("uid".to_owned());
+            let labels = inventory.objects[1].labels_mut();
             labels.insert(names::REPOSITORY_UID_LABEL.to_owned(), "uid".to_owned());
             let mut found = all(&inventory, "ops", now());
             found.retain(|finding| finding.severity == Warning);
@@ -757,6 +757,34 @@ mod tests {
                 "{found:?}"
             );
         }
+    }
+
+    #[test]
+    fn undecodable_object_is_reported_with_its_conditions_and_hides_no_other() {
+        let mut inventory = Inventory::default();
+        // The API server accepts this count, which does not fit the Rust type.
+        let odd = json!({ "retention": { "keepDaily": 1_u64 << 40 } });
+        let status = json!({ "conditions": [condition("Verified", "False", "SnapshotsDamaged", "")] });
+        inventory.insert("SnapshotPolicy", "odd", 1, odd, status);
+        inventory.insert(
+            "Snapshot",
+            "odd",
+            2,
+            json!({}),
+            json!({ "timing": { "startTime": "soon" } }),
+        );
+        inventory.insert_policy(&["db"]);
+        inventory.insert_backup("db", 1, false);
+        assert_eq!(
+            headlines(&inventory),
+            [
+                "ERROR snapshot/db-1 -n shop: SnapshotFailed",
+                "ERROR snapshot/odd -n shop: UndecodableObject",
+                "ERROR snapshotpolicy/odd -n shop: SnapshotsDamaged",
+                "ERROR snapshotpolicy/odd -n shop: UndecodableObject",
+            ]
+        );
+        assert_eq!(inventory.iter::<SnapshotPolicy>().count(), 1);
     }
 
     #[test]

@@ -7,18 +7,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::approval::{Approval, NOW};
+use holdfast_api::backend::Storage;
+use holdfast_api::maintenance::{RepositoryMaintenance, TakeoverPolicy};
 use holdfast_api::names::GROUP;
-use holdfast_api::{conditions as c, names};
+use holdfast_api::policy::CopyMethod;
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_api::{
+    BackupStore, ClusterRepository, Maintenance, MaintenanceSpec, RepositoryReplication, RepositorySpec,
+    Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, conditions as c, names,
+};
 use holdfast_core::reasons::{Reason, Remedy, Target};
-use kube::ResourceExt as _;
-use kube::api::DynamicObject;
-use serde_json::Value;
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use kube::{Resource, ResourceExt as _};
 
 use super::Finding;
 use crate::client::MANAGER;
+use crate::client::any_object::AnyObject;
 use crate::client::inventory::Inventory;
-use crate::client::kinds::{Kind, kubectl_argument};
+use crate::client::kinds::kubectl_argument;
 use crate::client::operator::DEPLOYMENT;
+use crate::client::patch::MergePatch;
 use crate::client::text::word;
 
 /// Starts the comment of a command that deletes backups or approves their deletion. Such a command is never first.
@@ -27,40 +35,33 @@ pub const DELETES: &str = "DELETES DATA:";
 /// The facts that commands need beyond the object with the problem.
 pub struct Fixes<'a> {
     operator_namespace: &'a str,
-    /// The specs of policies and repositories, by their kubectl arguments.
-    specs: BTreeMap<String, &'a Value>,
+    /// The policies and repositories, by their kubectl arguments.
+    referents: BTreeMap<String, &'a AnyObject>,
 }
 
 impl<'a> Fixes<'a> {
     /// Indexes the objects that others refer to.
     pub fn new(inventory: &'a Inventory, operator_namespace: &'a str) -> Self {
-        let specs = inventory
+        let referents = inventory
             .objects
             .iter()
-            .filter(|(kind, _)| kind.name == "SnapshotPolicy" || kind.name.ends_with("Repository"))
-            .map(|(kind, object)| (kind.argument(object), &object.data["spec"]))
+            .filter(|object| object.kind.is::<SnapshotPolicy>() || object.is_repository())
+            .map(|object| (object.argument(), object))
             .collect();
         Self {
             operator_namespace,
-            specs,
+            referents,
         }
     }
 
     /// Adds at least one command to a finding about `object`. `reason` is `None` if this version does not know it.
-    pub fn add(
-        &self,
-        mut finding: Finding,
-        reason: Option<Reason>,
-        kind: &Kind,
-        object: &DynamicObject,
-    ) -> Finding {
+    pub fn add(&self, mut finding: Finding, reason: Option<Reason>, object: &AnyObject) -> Finding {
         let problem = Problem {
             fixes: self,
-            kind: &kind.name,
             object,
             this: &finding.object,
             namespace: object
-                .metadata
+                .meta()
                 .namespace
                 .as_deref()
                 .unwrap_or(self.operator_namespace),
@@ -83,8 +84,8 @@ impl<'a> Fixes<'a> {
         finding
     }
 
-    fn spec(&self, argument: &str) -> &Value {
-        self.specs.get(argument).copied().unwrap_or(&Value::Null)
+    fn referent(&self, argument: &str) -> Option<&'a AnyObject> {
+        self.referents.get(argument).copied()
     }
 }
 
@@ -120,34 +121,56 @@ fn edit(object: &str, note: &str) -> String {
     format!("kubectl edit {object}  # {note}")
 }
 
-fn patch(object: &str, spec: &str, note: &str) -> String {
-    format!(r#"kubectl patch {object} --type=merge -p '{{"spec":{spec}}}'  # {note}"#)
+fn patch(object: &str, patch: &MergePatch, note: &str) -> String {
+    format!("kubectl patch {object} --type=merge -p '{patch}'  # {note}")
 }
 
-/// Collects the fields such as `secretRef` and `passwordSecretRef`, at any depth.
-fn secret_references<'a>(spec: &'a Value, found: &mut Vec<&'a Value>) {
-    for (key, value) in spec.as_object().into_iter().flatten() {
-        if key == "secretRef" || key.ends_with("SecretRef") {
-            found.push(value);
-        } else {
-            secret_references(value, found);
-        }
+/// The name and, if it is given, the namespace of each Secret that the object's spec refers to.
+fn secret_references(object: &AnyObject) -> Vec<(&str, Option<&str>)> {
+    let mut found = Vec::new();
+    let mut backend = object
+        .get::<RepositoryReplication>()
+        .map(|copy| &copy.spec.destination);
+    if let Some(spec) = object.repository_spec() {
+        backend = Some(&spec.backend);
+        let password = &spec.encryption.password_secret_ref;
+        found.push((password.name.as_str(), password.namespace.as_deref()));
+        let login = spec
+            .server
+            .as_ref()
+            .and_then(|server| server.auth.as_ref()?.secret_ref.as_ref());
+        found.extend(login.map(|login| (login.name.as_str(), None)));
     }
+    if let Some(keys) = backend.and_then(|backend| backend.storage().secret()) {
+        found.push((keys.reference.name.as_str(), keys.reference.namespace.as_deref()));
+    }
+    if let Some(BackupStore { spec, .. }) = object.get() {
+        found.push((
+            spec.credentials.name.as_str(),
+            spec.credentials.namespace.as_deref(),
+        ));
+        found.extend(
+            spec.ca_bundle
+                .iter()
+                .map(|bundle| (bundle.name.as_str(), bundle.namespace.as_deref())),
+        );
+    }
+    found
 }
 
 fn annotate(object: &str, key: &str, value: &str, note: &str) -> String {
     format!("kubectl annotate {object} {key}={value} --overwrite --field-manager={MANAGER}  # {note}")
 }
 
-fn name(field: &Value) -> Option<&str> {
-    field.as_str().and_then(word)
+/// `text` if it is known and safe to paste into a shell, and otherwise `placeholder`.
+fn word_or<'a>(text: Option<&'a str>, placeholder: &'a str) -> &'a str {
+    text.and_then(word).unwrap_or(placeholder)
 }
 
 /// One finding, with the object that reports it.
 struct Problem<'a> {
     fixes: &'a Fixes<'a>,
-    kind: &'a str,
-    object: &'a DynamicObject,
+    object: &'a AnyObject,
     /// The object as kubectl arguments.
     this: &'a str,
     /// The object's namespace, or the operator's for a cluster-scoped object.
@@ -155,23 +178,27 @@ struct Problem<'a> {
 }
 
 impl Problem<'_> {
+    fn is<K: Resource<DynamicType = ()>>(&self) -> bool {
+        self.object.kind.is::<K>()
+    }
+
     /// The remedy and, after a failed run, the next step, because failed runs are not retried.
     fn commands(&self, reason: Option<Reason>) -> Vec<String> {
         let this = self.this;
-        let status = &self.object.data["status"];
-        let class = status["failure"]["kopiaErrorClass"]
-            .as_str()
-            .and_then(Reason::parse);
-        let cause = class
-            .filter(|_| reason == Some(Reason::SnapshotFailed))
-            .or(reason);
+        // The class of a failed Job is more specific than `SnapshotFailed`.
+        let cause = match (reason, self.object.failure()) {
+            (Some(Reason::SnapshotFailed), Some(failure)) => Reason::parse(&failure.class).or(reason),
+            _ => reason,
+        };
         let mut commands = self.remedy(cause.map_or(Remedy::NoCommand, Reason::remedy));
-        let next = match (self.kind, status["phase"].as_str()) {
-            ("Snapshot", Some("Failed")) => Some(self.backup()),
-            ("Restore", Some("Failed")) => Some(format!(
+        let next = if self.is::<Snapshot>() && self.object.has_failed() {
+            Some(self.backup())
+        } else if self.is::<Restore>() && self.object.has_failed() {
+            Some(format!(
                 "kubectl delete {this}  # clears this error and keeps the PVC"
-            )),
-            _ => None,
+            ))
+        } else {
+            None
         };
         let next = next.filter(|next| !commands.contains(next));
         commands.extend(next);
@@ -192,24 +219,15 @@ impl Problem<'_> {
         match remedy {
             Remedy::NoCommand => vec![format!("kubectl describe {this}")],
             Remedy::Edit(target, note) => vec![self.edit(target, note)],
-            Remedy::Patch(target, spec, note) => vec![patch(&self.target(target), spec, note)],
             Remedy::Run(templates) => templates.iter().map(|template| self.fill(template)).collect(),
-            Remedy::FixSpec => vec![match self.kind {
-                "Snapshot" => self.backup(),
-                "Restore" => self.restore(false),
-                _ => edit(this, "correct the field in the message"),
-            }],
+            Remedy::FixSpec if self.is::<Snapshot>() => vec![self.backup()],
+            Remedy::FixSpec if self.is::<Restore>() => vec![self.restore(false)],
+            Remedy::FixSpec => vec![edit(this, "correct the field in the message")],
             Remedy::Resume => vec![self.resume()],
             Remedy::NewBackup => vec![self.backup()],
             Remedy::NewRestore => vec![self.restore(false)],
             Remedy::NewPrivilegedRestore => vec![self.restore(true)],
-            Remedy::ReadLogs => match self.kind {
-                "BackupStore" => vec![operator_logs(self.fixes.operator_namespace)],
-                "Snapshot" => vec![format!("kubectl holdfast logs {this}")],
-                "Restore" => vec![format!("kubectl describe {this}")],
-                "SnapshotPolicy" => vec![format!("kubectl holdfast logs {this}"), format!("kubectl holdfast verify {this}  # runs again")],
-                _ => vec![format!("kubectl holdfast logs {this}"), annotate(this, names::RUN_REQUESTED, NOW, "runs again")],
-            },
+            Remedy::ReadLogs => self.read_logs(),
             Remedy::ReadOperatorLogs => vec![operator_logs(self.fixes.operator_namespace)],
             Remedy::Scan => vec![scan(&self.repository())],
             Remedy::CreateSecret => self.for_each_secret(|name, namespace| {
@@ -225,41 +243,59 @@ impl Problem<'_> {
             Remedy::ReplacePassword => vec![self.replace_password()],
             Remedy::EditCredentials => vec![self.edit_credentials()],
             Remedy::CreateCaBundle => {
-                let reference = &self.repository_spec()["backend"]["s3"]["tls"]["caBundleRef"];
-                let key = name(&reference["key"]).unwrap_or("KEY");
-                let map = name(&reference["configMapName"]).unwrap_or("NAME");
+                let bundle = self.storage().ca_bundle();
+                let key = word_or(bundle.map(|bundle| bundle.key.as_str()), "KEY");
+                let map = word_or(bundle.map(|bundle| bundle.config_map_name.as_str()), "NAME");
                 vec![format!("kubectl create configmap {map} -n {namespace} --from-file={key}=FILE")]
             }
             Remedy::AllowProjection if !self.uses_cluster_repository() => {
                 vec![self.edit(Target::JobSettings, "remove spec.credentialProjection")]
             }
             Remedy::AllowProjection => {
-                let is_allowed = self.repository_spec()["credentialProjection"]["allowed"] == true;
+                let is_allowed = self.repository_object().is_some_and(AnyObject::allows_projection);
                 let allow = (!is_allowed).then(|| edit(&self.repository(), "set spec.credentialProjection.allowed"));
                 let enable = upgrade("--set features.credentialProjection.enabled=true", "only if the message names this value");
                 allow.into_iter().chain([enable]).collect()
             }
-            Remedy::EnableFeature if self.repository_spec()["execution"]["mode"] == "Central" && self.kind == "ClusterRepository" => {
+            Remedy::EnableFeature if self.object.has_central_movers() => {
                 vec![upgrade("--set features.centralMovers.enabled=true", "or the value that the message names")]
             }
-            Remedy::EnableFeature if self.kind == "Snapshot" => vec![upgrade(
+            Remedy::EnableFeature if self.is::<Snapshot>() => vec![upgrade(
                 "--set features.hooks.enabled=true",
                 "lets policies run commands in pods, see also features.hooks.namespaces",
             )],
             Remedy::EnableFeature => vec![upgrade("--set features.kopiaUi.enabled=true", "allows the web UI")],
             Remedy::Upgrade => vec![upgrade("--version VERSION", "run the same, current version of both images")],
             Remedy::RetainVolume => {
-                let pvc = &self.repository_spec()["backend"]["filesystem"]["volume"]["pvc"]["name"];
-                let pvc = name(pvc).unwrap_or("NAME");
+                let pvc = word_or(self.storage().pvc_name(), "NAME");
                 let volume = format!("pv $(kubectl get pvc {pvc} -n {namespace} -o jsonpath={{.spec.volumeName}})");
-                vec![patch(&volume, r#"{"persistentVolumeReclaimPolicy":"Retain"}"#, "keeps the volume")]
+                let retain = MergePatch::of_spec(&PersistentVolumeSpec::default(), |spec| {
+                    spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
+                });
+                vec![patch(&volume, &retain, "keeps the volume")]
+            }
+            Remedy::EnableMaintenance => {
+                let enable = MergePatch::of_spec(&RepositorySpec::default(), |spec| {
+                    spec.maintenance = Some(RepositoryMaintenance { enabled: true, ..Default::default() });
+                });
+                vec![patch(this, &enable, "only if no other client maintains the repository")]
+            }
+            Remedy::ForceTakeover => {
+                let force = MergePatch::of_spec(&MaintenanceSpec::default(), |spec| {
+                    spec.ownership.get_or_insert_default().takeover_policy = TakeoverPolicy::Force;
+                });
+                vec![patch(this, &force, "only if the other client no longer exists")]
+            }
+            Remedy::ReadLiveVolume => {
+                let direct = MergePatch::of_spec(&SnapshotPolicySpec::default(), |spec| spec.copy_method = CopyMethod::Direct);
+                vec![patch(&self.policy(), &direct, "reads the live volume, unless you fix the cause in the message")]
             }
             Remedy::FreeName => vec![
                 format!("kubectl describe KIND/NAME -n {namespace}  # check that the object in the message is not needed"),
                 format!("kubectl delete KIND/NAME -n {namespace}  # {DELETES} removes that object"),
             ],
-            Remedy::FixRepositoryRef if self.kind != "Maintenance" => {
-                vec![if self.uses_cluster_repository() && !self.repository_spec().is_null() {
+            Remedy::FixRepositoryRef if !self.is::<Maintenance>() => {
+                vec![if self.uses_cluster_repository() && self.repository_object().is_some() {
                     let note = format!("add {namespace} to spec.allowedNamespaces, only if that namespace is trusted");
                     edit(&self.repository(), &note)
                 } else {
@@ -298,13 +334,34 @@ impl Problem<'_> {
         }
     }
 
+    /// The commands that show why the object's last operation failed, and that repeat it.
+    fn read_logs(&self) -> Vec<String> {
+        let this = self.this;
+        let logs = format!("kubectl holdfast logs {this}");
+        if self.is::<BackupStore>() {
+            vec![operator_logs(self.fixes.operator_namespace)]
+        } else if self.is::<Snapshot>() {
+            vec![logs]
+        } else if self.is::<Restore>() {
+            vec![format!("kubectl describe {this}")]
+        } else if self.is::<SnapshotPolicy>() {
+            vec![logs, format!("kubectl holdfast verify {this}  # runs again")]
+        } else {
+            vec![logs, annotate(this, names::RUN_REQUESTED, NOW, "runs again")]
+        }
+    }
+
     /// An immutable Secret cannot be edited, so the command patches a local copy and recreates the Secret from it.
     fn replace_password(&self) -> String {
-        let reference = &self.repository_spec()["encryption"]["passwordSecretRef"];
-        let namespace = name(&reference["namespace"]).unwrap_or(self.namespace);
-        let secret = name(&reference["name"]).unwrap_or("NAME");
-        let key = reference["key"].as_str().unwrap_or(names::PASSWORD_KEY);
-        let key = word(key).unwrap_or("KEY");
+        let reference = self
+            .repository_spec()
+            .map(|spec| &spec.encryption.password_secret_ref);
+        let namespace = word_or(
+            reference.and_then(|secret| secret.namespace.as_deref()),
+            self.namespace,
+        );
+        let secret = word_or(reference.map(|secret| secret.name.as_str()), "NAME");
+        let key = reference.map_or(names::PASSWORD_KEY, |secret| word(&secret.key).unwrap_or("KEY"));
         format!(
             "kubectl create secret generic {secret} --from-file={key}=FILE --dry-run=client -o json \
              | kubectl patch secret {secret} -n {namespace} --patch-file=/dev/stdin --dry-run=client -o json \
@@ -313,24 +370,24 @@ impl Problem<'_> {
     }
 
     fn edit_credentials(&self) -> String {
-        let backends = self.repository_spec()["backend"].as_object();
-        let auth = &backends
-            .and_then(|kinds| kinds.values().next())
-            .unwrap_or(&Value::Null)["auth"];
-        let reference = &auth["secretRef"];
-        let namespace = name(&reference["namespace"]).unwrap_or(self.namespace);
-        let account = name(&auth["workloadIdentity"]["serviceAccountName"]);
-        if let Some(account) = account.filter(|_| reference.is_null()) {
+        let reference = self.storage().secret().map(|secret| secret.reference);
+        let namespace = word_or(
+            reference.and_then(|secret| secret.namespace.as_deref()),
+            self.namespace,
+        );
+        if reference.is_none()
+            && let Some(account) = self.storage().service_account().and_then(word)
+        {
             let note = "check the role's trust policy and bucket permissions";
             return format!("kubectl describe serviceaccount {account} -n {namespace}  # {note}");
         }
-        let secret = name(&reference["name"]).unwrap_or("NAME");
+        let secret = word_or(reference.map(|secret| secret.name.as_str()), "NAME");
         let note = "correct the keys, or else the permissions on the storage";
         edit(&format!("secret {secret} -n {namespace}"), note)
     }
 
     fn fill(&self, template: &str) -> String {
-        let namespace = self.object.metadata.namespace.as_ref();
+        let namespace = self.object.meta().namespace.as_ref();
         let scope = namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
         template
             .replace("{scope}", &scope)
@@ -342,32 +399,31 @@ impl Problem<'_> {
     }
 
     fn resume(&self) -> String {
+        if let Some(store) = self.object.get::<BackupStore>() {
+            let resume = MergePatch::of(store, |store| store.spec.suspend = false);
+            return patch(self.this, &resume, "resumes listings");
+        }
         let policy = self.policy();
-        let suspended = match self.kind {
-            "BackupStore" => return patch(self.this, r#"{"suspend":false}"#, "resumes listings"),
-            "Snapshot" if self.fixes.spec(&policy)["suspend"] == true => policy,
-            "Snapshot" | "Maintenance" => self.repository(),
-            _ => self.this.to_owned(),
-        };
+        let suspended =
+            if self.is::<Snapshot>() && self.fixes.referent(&policy).is_some_and(AnyObject::is_suspended) {
+                policy
+            } else if self.is::<Snapshot>() || self.is::<Maintenance>() {
+                self.repository()
+            } else {
+                self.this.to_owned()
+            };
         format!("kubectl holdfast resume {suspended}")
     }
 
     /// One command for each Secret that the object or its repository references. The message says which one failed.
     fn for_each_secret(&self, command: impl Fn(&str, &str) -> String) -> Vec<String> {
-        let spec = &self.object.data["spec"];
-        let mut references = vec![&spec["credentials"], &spec["caBundle"]];
-        secret_references(spec, &mut references);
-        secret_references(self.repository_spec(), &mut references);
+        let mut references = secret_references(self.object);
+        references.extend(self.repository_object().into_iter().flat_map(secret_references));
         // The Jobs of a namespaced object can only read Secrets in its namespace.
-        let own = self.object.metadata.namespace.as_deref();
+        let own = self.object.meta().namespace.as_deref();
         let mut secrets: BTreeSet<_> = references
             .into_iter()
-            .filter_map(|r| {
-                Some((
-                    name(&r["name"])?,
-                    own.or(name(&r["namespace"])).unwrap_or(self.namespace),
-                ))
-            })
+            .filter_map(|(name, namespace)| Some((word(name)?, word_or(own.or(namespace), self.namespace))))
             .collect();
         if secrets.is_empty() {
             secrets.insert(("NAME", self.namespace));
@@ -389,7 +445,11 @@ impl Problem<'_> {
 
     /// The command that restores the same source into a new PVC.
     fn restore(&self, privileged: bool) -> String {
-        let source = name(&self.object.data["spec"]["source"]["snapshotRef"]["name"]).map_or_else(
+        let snapshot = self
+            .object
+            .get::<Restore>()
+            .and_then(|restore| restore.spec.source.snapshot_ref.as_ref());
+        let source = snapshot.and_then(|snapshot| word(&snapshot.name)).map_or_else(
             || self.policy(),
             |name| format!("snapshot/{name} -n {}", self.namespace),
         );
@@ -399,19 +459,30 @@ impl Problem<'_> {
 
     /// The SnapshotPolicy of the reported object, as `kind.group/name -n namespace`.
     fn policy(&self) -> String {
-        if self.kind == "SnapshotPolicy" {
+        if self.is::<SnapshotPolicy>() {
             return self.this.to_owned();
         }
-        let spec = &self.object.data["spec"];
-        let policy = name(&spec["policyRef"]["name"]).or(name(&spec["source"]["fromPolicy"]["name"]));
-        let namespace = self.object.metadata.namespace.as_deref().unwrap_or("NAMESPACE");
-        kubectl_argument("SnapshotPolicy", GROUP, policy.unwrap_or("NAME"), Some(namespace))
+        let restored = || {
+            Some(
+                self.object
+                    .get::<Restore>()?
+                    .spec
+                    .source
+                    .from_policy
+                    .as_ref()?
+                    .name
+                    .as_str(),
+            )
+        };
+        let policy = word_or(self.object.policy_name().or_else(restored), "NAME");
+        let namespace = self.object.meta().namespace.as_deref().unwrap_or("NAMESPACE");
+        kubectl_argument("SnapshotPolicy", GROUP, policy, Some(namespace))
     }
 
     fn target(&self, target: Target) -> String {
         match target {
             Target::Policy => self.policy(),
-            Target::JobSettings if self.kind == "Snapshot" => self.policy(),
+            Target::JobSettings if self.is::<Snapshot>() => self.policy(),
             Target::This | Target::JobSettings => self.this.to_owned(),
             Target::Repository => self.repository(),
         }
@@ -420,10 +491,8 @@ impl Problem<'_> {
     /// The command that edits the target. Only a populator's Restore is mutable.
     fn edit(&self, target: Target, note: &str) -> String {
         let object = self.target(target);
-        if object == self.this
-            && self.kind == "Restore"
-            && self.object.data["spec"]["target"]["populator"].is_null()
-        {
+        let restore = self.object.get::<Restore>();
+        if object == self.this && restore.is_some_and(|restore| restore.spec.target.populator.is_none()) {
             return format!("kubectl get {object} -o yaml  # copy its spec to a new Restore, and {note}");
         }
         edit(&object, note)
@@ -431,10 +500,13 @@ impl Problem<'_> {
 
     /// The repository of the reported object, as `kind.group/name -n namespace`. A ClusterRepository has no `-n`.
     fn repository(&self) -> String {
-        if self.kind.ends_with("Repository") {
+        if self.object.is_repository() {
             return self.this.to_owned();
         }
-        let repository = name(&self.repository_ref()["name"]).unwrap_or("NAME");
+        let repository = word_or(
+            self.repository_ref().map(|reference| reference.name.as_str()),
+            "NAME",
+        );
         if self.uses_cluster_repository() {
             kubectl_argument("ClusterRepository", GROUP, repository, None)
         } else {
@@ -442,36 +514,37 @@ impl Problem<'_> {
         }
     }
 
-    fn repository_spec(&self) -> &Value {
-        self.fixes.spec(&self.repository())
+    /// The repository of the reported object, if it exists and the user may read it.
+    fn repository_object(&self) -> Option<&AnyObject> {
+        self.fixes.referent(&self.repository())
+    }
+
+    fn repository_spec(&self) -> Option<&RepositorySpec> {
+        self.repository_object()?.repository_spec()
+    }
+
+    fn storage(&self) -> Storage<'_> {
+        self.repository_spec()
+            .map_or(Storage::Invalid, |spec| spec.backend.storage())
     }
 
     /// Whether the object is or uses a ClusterRepository.
     fn uses_cluster_repository(&self) -> bool {
-        self.kind == "ClusterRepository" || self.repository_ref()["kind"] == "ClusterRepository"
+        let kind = self.repository_ref().map(|reference| reference.kind);
+        self.is::<ClusterRepository>() || kind == Some(RepositoryKind::ClusterRepository)
     }
 
-    /// Returns the repository reference in the object's status or spec, falling back to its SnapshotPolicy. Returns
-    /// JSON null if there is none.
-    fn repository_ref(&self) -> &Value {
-        let data = &self.object.data;
-        let references = [
-            &data["status"]["resolved"]["repository"],
-            &data["spec"]["repository"],
-            &data["spec"]["sourceRef"],
-            &self.fixes.spec(&self.policy())["repository"],
-        ];
-        references
-            .into_iter()
-            .find(|r| r.is_object())
-            .unwrap_or(&Value::Null)
+    /// The repository that the object names, or else the one that its SnapshotPolicy names.
+    fn repository_ref(&self) -> Option<&RepositoryRef> {
+        let of_policy = || self.fixes.referent(&self.policy())?.repository_ref();
+        self.object.repository_ref().or_else(of_policy)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use holdfast_core::reasons::Severity::Normal;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::client::diagnosis::Severity;
@@ -491,26 +564,21 @@ mod tests {
         inventory.insert(kind, "x", 1, spec, status);
         let policy = json!({ "repository": { "name": "vault" }, "suspend": true });
         inventory.insert("SnapshotPolicy", "app", 1, policy, json!({}));
-        let repository = json!({
-            "encryption": { "passwordSecretRef": { "name": "password" } },
-            "backend": {
-                "filesystem": { "volume": { "pvc": { "name": "store" } } },
-                "s3": { "tls": { "caBundleRef": { "configMapName": "ca", "key": "ca.crt" } } },
-            },
-        });
+        let repository = json!({ "backend": { "filesystem": { "volume": { "pvc": { "name": "store" } } } } });
         inventory.insert("Repository", "vault", 1, repository, json!({}));
         inventory.insert("ClusterRepository", "shared", 1, json!({}), json!({}));
-        inventory.objects[3].1.metadata.namespace = None;
-        let (kind, object) = &inventory.objects[0];
-        let finding = Finding::new(Severity::Error, &kind.argument(object), reason, message);
-        Fixes::new(&inventory, "ops").add(finding, Some(reason), kind, object)
+        inventory.objects[3].meta_mut().namespace = None;
+        let object = &inventory.objects[0];
+        assert_eq!(object.decoding_error(), None);
+        let finding = Finding::new(Severity::Error, &object.argument(), reason, message);
+        Fixes::new(&inventory, "ops").add(finding, Some(reason), object)
     }
 
     #[test]
     fn each_referenced_secret_gets_a_command() {
         let spec = json!({
             "encryption": { "passwordSecretRef": { "name": "first" } },
-            "backend": { "s3": { "auth": { "secretRef": { "name": "second" } } } },
+            "backend": { "s3": { "bucket": "b", "auth": { "secretRef": { "name": "second" } } } },
         });
         let found = commands("Repository", Reason::MissingCredentialsSecret, spec);
         assert_eq!(found.len(), 2, "{found:?}");
@@ -540,7 +608,10 @@ mod tests {
             if is_error && !exempt.contains(&reason) {
                 assert_ne!(reason.remedy(), Remedy::NoCommand, "{reason}");
             }
-            for kind in KINDS.into_iter().filter(|_| reason.severity() != Normal) {
+            if reason.severity() == Normal {
+                continue;
+            }
+            for kind in KINDS {
                 let found = commands(kind, reason, json!({}));
                 let deletes = [DELETES, "kubectl delete", "holdfast approve"];
                 let first = &found[0];
@@ -575,20 +646,26 @@ mod tests {
             "a;evil", "$(evil)", "`evil`", "a'evil", "a\"evil", "a\nevil", "a|evil", "--evil", "{evil}",
         ] {
             let reference = json!({ "name": text, "namespace": text, "key": text, "configMapName": text });
-            let spec = json!({
-                "policyRef": reference, "repository": reference, "credentials": reference,
-                "source": { "fromPolicy": reference, "snapshotRef": reference },
-                "encryption": { "passwordSecretRef": reference },
-                "backend": {
-                    "s3": { "auth": { "secretRef": reference }, "tls": { "caBundleRef": reference } },
-                    "filesystem": { "volume": { "pvc": reference } },
-                },
+            let s3 = json!({ "bucket": "b", "auth": { "secretRef": reference }, "tls": { "caBundleRef": reference } });
+            let backends = [
+                json!({ "s3": s3 }),
+                json!({ "filesystem": { "volume": { "pvc": reference } } }),
+            ];
+            let specs = backends.map(|backend| {
+                json!({
+                    "policyRef": reference, "repository": reference, "credentials": reference,
+                    "source": { "fromPolicy": reference, "snapshotRef": reference },
+                    "encryption": { "passwordSecretRef": reference }, "backend": backend,
+                })
             });
             for &reason in Reason::ALL
                 .iter()
                 .filter(|reason| reason.remedy() != Remedy::NoCommand)
             {
-                for kind in KINDS {
+                for (kind, spec) in KINDS
+                    .iter()
+                    .flat_map(|kind| specs.iter().map(move |spec| (kind, spec)))
+                {
                     let found = finding(
                         kind,
                         reason,
@@ -617,11 +694,11 @@ mod tests {
     fn refused_credentials_name_the_secret_or_service_account() {
         for (backend, expected) in [
             (
-                json!({ "sftp": { "auth": { "secretRef": { "name": "ssh" } } } }),
+                json!({ "sftp": { "host": "nas", "username": "u", "path": "/", "auth": { "secretRef": { "name": "ssh" } } } }),
                 "kubectl edit secret ssh -n shop ",
             ),
             (
-                json!({ "s3": { "auth": { "workloadIdentity": { "serviceAccountName": "backup" } } } }),
+                json!({ "s3": { "bucket": "b", "auth": { "workloadIdentity": { "serviceAccountName": "backup" } } } }),
                 "kubectl describe serviceaccount backup -n shop ",
             ),
         ] {
@@ -631,6 +708,30 @@ mod tests {
                 json!({ "backend": backend }),
             );
             assert!(found[0].starts_with(expected), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn patches_have_only_the_field_to_change() {
+        for (kind, reason, spec) in [
+            (
+                "Repository",
+                Reason::MaintenanceDisabled,
+                r#"{"maintenance":{"enabled":true}}"#,
+            ),
+            (
+                "Maintenance",
+                Reason::TakeoverRequired,
+                r#"{"ownership":{"takeoverPolicy":"Force"}}"#,
+            ),
+            ("Snapshot", Reason::StagingFailed, r#"{"copyMethod":"Direct"}"#),
+            ("BackupStore", Reason::Suspended, r#"{"suspend":false}"#),
+        ] {
+            let found = commands(kind, reason, json!({ "suspend": true }));
+            assert!(
+                found[0].contains(&format!(r#" -p '{{"spec":{spec}}}' "#)),
+                "{found:?}"
+            );
         }
     }
 
@@ -663,10 +764,6 @@ mod tests {
                 "kubectl edit secret password -n shop ",
             ),
             (
-                Reason::MissingCaBundle,
-                "kubectl create configmap ca -n shop --from-file=ca.crt=FILE",
-            ),
-            (
                 Reason::ReclaimPolicyDelete,
                 "kubectl patch pv $(kubectl get pvc store -n shop ",
             ),
@@ -679,7 +776,14 @@ mod tests {
             let found = commands("Snapshot", reason, spec.clone());
             assert!(found[0].starts_with(expected), "{reason}: {found:?}");
         }
-        let failed = json!({ "phase": "Failed", "failure": { "kopiaErrorClass": "InvalidPassword" } });
+        let tls = json!({ "caBundleRef": { "configMapName": "ca" } });
+        let s3 = json!({ "backend": { "s3": { "bucket": "b", "auth": {}, "tls": tls } } });
+        assert_eq!(
+            commands("Repository", Reason::MissingCaBundle, s3),
+            ["kubectl create configmap ca -n shop --from-file=ca.crt=FILE"]
+        );
+        let failed =
+            json!({ "phase": "Failed", "failure": { "kopiaErrorClass": "InvalidPassword", "message": "" } });
         assert_eq!(
             finding("Snapshot", Reason::SnapshotFailed, "", spec, failed).commands,
             [

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_api::{Snapshot, SnapshotPolicy, conditions};
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy, conditions};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
+use super::superseded::target_pvc;
 use super::{Finding, Severity};
-use crate::client::inventory::{Inventory, conditions_of};
+use crate::client::inventory::Inventory;
+use crate::client::runs::Run as _;
 use crate::client::snapshots;
 
 /// One finding for each protected PVC that is newer than its last backup and its last restore, and has no data source.
@@ -22,7 +24,7 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
             .filter_map(|s| Some(((s.namespace()?, snapshots::pvc(s)?.to_owned()), s))),
     );
     let mut protected = BTreeSet::new();
-    for policy in inventory.typed::<SnapshotPolicy>() {
+    for policy in inventory.iter::<SnapshotPolicy>() {
         let pvcs = policy.reported_pvcs().into_iter();
         protected.extend(pvcs.filter_map(|pvc| Some((policy.namespace()?, pvc.to_owned()))));
     }
@@ -48,13 +50,11 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
 
 /// Whether a Restore into the PVC has completed since the PVC was `created`.
 fn was_restored(inventory: &Inventory, namespace: &str, pvc: &str, created: Timestamp) -> bool {
-    inventory.objects.iter().any(|(kind, object)| {
-        let target = &object.data["spec"]["target"];
-        kind.name == "Restore"
-            && object.data["spec"]["dryRun"] != true
-            && object.metadata.namespace.as_deref() == Some(namespace)
-            && (target["pvc"]["name"] == pvc || target["pvcRef"]["name"] == pvc)
-            && conditions::get(&conditions_of(object), conditions::READY)
+    inventory.iter::<Restore>().any(|restore| {
+        !restore.spec.dry_run
+            && restore.metadata.namespace.as_deref() == Some(namespace)
+            && target_pvc(restore) == Some(pvc)
+            && conditions::get(restore.conditions(), conditions::READY)
                 .is_some_and(|ready| ready.status == "True" && ready.last_transition_time.0 >= created)
     })
 }

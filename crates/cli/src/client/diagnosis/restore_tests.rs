@@ -10,6 +10,7 @@ use super::Finding;
 use super::Severity::{Error, Warning};
 use crate::client::inventory::Inventory;
 use crate::client::kinds::kubectl_argument;
+use crate::client::patch::MergePatch;
 use crate::client::restore_test::RestoreTest;
 use crate::client::text::word;
 
@@ -98,8 +99,8 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
         findings.push(failed.command(run.clone()).command(update.clone()));
     }
     if spec.suspend == Some(true) {
-        let resume =
-            format!(r#"kubectl patch cronjob {name} -n {namespace} -p '{{"spec":{{"suspend":false}}}}'"#);
+        let patch = MergePatch::of_spec(spec, |spec| spec.suspend = Some(false));
+        let resume = format!("kubectl patch cronjob {name} -n {namespace} -p '{patch}'");
         findings.push(finding(Warning, Reason::Suspended, "is suspended.").command(resume));
     } else if let Some(due) = next_due(test).filter(|due| now.duration_since(*due) > GRACE) {
         let overdue = finding(

@@ -73,8 +73,10 @@ fn is_new(metadata: &ObjectMeta, now: Timestamp) -> bool {
 fn pvcs_without_backup(inventory: &Inventory, now: Timestamp) -> BTreeSet<(Option<String>, String)> {
     let old = inventory.pvcs.iter().filter(|pvc| !is_new(&pvc.metadata, now));
     let mut pvcs = BTreeSet::from_iter(old.map(|pvc| (pvc.namespace(), pvc.name_any())));
-    for snapshot in inventory.typed::<Snapshot>() {
-        if let Some(pvc) = snapshots::pvc(&snapshot).filter(|_| snapshots::is_restore_point(&snapshot)) {
+    for snapshot in inventory.iter::<Snapshot>() {
+        if snapshots::is_restore_point(snapshot)
+            && let Some(pvc) = snapshots::pvc(snapshot)
+        {
             pvcs.remove(&(snapshot.namespace(), pvc.to_owned()));
         }
     }

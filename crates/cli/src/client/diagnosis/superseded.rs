@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_api::SnapshotPolicy;
-use kube::api::DynamicObject;
+use holdfast_api::restore::RestorePhase;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy};
 
+use crate::client::any_object::AnyObject;
 use crate::client::backup_source::BackupSource;
-use crate::client::kinds::Kind;
 
 /// The protected sources, and the successful runs among the objects visited so far.
 #[derive(Default)]
@@ -18,9 +19,9 @@ pub struct History<'a> {
 }
 
 impl<'a> History<'a> {
-    pub fn new(policies: &'a [SnapshotPolicy]) -> Self {
+    pub fn new(policies: impl Iterator<Item = &'a SnapshotPolicy>) -> Self {
         let mut this = Self::default();
-        for policy in policies.iter().filter(|policy| !policy.spec.suspend) {
+        for policy in policies.filter(|policy| !policy.spec.suspend) {
             for pvc in policy.reported_pvcs() {
                 let sources = policy.spec.repository_refs().map(|repository| BackupSource {
                     namespace: policy.metadata.namespace.as_deref(),
@@ -37,37 +38,52 @@ impl<'a> History<'a> {
 
     /// Records an object, and returns whether it is superseded: a later run for its PVC succeeded, or its policy no
     /// longer backs up the PVC. Objects must be visited newest first.
-    pub fn visit(&mut self, kind: &Kind, object: &'a DynamicObject) -> bool {
-        let phase = object.data["status"]["phase"].as_str().unwrap_or_default();
-        match (kind.name.as_str(), phase) {
-            ("Snapshot", "Succeeded" | "Failed") => {
-                let source = BackupSource::of(object);
+    pub fn visit(&mut self, object: &'a AnyObject) -> bool {
+        if let Some((snapshot, phase)) = object.get().zip(object.snapshot_phase()) {
+            self.visit_backup(snapshot, phase)
+        } else if let Some((restore, phase)) = object.get().zip(object.restore_phase()) {
+            self.visit_restore(restore, phase)
+        } else {
+            false
+        }
+    }
+
+    fn visit_backup(&mut self, snapshot: &'a Snapshot, phase: SnapshotPhase) -> bool {
+        let source = BackupSource::of(snapshot);
+        match phase {
+            SnapshotPhase::Succeeded | SnapshotPhase::Failed => {
                 let is_superseded = self.backed_up.contains(&source) || !self.protected.contains(&source);
-                if phase == "Succeeded" {
+                if phase == SnapshotPhase::Succeeded {
                     self.backed_up.extend(source.with_partial_forms());
                 }
                 is_superseded
             }
-            ("Snapshot", "Pending") => {
-                let source = BackupSource::of(object);
-                source.pvc.is_some() && !self.protected.contains(&source)
-            }
-            ("Restore", "Completed" | "Failed") => {
-                let target = &object.data["spec"]["target"];
-                let Some(name) = target["pvc"]["name"]
-                    .as_str()
-                    .or(target["pvcRef"]["name"].as_str())
-                else {
-                    return false;
-                };
-                let pvc = (object.metadata.namespace.as_deref(), name);
-                let is_superseded = self.restored.contains(&pvc);
-                if phase == "Completed" && object.data["spec"]["dryRun"] != true {
-                    self.restored.insert(pvc);
-                }
-                is_superseded
-            }
-            _ => false,
+            SnapshotPhase::Pending => source.pvc.is_some() && !self.protected.contains(&source),
+            SnapshotPhase::Running
+            | SnapshotPhase::Deleting
+            | SnapshotPhase::Discovered
+            | SnapshotPhase::Unchanged
+            | SnapshotPhase::Unknown => false,
         }
     }
+
+    fn visit_restore(&mut self, restore: &'a Restore, phase: RestorePhase) -> bool {
+        let Some(name) = target_pvc(restore) else {
+            return false;
+        };
+        let pvc = (restore.metadata.namespace.as_deref(), name);
+        let has_ended = matches!(phase, RestorePhase::Completed | RestorePhase::Failed);
+        let is_superseded = has_ended && self.restored.contains(&pvc);
+        if phase == RestorePhase::Completed && !restore.spec.dry_run {
+            self.restored.insert(pvc);
+        }
+        is_superseded
+    }
+}
+
+/// The name of the new or existing PVC that the Restore writes to.
+pub fn target_pvc(restore: &Restore) -> Option<&str> {
+    let target = &restore.spec.target;
+    let new = target.pvc.as_ref().map(|pvc| pvc.name.as_str());
+    new.or(target.pvc_ref.as_ref().map(|pvc| pvc.name.as_str()))
 }

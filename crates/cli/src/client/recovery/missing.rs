@@ -20,10 +20,10 @@ pub struct MissingPvc {
     pub namespace: String,
     pub pvc: String,
     /// The policy, the start and the logical size of the newest backup.
-    policy: Option<String>,
-    last_good: Option<Timestamp>,
-    size_bytes: Option<i64>,
-    restore_points: Vec<Timestamp>,
+    pub policy: Option<String>,
+    pub last_good: Option<Timestamp>,
+    pub size_bytes: Option<i64>,
+    pub restore_points: Vec<Timestamp>,
 }
 
 /// The missing PVCs, sorted by namespace and name.

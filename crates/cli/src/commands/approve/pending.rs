@@ -2,15 +2,14 @@
 
 use anyhow::Result;
 use holdfast_api::approval::Pending;
-use holdfast_api::conditions;
+use holdfast_api::{RepositoryReplication, conditions};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
-use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
-use crate::client::{MANAGER, objects};
+use crate::client::patch::MergePatch;
 use crate::terminal::output::Output;
 use crate::terminal::prompt;
 
@@ -20,19 +19,20 @@ use crate::terminal::prompt;
 /// exist, the user declines, or the user may not approve.
 pub async fn run(
     connection: &Connection,
-    kind: &Kind,
+    kind: &'static Kind,
     name: &str,
     yes: bool,
     output: Output,
 ) -> Result<Option<String>> {
     let object = kind.object(connection, name).await?;
-    let status = &object.data["status"];
-    let this = kind.argument(&object);
-    let pending = Pending::of(status, Timestamp::now());
-    let reported: Vec<_> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
-    let has_deletions = conditions::is_true(&reported, conditions::MASS_DELETION_HELD)
-        || conditions::is_true(&reported, conditions::EXPIRY_HELD);
-    if kind.name.ends_with("Repository") && (has_deletions || pending.is_none()) {
+    let this = object.argument();
+    let last_run = object
+        .get::<RepositoryReplication>()
+        .and_then(|replication| replication.status.as_ref()?.last_run.as_ref());
+    let pending = Pending::of(object.conditions(), last_run, Timestamp::now());
+    let has_deletions = conditions::is_true(object.conditions(), conditions::MASS_DELETION_HELD)
+        || conditions::is_true(object.conditions(), conditions::EXPIRY_HELD);
+    if object.is_repository() && (has_deletions || pending.is_none()) {
         return Ok(None);
     }
     if let Some(Pending {
@@ -43,12 +43,9 @@ pub async fn run(
     {
         eprintln!("{message}");
         prompt::confirm(&format!("Approving {}.", approval.effect()), yes)?;
-        let patch = Patch::Merge(json!({ "metadata": { "annotations": { approval.annotation(): value } } }));
-        let namespace = object.metadata.namespace.as_deref();
-        let api = kind.api(connection, namespace);
-        let params = PatchParams::apply(MANAGER);
-        let result = api.patch(&object.name_any(), &params, &patch).await;
-        result.map_err(|error| objects::failed("patch", &kind.resource.plural, namespace, error))?;
+        let patch = MergePatch::annotation(approval.annotation(), value);
+        kind.patch(connection, object.namespace().as_deref(), name, &patch)
+            .await?;
     }
     Ok(Some(match pending {
         _ if output.is_structured() => {

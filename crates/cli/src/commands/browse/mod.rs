@@ -21,7 +21,7 @@ use crate::client::browse::session::{self, Sessions};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::objects;
-use crate::client::source::{Selection, Source, parse_at};
+use crate::client::source::{SelectedBackup, Selection, parse_at};
 use crate::client::text::printable;
 use crate::terminal::output::{Output, print};
 use crate::terminal::style::bytes;
@@ -117,7 +117,7 @@ pub struct DiffArgs {
 /// A connection to the session of the selected source.
 struct Opened {
     client: Client,
-    source: Source,
+    source: SelectedBackup,
     selected: Option<Backup>,
 }
 

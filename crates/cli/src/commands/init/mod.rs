@@ -12,22 +12,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_api::backend::{Backend, BackendSecret, Storage};
+use holdfast_api::backend::{BackendSecret, Storage};
+use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::repository::{Engine, RepositorySpec};
 use holdfast_api::{Repository, conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::{Patch, PatchParams, PostParams};
-use serde_json::{Value, json};
+use kube::api::ObjectMeta;
 
-use crate::client::connect::{Connection, scoped};
+use crate::client::connect::Connection;
+use crate::client::manifest::Manifest;
+use crate::client::objects;
+use crate::client::patch::MergePatch;
 use crate::client::recovery::{self, missing::MissingPvc};
 use crate::client::runs::{self, Run};
 use crate::client::text::printable;
-use crate::client::{MANAGER, objects};
 use crate::terminal::scan;
 use crate::terminal::submit::{self, Flags};
 
@@ -97,15 +100,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
     let name = flags.name.as_deref().unwrap_or(DEFAULT_NAME);
     let old: Option<Repository> = objects::find(connection, name).await?;
-    let mut manifest = manifest(args, namespace, name, old.as_ref())?;
+    let mut wanted = repository(args, namespace, name, old.as_ref())?;
     let given = args.password_file.as_deref().map(read_password).transpose()?;
     let replaced = unused_password::find(connection, old.as_ref(), given.as_deref()).await?;
     if let Some(secret) = &replaced {
-        manifest["spec"]["encryption"]["passwordSecretRef"]["name"] =
-            json!(unused_password::replacement_name(name, secret));
+        wanted.spec.encryption.password_secret_ref.name = unused_password::replacement_name(name, secret);
     }
-    runs::validate(&manifest)?;
-    let mut wanted: Repository = serde_json::from_value(manifest.clone())?;
+    runs::validate(&wanted)?;
     let connected = old.as_ref().filter(|old| has_connected(old));
     if let Some(old) = connected {
         ensure_same_storage(old, &wanted.spec)?;
@@ -129,7 +130,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
     if old.is_none() && flags.dry_run.as_deref() != Some("client") {
         // Before any Secret is written.
-        runs::create::<Repository>(connection, &manifest, true).await?;
+        runs::create(connection, &wanted, true).await?;
     }
     if flags.dry_run.is_some() {
         if password.is_none() {
@@ -139,11 +140,21 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
                 reference.name
             ))?;
         }
-        let mut all = Vec::from_iter(password.into_iter().chain(keys));
+        let mut all = password
+            .iter()
+            .chain(&keys)
+            .map(Manifest::of)
+            .collect::<Result<Vec<_>>>()?;
         if flags.output.is_structured() && !all.is_empty() {
             flags.say(CLEAR_TEXT_WARNING)?;
         }
-        all.push(manifest);
+        // The reference to an existing password is printed in full.
+        let explicit: &[&str] = if old.is_some() {
+            &["/passwordSecretRef/key"]
+        } else {
+            &[]
+        };
+        all.push(Manifest::with_defaults(&wanted, explicit)?);
         return flags.preview_all(&all);
     }
     if let Some(password) = &password {
@@ -153,7 +164,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         store_credentials(connection, keys).await?;
     }
     let repository: Repository = match &old {
-        None => runs::create(connection, &json!(wanted), false).await?,
+        None => runs::create(connection, &wanted, false).await?,
         Some(old) if is_ready => old.clone(),
         Some(old) => retry(connection, old, &wanted, flags.wait).await?,
     };
@@ -195,31 +206,40 @@ fn has_connected(repository: &Repository) -> bool {
 }
 
 /// The Repository to create. It keeps the engine and the password of an `old` one.
-fn manifest(args: &Args, namespace: &str, name: &str, old: Option<&Repository>) -> Result<Value> {
+fn repository(args: &Args, namespace: &str, name: &str, old: Option<&Repository>) -> Result<Repository> {
     let credentials = args
         .credentials_secret
         .clone()
         .unwrap_or_else(|| format!("{name}-credentials"));
-    let backend: Backend = serde_json::from_value(url::backend(&args.url, &args.s3, &credentials)?)?;
     let engine = match &args.engine {
         Some(engine) if engine.eq_ignore_ascii_case("restic") => Engine::Restic,
         Some(_) => Engine::Kopia,
         None => old.map_or(Engine::Kopia, |old| old.spec.engine),
     };
-    let encryption = match old {
-        Some(old) => json!(old.spec.encryption),
-        None => json!({ "passwordSecretRef": { "name": format!("{name}-password") } }),
+    let mut spec = RepositorySpec {
+        engine,
+        backend: url::backend(&args.url, &args.s3, &credentials)?,
+        ..RepositorySpec::default()
     };
-    let mut spec = json!({ "engine": engine, "backend": backend, "encryption": encryption });
+    match old {
+        Some(old) => spec.encryption = old.spec.encryption.clone(),
+        None => spec.encryption.password_secret_ref.name = format!("{name}-password"),
+    }
     if !args.existing {
-        spec["create"] = json!({ "enabled": true });
+        spec.create.get_or_insert_default().enabled = true;
         if engine == Engine::Restic {
             // No other client prunes a new repository.
-            spec["maintenance"] = json!({ "enabled": true });
+            spec.maintenance = Some(RepositoryMaintenance {
+                enabled: true,
+                ..RepositoryMaintenance::default()
+            });
         }
     }
-    let metadata = json!({ "name": name, "namespace": namespace });
-    Ok(json!({ "apiVersion": names::API_VERSION, "kind": "Repository", "metadata": metadata, "spec": spec }))
+    Ok(Repository {
+        metadata: objects::metadata(namespace, name),
+        spec,
+        status: None,
+    })
 }
 
 /// Returns the URL that `init` accepts for the storage, and the endpoint or path that the URL leaves out. The URL is
@@ -317,26 +337,34 @@ fn new_password(
     }
 }
 
-fn password_secret(namespace: &str, repository: &RepositorySpec, password: &str) -> Value {
+fn password_secret(namespace: &str, repository: &RepositorySpec, password: &str) -> Secret {
     let reference = &repository.encryption.password_secret_ref;
-    let mut secret = secret(
-        namespace,
-        &reference.name,
-        json!({ reference.key.as_str(): password }),
-    );
-    secret["immutable"] = json!(true);
-    secret
+    let values = [(reference.key.clone(), password.to_owned())];
+    Secret {
+        immutable: Some(true),
+        ..secret(namespace, &reference.name, values.into())
+    }
 }
 
 /// A Secret that Flux, Argo CD and Helm never prune, because the backups outlive the manifests.
-fn secret(namespace: &str, name: &str, values: Value) -> Value {
-    let annotations = json!({
-        "kustomize.toolkit.fluxcd.io/prune": "disabled",
-        "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
-        "helm.sh/resource-policy": "keep",
-    });
-    let metadata = json!({ "name": name, "namespace": namespace, "annotations": annotations });
-    json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": values })
+fn secret(namespace: &str, name: &str, values: BTreeMap<String, String>) -> Secret {
+    let annotations = [
+        ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+        ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
+        ("helm.sh/resource-policy", "keep"),
+    ];
+    Secret {
+        metadata: ObjectMeta {
+            annotations: Some(
+                annotations
+                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .into(),
+            ),
+            ..objects::metadata(namespace, name)
+        },
+        string_data: Some(values),
+        ..Secret::default()
+    }
 }
 
 /// The Secret with the credentials from the environment, or `None` to use the one in the cluster.
@@ -344,7 +372,7 @@ async fn credentials(
     connection: &Connection,
     needed: BackendSecret<'_>,
     from_environment: bool,
-) -> Result<Option<Value>> {
+) -> Result<Option<Secret>> {
     let name = &needed.reference.name;
     if from_environment && let Some(secret) = environment_credentials(&connection.namespace, &needed)? {
         return Ok(Some(secret));
@@ -361,20 +389,20 @@ async fn credentials(
 }
 
 /// The Secret with the credentials from the environment; `None` if it has none. Fails if they are incomplete.
-fn environment_credentials(namespace: &str, needed: &BackendSecret<'_>) -> Result<Option<Value>> {
+fn environment_credentials(namespace: &str, needed: &BackendSecret<'_>) -> Result<Option<Secret>> {
     let keys = needed.required_keys.iter().chain(needed.optional_keys);
-    let found: BTreeMap<&str, String> = keys
-        .filter_map(|key| Some((*key, std::env::var(key).ok()?)))
+    let found: BTreeMap<String, String> = keys
+        .filter_map(|key| Some(((*key).to_owned(), std::env::var(key).ok()?)))
         .filter(|(_, value)| !value.is_empty())
         .collect();
     if found.is_empty() {
         return Ok(None);
     }
     ensure!(
-        needed.required_keys.iter().all(|key| found.contains_key(key)),
+        needed.required_keys.iter().all(|key| found.contains_key(*key)),
         missing_credentials(needed)
     );
-    Ok(Some(secret(namespace, &needed.reference.name, json!(found))))
+    Ok(Some(secret(namespace, &needed.reference.name, found)))
 }
 
 fn missing_credentials(needed: &BackendSecret<'_>) -> anyhow::Error {
@@ -386,32 +414,26 @@ fn missing_credentials(needed: &BackendSecret<'_>) -> anyhow::Error {
 }
 
 /// Creates the Secret, or replaces only its credentials, because a Secret that a user wrote can also hold the password.
-async fn store_credentials(connection: &Connection, manifest: &Value) -> Result<()> {
-    let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
-    if objects::find::<Secret>(connection, name).await?.is_none() {
-        return runs::create::<Secret>(connection, manifest, false)
-            .await
-            .map(drop);
+async fn store_credentials(connection: &Connection, secret: &Secret) -> Result<()> {
+    let name = secret.name_any();
+    if objects::find::<Secret>(connection, &name).await?.is_none() {
+        return runs::create(connection, secret, false).await.map(drop);
     }
-    // A token belongs to the keys that it came with. `stringData` takes precedence over `data`.
-    let data = json!({ "AWS_SESSION_TOKEN": null, "AZURE_STORAGE_SAS_TOKEN": null });
-    patch_secret(
-        connection,
-        name,
-        json!({ "data": data, "stringData": manifest["stringData"] }),
-    )
-    .await
-}
-
-async fn patch_secret(connection: &Connection, name: &str, patch: Value) -> Result<()> {
-    let namespace = Some(connection.namespace.as_str());
-    let api = scoped::<Secret>(connection, namespace);
-    let patched = api
-        .patch(name, &PatchParams::apply(MANAGER), &Patch::Merge(patch))
-        .await;
-    patched
+    // A token belongs to the keys that it came with, so the patch removes any old one. A new token is not removed,
+    // because `stringData` takes precedence over `data`.
+    let tokens =
+        ["AWS_SESSION_TOKEN", "AZURE_STORAGE_SAS_TOKEN"].map(|key| (key.to_owned(), ByteString::default()));
+    let with_tokens = Secret {
+        data: Some(tokens.into()),
+        ..Secret::default()
+    };
+    let patch = MergePatch::of(&with_tokens, |stored| {
+        stored.data = Some(BTreeMap::new());
+        stored.string_data = secret.string_data.clone();
+    });
+    objects::patch::<Secret>(connection, &name, &patch, false)
+        .await
         .map(drop)
-        .map_err(|error| objects::failed("patch", "secrets", namespace, error))
 }
 
 /// Corrects a Repository that has never connected, and has the operator connect again at once. With `wait`, returns when
@@ -423,35 +445,16 @@ async fn retry(
     wait: bool,
 ) -> Result<Repository> {
     let name = old.name_any();
-    let namespace = Some(connection.namespace.as_str());
     let mut current: Repository = objects::get(connection, &name).await?;
     if !has_connected(&current) {
-        if current.annotations().contains_key(names::PASSWORD_SECRET_UID) {
-            // An earlier attempt chose this, and `--existing` changes the choice.
-            current.spec.maintenance.clone_from(&wanted.spec.maintenance);
-        }
-        current.annotations_mut().extend(wanted.annotations().clone());
-        current.spec.engine = wanted.spec.engine;
-        current.spec.backend = wanted.spec.backend.clone();
-        current.spec.encryption = wanted.spec.encryption.clone();
-        current.spec.create.get_or_insert_default().enabled = wanted.spec.create.is_some();
-        let api = scoped::<Repository>(connection, namespace);
-        let params = PostParams {
-            dry_run: false,
-            field_manager: Some(MANAGER.to_owned()),
-        };
-        let replaced = api.replace(&name, &params, &current).await;
-        current = replaced.map_err(|error| objects::failed("update", "repositories", namespace, error))?;
+        // The operator may connect meanwhile, and the storage must not change after that.
+        let patch = correction(&current, wanted).if_unchanged(&current.metadata);
+        current = objects::patch(connection, &name, &patch, false).await?;
     }
     // Any change of a Secret ends the operator's backoff.
-    let touch =
-        json!({ "metadata": { "annotations": { names::REVERIFY_REQUESTED_AT: jiff::Timestamp::now() } } });
-    patch_secret(
-        connection,
-        &current.spec.encryption.password_secret_ref.name,
-        touch,
-    )
-    .await?;
+    let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, jiff::Timestamp::now());
+    let password = &current.spec.encryption.password_secret_ref.name;
+    objects::patch::<Secret>(connection, password, &touch, false).await?;
     let attempt = |one: &Repository| one.status.as_ref()?.connection.as_ref()?.next_attempt_at;
     for _ in 0..NOTICE_WAIT {
         let is_observed = conditions::get(current.conditions(), conditions::READY)
@@ -464,6 +467,23 @@ async fn retry(
         current = objects::get(connection, &name).await?;
     }
     Ok(current)
+}
+
+/// The patch that gives a Repository the settings that the arguments of `init` decide, and keeps the others.
+fn correction(current: &Repository, wanted: &Repository) -> MergePatch {
+    MergePatch::of(current, |repository| {
+        if repository.annotations().contains_key(names::PASSWORD_SECRET_UID) {
+            // An earlier `init` created the Repository and chose its maintenance, which depends on `--existing`.
+            repository.spec.maintenance.clone_from(&wanted.spec.maintenance);
+        }
+        for (key, value) in wanted.annotations() {
+            repository.annotations_mut().insert(key.clone(), value.clone());
+        }
+        repository.spec.engine = wanted.spec.engine;
+        repository.spec.backend = wanted.spec.backend.clone();
+        repository.spec.encryption = wanted.spec.encryption.clone();
+        repository.spec.create.get_or_insert_default().enabled = wanted.spec.create.is_some();
+    })
 }
 
 fn failure(repository: &Repository) -> String {
@@ -534,6 +554,7 @@ fn summary(repository: &Repository, missing: &[MissingPvc]) -> String {
 mod tests {
     use super::*;
     use clap::Parser;
+    use serde_json::json;
 
     #[derive(Parser)]
     struct Line {
@@ -543,9 +564,9 @@ mod tests {
 
     fn repository(line: &str) -> Repository {
         let args = Line::parse_from(line.split(' ')).args;
-        let manifest = manifest(&args, "shop", "backups", None).unwrap();
-        runs::validate(&manifest).unwrap();
-        serde_json::from_value(manifest).unwrap()
+        let repository = super::repository(&args, "shop", "backups", None).unwrap();
+        runs::validate(&repository).unwrap();
+        repository
     }
 
     #[test]
@@ -594,6 +615,30 @@ mod tests {
             existing.create.is_none() && existing.maintenance.is_none(),
             "{existing:?}"
         );
+    }
+
+    #[test]
+    fn manifest_has_only_what_the_arguments_decide() {
+        let manifest = Manifest::of(&repository("init nfs://nas/tank")).unwrap();
+        assert_eq!(
+            json!(manifest)["spec"],
+            json!({
+                "engine": "Kopia",
+                "backend": { "filesystem": { "path": "/", "volume": { "nfs": { "server": "nas", "path": "/tank" } } } },
+                "encryption": { "passwordSecretRef": { "name": "backups-password" } },
+                "create": { "enabled": true },
+            })
+        );
+    }
+
+    #[test]
+    fn correction_replaces_the_storage_and_keeps_other_fields() {
+        let mut stored = json!(repository("init s3://b/shop"));
+        stored["spec"]["newer"] = json!(1);
+        let wanted = repository("init pvc://vault");
+        correction(&serde_json::from_value(stored.clone()).unwrap(), &wanted).apply_to(&mut stored);
+        assert_eq!(stored["spec"]["backend"], json!(wanted.spec.backend));
+        assert_eq!(stored["spec"]["newer"], 1);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! `init --dry-run` on a computer without a kubeconfig, such as one that only writes to Git.
 
 use anyhow::Result;
-use holdfast_api::Repository;
 
 use super::{Args, CLEAR_TEXT_WARNING, DEFAULT_NAME};
+use crate::client::manifest::Manifest;
 use crate::client::{connect, runs};
 
 /// Whether to use [`preview`]. With a kubeconfig, a dry run asks the cluster, so that it never prints a second password.
@@ -15,14 +15,14 @@ pub fn applies(connection: &connect::Args, args: &Args) -> bool {
 pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
     let namespace = connection.namespace.as_deref().unwrap_or("default");
     let flags = &args.flags;
-    let manifest = super::manifest(
+    let repository = super::repository(
         args,
         namespace,
         flags.name.as_deref().unwrap_or(DEFAULT_NAME),
         None,
     )?;
-    runs::validate(&manifest)?;
-    let Repository { spec, .. } = serde_json::from_value(manifest.clone())?;
+    runs::validate(&repository)?;
+    let spec = &repository.spec;
     let given = args
         .password_file
         .as_deref()
@@ -30,15 +30,19 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
         .transpose()?;
     let secret_name = &spec.encryption.password_secret_ref.name;
     let password = super::new_password(None, given, args.existing, secret_name, namespace)?;
-    let mut all =
-        Vec::from_iter(password.map(|password| super::password_secret(namespace, &spec, &password)));
+    let mut all = Vec::new();
+    if let Some(password) = password {
+        all.push(Manifest::of(&super::password_secret(namespace, spec, &password))?);
+    }
     if let Some(needed) = spec.backend.storage().secret()
         && args.credentials_secret.is_none()
     {
         let found = super::environment_credentials(namespace, &needed)?;
-        all.push(found.ok_or_else(|| super::missing_credentials(&needed))?);
+        all.push(Manifest::of(
+            &found.ok_or_else(|| super::missing_credentials(&needed))?,
+        )?);
     }
-    all.push(manifest);
+    all.push(Manifest::of(&repository)?);
     if args.password_file.is_none() {
         flags.say(
             "There is no kubeconfig, so the password is a new one. Do not replace a password that is in use.",

@@ -4,8 +4,12 @@
 //! server follows RFC 3986, with percent-encoding. `s3:ENDPOINT/BUCKET/PREFIX` is restic's syntax.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::backend::{
+    AzureBackend, Backend, CloudAuth, FilesystemBackend, GcsBackend, NfsVolume, RepositoryVolume, S3Auth,
+    S3Backend, SecretAuth, SecretRef, SftpBackend, WebDavBackend,
+};
+use holdfast_api::shared::LocalRef;
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
 use url::Url;
 
 const HAS_CREDENTIALS: &str =
@@ -26,7 +30,7 @@ pub struct S3Flags {
 ///
 /// # Errors
 /// If the scheme is unknown, or the URL lacks a part, contains a password or has a part that the backend cannot use.
-pub fn backend(url: &str, flags: &S3Flags, secret: &str) -> Result<Value> {
+pub fn backend(url: &str, flags: &S3Flags, secret: &str) -> Result<Backend> {
     if let Some(address) = url.strip_prefix("s3:").filter(|rest| !rest.starts_with("//")) {
         return restic_s3(address, flags, secret);
     }
@@ -46,82 +50,144 @@ pub fn backend(url: &str, flags: &S3Flags, secret: &str) -> Result<Value> {
         !address.contains(['?', '#']),
         "the URL must not have a query: use --endpoint and --region"
     );
-    let auth = json!({ "secretRef": { "name": secret } });
-    // Kopia uses a prefix exactly as written.
-    let prefix = |path: &str| match path.trim_matches('/') {
-        "" => String::new(),
-        path => format!("{path}/"),
+    let secret_ref = SecretRef {
+        name: secret.to_owned(),
+        namespace: None,
     };
-    let directory = format!("/{}", path.trim_matches('/'));
-    Ok(match scheme {
-        "s3" => {
-            let has_port = host
-                .rsplit_once(':')
-                .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-            ensure!(
-                !has_port && !host.ends_with(".amazonaws.com"),
-                "{host} is a server, not a bucket: use s3://BUCKET/PREFIX, and name the server with --endpoint"
-            );
-            let mut s3 = json!({ "bucket": host, "prefix": prefix(path), "auth": auth });
-            for (field, value) in [("endpoint", &flags.endpoint), ("region", &flags.region)] {
-                if let Some(value) = value.as_ref().filter(|value| !value.is_empty()) {
-                    s3[field] = json!(value);
-                }
-            }
-            json!({ "s3": s3 })
+    let mut backend = Backend::default();
+    match scheme {
+        "s3" => backend.s3 = Some(s3(host, path, flags, secret_ref)?),
+        "gs" => {
+            backend.gcs = Some(GcsBackend {
+                bucket: host.to_owned(),
+                prefix: prefix(path),
+                auth: cloud_auth(secret_ref),
+            });
         }
-        "gs" => json!({ "gcs": { "bucket": host, "prefix": prefix(path), "auth": auth } }),
-        "azure" => {
-            let (container, path) = path.split_once('/').unwrap_or((path, ""));
-            ensure!(
-                !container.is_empty(),
-                "the URL names no container: use azure://ACCOUNT/CONTAINER/PREFIX"
-            );
-            json!({ "azure": { "storageAccount": host, "container": container, "prefix": prefix(path), "auth": auth } })
-        }
+        "azure" => backend.azure = Some(azure(host, path, secret_ref)?),
         "sftp" => {
             ensure!(
                 !user.is_empty() && !path.is_empty(),
                 "the URL is incomplete: use sftp://USER@HOST/PATH"
             );
-            let (parsed, path) = file_server(url)?;
-            ensure!(
-                !path.starts_with("/~"),
-                "the path must not be relative to a home directory: use the absolute path, such as /home/USER/backups"
-            );
-            let port = parsed.port().unwrap_or(22);
-            let user = decode(user)?;
-            json!({ "sftp": { "host": parsed.host_str(), "port": port, "username": user, "path": path, "auth": auth } })
+            backend.sftp = Some(sftp(url, user, secret_ref)?);
         }
-        "webdav" => json!({ "webDav": { "url": format!("https://{address}"), "auth": auth } }),
-        "webdav+http" => json!({ "webDav": { "url": format!("http://{address}"), "auth": auth } }),
-        "nfs" => {
-            let (parsed, path) = file_server(url)?;
-            ensure!(
-                parsed.port().is_none_or(|port| port == 2049),
-                "a pod's NFS volume cannot set a port: create a PersistentVolume with mountOptions, and use pvc://NAME"
-            );
-            let export = json!({ "server": parsed.host_str(), "path": path });
-            json!({ "filesystem": { "path": "/", "volume": { "nfs": export } } })
+        "webdav" | "webdav+http" => {
+            let protocol = if scheme == "webdav" { "https" } else { "http" };
+            backend.web_dav = Some(WebDavBackend {
+                url: format!("{protocol}://{address}"),
+                auth: SecretAuth { secret_ref },
+            });
         }
-        "pvc" => {
-            // kopia cannot create a repository next to an unreadable `lost+found`.
-            let path = if address.contains('/') {
-                directory.as_str()
-            } else {
-                "/repository"
-            };
-            json!({ "filesystem": { "path": path, "volume": { "pvc": { "name": host } } } })
-        }
+        "nfs" => backend.filesystem = Some(nfs(url)?),
+        "pvc" => backend.filesystem = Some(pvc(address)),
         "http" | "https" => bail!(
             "the URL does not say what kind of server that is: for S3, use s3://BUCKET/PREFIX --endpoint {scheme}://{host}"
         ),
         _ => bail!("the URL must start with s3://, gs://, azure://, sftp://, webdav://, nfs:// or pvc://"),
+    }
+    Ok(backend)
+}
+
+/// Kopia uses a prefix exactly as written, so a directory must end with a slash.
+fn prefix(path: &str) -> String {
+    match path.trim_matches('/') {
+        "" => String::new(),
+        path => format!("{path}/"),
+    }
+}
+
+fn cloud_auth(secret_ref: SecretRef) -> CloudAuth {
+    CloudAuth {
+        secret_ref: Some(secret_ref),
+        workload_identity: None,
+    }
+}
+
+fn s3(bucket: &str, path: &str, flags: &S3Flags, secret_ref: SecretRef) -> Result<S3Backend> {
+    let has_port = bucket
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    ensure!(
+        !has_port && !bucket.ends_with(".amazonaws.com"),
+        "{bucket} is a server, not a bucket: use s3://BUCKET/PREFIX, and name the server with --endpoint"
+    );
+    Ok(S3Backend {
+        bucket: bucket.to_owned(),
+        prefix: prefix(path),
+        endpoint: flags.endpoint.clone().filter(|value| !value.is_empty()),
+        region: flags.region.clone().filter(|value| !value.is_empty()),
+        tls: None,
+        auth: S3Auth {
+            secret_ref: Some(secret_ref),
+            workload_identity: None,
+        },
+        point_in_time: None,
     })
 }
 
+fn azure(account: &str, path: &str, secret_ref: SecretRef) -> Result<AzureBackend> {
+    let (container, path) = path.split_once('/').unwrap_or((path, ""));
+    ensure!(
+        !container.is_empty(),
+        "the URL names no container: use azure://ACCOUNT/CONTAINER/PREFIX"
+    );
+    Ok(AzureBackend {
+        storage_account: account.to_owned(),
+        container: container.to_owned(),
+        prefix: prefix(path),
+        auth: cloud_auth(secret_ref),
+    })
+}
+
+fn sftp(url: &str, user: &str, secret_ref: SecretRef) -> Result<SftpBackend> {
+    let (parsed, path) = file_server(url)?;
+    ensure!(
+        !path.starts_with("/~"),
+        "the path must not be relative to a home directory: use the absolute path, such as /home/USER/backups"
+    );
+    Ok(SftpBackend {
+        host: parsed.host_str().unwrap_or_default().to_owned(),
+        port: parsed.port().unwrap_or(22),
+        username: decode(user)?,
+        path,
+        auth: SecretAuth { secret_ref },
+    })
+}
+
+fn nfs(url: &str) -> Result<FilesystemBackend> {
+    let (parsed, path) = file_server(url)?;
+    ensure!(
+        parsed.port().is_none_or(|port| port == 2049),
+        "a pod's NFS volume cannot set a port: create a PersistentVolume with mountOptions, and use pvc://NAME"
+    );
+    let server = parsed.host_str().unwrap_or_default().to_owned();
+    Ok(FilesystemBackend {
+        path: "/".to_owned(),
+        volume: RepositoryVolume {
+            pvc: None,
+            nfs: Some(NfsVolume { server, path }),
+        },
+    })
+}
+
+/// `address` is `NAME` or `NAME/PATH`.
+fn pvc(address: &str) -> FilesystemBackend {
+    // Kopia cannot create a repository next to an unreadable `lost+found`, so the default is a subdirectory.
+    let (name, path) = address.split_once('/').unwrap_or((address, "repository"));
+    FilesystemBackend {
+        path: format!("/{}", path.trim_matches('/')),
+        volume: RepositoryVolume {
+            pvc: Some(LocalRef {
+                name: name.to_owned(),
+            }),
+            nfs: None,
+        },
+    }
+}
+
 /// The endpoint in the URL replaces `--endpoint`, which may come from the environment.
-fn restic_s3(address: &str, flags: &S3Flags, secret: &str) -> Result<Value> {
+fn restic_s3(address: &str, flags: &S3Flags, secret: &str) -> Result<Backend> {
     let (scheme, address) = address.split_once("://").unwrap_or(("https", address));
     let (host, path) = address.split_once('/').unwrap_or((address, ""));
     ensure!(!host.contains('@'), HAS_CREDENTIALS);
@@ -149,7 +215,7 @@ fn decode(part: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_api::backend::Backend;
+    use serde_json::json;
 
     #[test]
     fn each_scheme_gives_its_backend() {
@@ -164,8 +230,7 @@ mod tests {
             ("nfs://nas:/tank/shop", "nfs://nas/tank/shop"),
             ("pvc://vault", "pvc://vault"),
         ] {
-            let parsed: Backend =
-                serde_json::from_value(backend(url, &S3Flags::default(), "keys").unwrap()).unwrap();
+            let parsed = backend(url, &S3Flags::default(), "keys").unwrap();
             assert_eq!(parsed.storage().location().unwrap().to_string(), location);
         }
     }
@@ -188,7 +253,7 @@ mod tests {
             ("nfs://nas:2049/a%20b", "/filesystem/volume/nfs/path", "/a b"),
         ] {
             let parsed = backend(url, &S3Flags::default(), "keys").unwrap();
-            assert_eq!(parsed.pointer(field), Some(&json!(value)), "{url}");
+            assert_eq!(json!(parsed).pointer(field), Some(&json!(value)), "{url}");
         }
     }
 

@@ -60,7 +60,7 @@ impl Check {
             selector: None,
         };
         let mut compactor = Compactor::default();
-        let add = |inventory: &mut Inventory, kind, object| compactor.add(inventory, kind, object);
+        let add = |inventory: &mut Inventory, object| compactor.add(inventory, object);
         let budget = Budget::per_namespace(MAX_NAMESPACE_BYTES);
         let mut inventory = Inventory::read_with(connection, &scope, budget, add).await?;
         ensure!(inventory.notes.is_empty(), "{}", inventory.notes.join(" "));

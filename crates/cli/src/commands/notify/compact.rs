@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use kube::api::DynamicObject;
+use holdfast_api::{DeletedSnapshot, Snapshot};
+use kube::Resource as _;
 use serde_json::json;
 
-use crate::client::backup_source::{BackupSource, started};
-use crate::client::inventory::{Inventory, conditions_of};
-use crate::client::kinds::Kind;
+use crate::client::any_object::AnyObject;
+use crate::client::backup_source::BackupSource;
+use crate::client::inventory::Inventory;
+use crate::client::snapshots;
 
 /// Fills an [`Inventory`], keeping only the newest of the Snapshots or bin entries with the same source and state.
 #[derive(Default)]
@@ -18,39 +20,43 @@ pub struct Compactor {
 
 impl Compactor {
     /// Stores the object, unless a newer one represents it or it exceeds the inventory's budget.
-    pub fn add(&mut self, inventory: &mut Inventory, kind: &'static Kind, object: DynamicObject) {
+    pub fn add(&mut self, inventory: &mut Inventory, object: AnyObject) {
         let Inventory { objects, budget, .. } = inventory;
-        let group = group(kind, &object);
+        let group = group(&object);
         let index = group.as_ref().and_then(|group| self.indexes.get(group)).copied();
-        if index.is_some_and(|index| started(&objects[index].1) >= started(&object)) {
+        if index.is_some_and(|index| objects[index].started() >= object.started()) {
             return;
         }
         let Some(object) = budget.admit(object) else {
             return;
         };
         if let Some(index) = index {
-            budget.release(&std::mem::replace(&mut objects[index].1, object));
+            budget.release(&std::mem::replace(&mut objects[index], object));
         } else {
             self.indexes.extend(group.map(|group| (group, objects.len())));
-            objects.push((kind, object));
+            objects.push(object);
         }
     }
 }
 
 /// The source and state of a Snapshot or DeletedSnapshot. `None` for other kinds.
-fn group(kind: &Kind, object: &DynamicObject) -> Option<String> {
-    if !kind.name.ends_with("Snapshot") {
+fn group(object: &AnyObject) -> Option<String> {
+    if !object.kind.is::<Snapshot>() && !object.kind.is::<DeletedSnapshot>() {
         return None;
     }
-    let status = &object.data["status"];
-    let conditions = conditions_of(object).into_iter();
+    let snapshot = object.get::<Snapshot>();
+    let conditions = object.conditions().iter();
     let key = json!([
-        kind.name,
-        BackupSource::of(object),
-        status["snapshot"]["identity"]["sourcePath"],
-        status["phase"],
-        object.metadata.deletion_timestamp.is_some(),
-        Vec::from_iter(conditions.map(|c| [c.type_, c.status, c.reason])),
+        object.kind.name,
+        object.meta().namespace,
+        object.decoding_error().is_some(),
+        snapshot.map(BackupSource::of),
+        snapshot.and_then(snapshots::path),
+        object.snapshot_phase(),
+        object.meta().deletion_timestamp.is_some(),
+        conditions
+            .map(|c| [&c.type_, &c.status, &c.reason])
+            .collect::<Vec<_>>(),
     ]);
     Some(key.to_string())
 }

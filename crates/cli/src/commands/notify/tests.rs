@@ -1,6 +1,7 @@
 //! Tests which messages a series of checks produces, and how deliveries fail.
 
 use jiff::SignedDuration;
+use kube::Resource as _;
 use serde_json::json;
 
 use super::compact::Compactor;
@@ -19,8 +20,8 @@ fn after_backups(results: &[bool]) -> Check {
     }
     let mut inventory = Inventory::default();
     let mut compactor = Compactor::default();
-    for (kind, object) in all.objects {
-        compactor.add(&mut inventory, kind, object);
+    for object in all.objects {
+        compactor.add(&mut inventory, object);
     }
     assert!(
         inventory.objects.len() <= 3,
@@ -181,18 +182,18 @@ fn oversized_namespace_does_not_keep_others_from_being_read() {
         "Restore",
         "large",
         1,
-        json!({ "padding": "x".repeat(10_000) }),
+        json!({ "selection": { "paths": ["x".repeat(10_000)] } }),
         json!({}),
     );
-    let (kind, mut object) = template.objects.remove(0);
+    let mut object = template.objects.remove(0);
     let mut inventory = Inventory {
         budget: Budget::per_namespace(85_000),
         ..Inventory::default()
     };
     let mut compactor = Compactor::default();
     for namespace in ["attacker"; 20].into_iter().chain(["shop"]) {
-        object.metadata.namespace = Some(namespace.to_owned());
-        compactor.add(&mut inventory, kind, object.clone());
+        object.meta_mut().namespace = Some(namespace.to_owned());
+        compactor.add(&mut inventory, object.clone());
     }
     assert_eq!(inventory.objects.len(), 8 + 1);
     assert_eq!(

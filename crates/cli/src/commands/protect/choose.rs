@@ -2,26 +2,16 @@
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names::STORAGE_PROVISIONER;
-use holdfast_api::policy::CopyMethod;
+use holdfast_api::policy::{CopyMethod, Retention};
+use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::workload::file_access;
 use holdfast_core::restore::FileAccess;
 use holdfast_core::schedule::cron;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
-use serde_json::{Value, json};
 
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
-
-/// The periods of `--keep`, with their fields in `spec.retention`.
-pub const PERIODS: [(&str, &str); 6] = [
-    ("latest", "keepLatest"),
-    ("hourly", "keepHourly"),
-    ("daily", "keepDaily"),
-    ("weekly", "keepWeekly"),
-    ("monthly", "keepMonthly"),
-    ("annual", "keepAnnual"),
-];
 
 /// `Snapshot` if the operator will find a VolumeSnapshotClass for every PVC, and else `Direct`, with an explanation.
 /// `classes` is `None` if the user may not list them.
@@ -100,25 +90,24 @@ fn forbids_root(pod: &PodSpec) -> bool {
     })
 }
 
-/// The fields of a schedule's `spec.schedule` for `--schedule` and `--timezone`. Fails if either is invalid.
-pub fn times(schedule: Option<&str>, timezone: Option<&str>) -> Result<Value> {
-    let mut times = json!({});
+/// Applies `--schedule` and `--timezone`. Fails if either is invalid.
+pub fn set_times(times: &mut ScheduleTimes, schedule: Option<&str>, timezone: Option<&str>) -> Result<()> {
     if let Some(schedule) = schedule {
         cron::parse(schedule, "").context("--schedule is invalid")?;
-        times["cron"] = json!(schedule);
+        schedule.clone_into(&mut times.cron);
     }
     if let Some(zone) = timezone {
         ensure!(
             jiff::tz::TimeZone::get(zone).is_ok(),
             "--timezone {zone} is not a time zone such as Europe/Berlin"
         );
-        times["timezone"] = json!(zone);
+        times.timezone = Some(zone.to_owned());
     }
-    Ok(times)
+    Ok(())
 }
 
 /// `spec.retention` for the values of `--keep`, or the default for the schedule, and its description.
-pub fn retention(keep: &[String], schedule: &str) -> Result<(Value, String)> {
+pub fn retention(keep: &[String], schedule: &str) -> Result<(Retention, String)> {
     let fields = cron::substitute(schedule, "")?;
     let is_daily_at_most = fields.split(' ').take(2).all(|field| field.parse::<u8>().is_ok());
     let mut rules = Vec::from_iter(keep.iter().map(String::as_str));
@@ -127,29 +116,42 @@ pub fn retention(keep: &[String], schedule: &str) -> Result<(Value, String)> {
         rules = vec!["latest=3", "hourly=24", "daily=14", "weekly=8", "monthly=6"];
         rules.retain(|rule| !(is_daily_at_most && rule.starts_with("hourly")));
     }
-    let mut retention = json!({});
+    let mut retention = Retention::default();
     let mut parts = Vec::new();
     for rule in rules {
         let parsed = rule.split_once('=').and_then(|(period, count)| {
             Some((
-                PERIODS.iter().find(|(name, _)| *name == period)?,
+                period,
+                count_of(&mut retention, period)?,
                 count.parse::<u32>().ok()?,
             ))
         });
-        let (&(period, field), count) = parsed.with_context(|| {
+        let (period, field, count) = parsed.with_context(|| {
             format!("--keep {rule} is not PERIOD=COUNT with latest, hourly, daily, weekly, monthly or annual")
         })?;
-        ensure!(retention.get(field).is_none(), "--keep lists {period} twice");
-        retention[field] = json!(count);
+        ensure!(field.replace(count).is_none(), "--keep lists {period} twice");
         parts.push(format!("{count} {period}"));
     }
     Ok((retention, parts.join(", ")))
 }
 
+/// The field for a period of `--keep`.
+fn count_of<'a>(retention: &'a mut Retention, period: &str) -> Option<&'a mut Option<u32>> {
+    match period {
+        "latest" => Some(&mut retention.keep_latest),
+        "hourly" => Some(&mut retention.keep_hourly),
+        "daily" => Some(&mut retention.keep_daily),
+        "weekly" => Some(&mut retention.keep_weekly),
+        "monthly" => Some(&mut retention.keep_monthly),
+        "annual" => Some(&mut retention.keep_annual),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::from_value;
+    use serde_json::{from_value, json};
 
     #[test]
     fn snapshots_are_chosen_only_if_the_operator_finds_a_class() {

@@ -1,15 +1,20 @@
 //! Plans a new SnapshotPolicy and its SnapshotSchedule.
 
 use anyhow::{Result, ensure};
-use holdfast_api::policy::CopyMethod;
+use holdfast_api::policy::{CopyMethod, PolicySource, PvcSelector};
+use holdfast_api::shared::{LocalRef, PeriodicSchedule, ProjectionUse};
+use holdfast_api::source_options::{Compression, Files};
+use holdfast_api::verification::{QuickVerification, Verification};
+use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
 
 use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
 use super::targets::Group;
 use super::{Args, NIGHTLY, choose, describe_schedule};
+use crate::client::any_object::AnyObject;
+use crate::client::{objects, schedule};
 
 /// Weekly, after the default time of the backup.
 const VERIFICATION_SCHEDULE: &str = "H 5 * * 0";
@@ -23,9 +28,7 @@ pub fn plan(
 ) -> Result<PolicyPlan> {
     let name = args.flags.name.as_ref().unwrap_or(&group.name);
     ensure!(
-        ["SnapshotPolicy", "SnapshotSchedule"]
-            .iter()
-            .all(|kind| state.object(kind, name).is_none()),
+        !state.has::<SnapshotPolicy>(name) && !state.has::<SnapshotSchedule>(name),
         "a policy or schedule named {name} already exists: choose another name with --name"
     );
     let pvc_names = Vec::from_iter(pvcs.iter().map(|pvc| pvc.name_any()));
@@ -37,48 +40,52 @@ pub fn plan(
         None => choose::copy_method(pvcs, state.classes.as_deref())?,
     };
     let (reference, repository) = state.repository(args.repository.as_deref())?;
-    let mut spec = json!({
-        "repository": reference,
-        "sources": sources(state, group, pvcs),
-        "copyMethod": method,
-        "retention": retention,
-        "compression": { "compressor": "zstd" },
-        // Kopia would omit directories such as `.venv`, and a rollback would then empty them.
-        "files": { "ignoreCacheDirs": false },
-        "verification": { "quick": { "schedule": { "cron": VERIFICATION_SCHEDULE } } },
-    });
-    if repository["credentialProjection"]["allowed"] == true {
-        spec["credentialProjection"] = json!({ "enabled": true });
-    }
+    let mut spec = SnapshotPolicySpec {
+        repository: Some(reference.clone()),
+        sources: sources(state, group, pvcs),
+        copy_method: method,
+        retention: Some(retention),
+        credential_projection: credential_projection(repository),
+        ..fixed_settings()
+    };
     let may_need_root = pvc_names
         .iter()
         .any(|pvc| choose::may_need_root(&state.pods, pvc));
     // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
-    let is_central = repository["execution"]["mode"] == "Central";
+    let is_central = repository.is_some_and(AnyObject::has_central_movers);
     let requests_root = args.privileged.unwrap_or(may_need_root && !is_central);
     let user = if requests_root {
-        spec["mover"] = json!({ "privilegedMode": true });
+        spec.mover.get_or_insert_default().privileged_mode = Some(true);
         "root"
     } else if may_need_root {
         "not root"
     } else {
         "the application's user"
     };
-    let zone = args
-        .timezone
-        .as_deref()
-        .or(repository["scheduleDefaults"]["timezone"].as_str());
+    let default_zone = || {
+        repository?
+            .repository_spec()?
+            .schedule_defaults
+            .as_ref()?
+            .timezone
+            .as_deref()
+    };
+    let zone = args.timezone.as_deref().or_else(default_zone);
     Ok(PolicyPlan {
         summary: format!(
             "Policy {name} backs up PVC {} to repository {}.\n  Reads: {reads}\n  User: {user}\n  Schedule: {} ({})\n  \
              Keeps: {keeps}\n  Verifies: weekly\n{}",
             pvc_names.join(", "),
-            reference["name"].as_str().unwrap_or_default(),
+            reference.name,
             describe_schedule(cron),
             zone.unwrap_or("UTC"),
             consistency_notes(method, pvcs.len()),
         ),
-        policy: PlannedObject::new("SnapshotPolicy", &state.namespace, name, spec)?,
+        policy: PlannedObject::new(SnapshotPolicy {
+            metadata: objects::metadata(&state.namespace, name),
+            spec,
+            status: None,
+        })?,
         schedule: Some(schedule),
         requests_root,
         pruning_warning: adoption_warning(state, args, &pvc_names),
@@ -86,12 +93,53 @@ pub fn plan(
     })
 }
 
+/// The settings of a new policy that no flag changes.
+fn fixed_settings() -> SnapshotPolicySpec {
+    let quick = QuickVerification {
+        schedule: Some(PeriodicSchedule {
+            cron: VERIFICATION_SCHEDULE.to_owned(),
+            ..PeriodicSchedule::default()
+        }),
+        ..QuickVerification::default()
+    };
+    SnapshotPolicySpec {
+        compression: Some(Compression {
+            compressor: Some("zstd".to_owned()),
+            ..Compression::default()
+        }),
+        // Kopia would omit directories such as `.venv`, and a rollback would then empty them.
+        files: Some(Files {
+            ignore_cache_dirs: Some(false),
+            ..Files::default()
+        }),
+        verification: Some(Verification {
+            quick: Some(quick),
+            ..Verification::default()
+        }),
+        ..SnapshotPolicySpec::default()
+    }
+}
+
+/// A policy's `spec.credentialProjection`, which is enabled if its repository is known to allow that.
+pub fn credential_projection(repository: Option<&AnyObject>) -> Option<ProjectionUse> {
+    repository?
+        .allows_projection()
+        .then_some(ProjectionUse { enabled: true })
+}
+
 /// A new schedule with the name of its policy.
-pub fn schedule(state: &NamespaceState, args: &Args, policy: &str) -> Result<PlannedObject> {
-    let cron = args.schedule.as_deref().unwrap_or(NIGHTLY);
-    let times = choose::times(Some(cron), args.timezone.as_deref())?;
-    let spec = json!({ "policyRef": { "name": policy }, "schedule": times });
-    PlannedObject::new("SnapshotSchedule", &state.namespace, policy, spec)
+pub fn schedule(
+    state: &NamespaceState,
+    args: &Args,
+    policy: &str,
+) -> Result<PlannedObject<SnapshotSchedule>> {
+    let mut new = schedule::nightly(&state.namespace, policy);
+    choose::set_times(
+        &mut new.spec.schedule,
+        args.schedule.as_deref(),
+        args.timezone.as_deref(),
+    )?;
+    PlannedObject::new(new)
 }
 
 fn consistency_notes(method: CopyMethod, volumes: usize) -> String {
@@ -128,7 +176,7 @@ fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) -> Opt
 }
 
 /// Uses the group's labels, so that later replicas are backed up too, unless the labels also match other PVCs.
-fn sources(state: &NamespaceState, group: &Group, pvcs: &[&PersistentVolumeClaim]) -> Vec<Value> {
+fn sources(state: &NamespaceState, group: &Group, pvcs: &[&PersistentVolumeClaim]) -> Vec<PolicySource> {
     let matches = |pvc: &PersistentVolumeClaim| {
         let has = |(key, value): (&String, &String)| pvc.labels().get(key) == Some(value);
         group.labels.as_ref().is_some_and(|labels| labels.iter().all(has))
@@ -139,13 +187,19 @@ fn sources(state: &NamespaceState, group: &Group, pvcs: &[&PersistentVolumeClaim
         .iter()
         .all(|pvc| !matches(pvc) || pvcs.contains(&pvc));
     let named = pvcs.iter().filter(|pvc| !(is_exact && matches(pvc)));
-    let mut sources = Vec::from_iter(named.map(|pvc| json!({ "pvc": { "name": pvc.name_any() } })));
+    let mut sources: Vec<PolicySource> = named
+        .map(|pvc| PolicySource {
+            pvc: Some(LocalRef { name: pvc.name_any() }),
+            ..PolicySource::default()
+        })
+        .collect();
     if sources.len() < pvcs.len() {
-        sources.push(json!({ "pvcSelector": { "labelSelector": { "matchLabels": group.labels } } }));
-    }
-    // `kubectl apply` compares the list as a whole, so it would see the server's default as a change every time.
-    for source in &mut sources {
-        source["readOnly"] = json!(true);
+        let mut selector = PvcSelector::default();
+        selector.label_selector.match_labels = group.labels.clone().unwrap_or_default();
+        sources.push(PolicySource {
+            pvc_selector: Some(selector),
+            ..PolicySource::default()
+        });
     }
     sources
 }

@@ -1,17 +1,21 @@
 //! The output of `protect --dry-run`: manifests for Git, with which a re-created PVC gets its data back.
 
 use anyhow::Result;
-use holdfast_api::names;
-use serde_json::{Value, json};
+use holdfast_api::restore::{FromPolicy, Populator};
+use holdfast_api::{Restore, RestoreSpec, names};
 
-use super::plan::{PlannedObject, PolicyPlan};
+use super::plan::PolicyPlan;
 use super::restore_test::TestPlan;
 use super::state::NamespaceState;
+use crate::client::connect::Connection;
+use crate::client::manifest::Manifest;
+use crate::client::{objects, runs};
 use crate::terminal::output::Output;
 use crate::terminal::submit::Flags;
 
 /// Prints the choices, and returns the manifests if `--output` asks for them.
-pub fn preview(
+pub async fn preview(
+    connection: &Connection,
     state: &NamespaceState,
     plans: &[PolicyPlan],
     tests: &TestPlan,
@@ -28,9 +32,11 @@ pub fn preview(
     let mut instructions = String::new();
     let mut commands = String::new();
     for plan in plans {
-        manifests.push(plan.policy.manifest.clone());
-        manifests.extend(plan.schedule.iter().map(|schedule| schedule.manifest.clone()));
-        manifests.push(populator(state, plan)?);
+        manifests.push(plan.policy.manifest(connection).await?);
+        if let Some(schedule) = &plan.schedule {
+            manifests.push(schedule.manifest(connection).await?);
+        }
+        manifests.push(Manifest::of(&populator(state, plan)?)?);
         instructions.extend(pvc_instructions(state, plan));
         commands.push_str(&format!(
             "\n    kubectl holdfast backup {} -n {}",
@@ -41,7 +47,7 @@ pub fn preview(
     flags.say(&format!(
         "{instructions}Applying the manifests takes no backup before the schedule's first run. To back up at once:{commands}"
     ))?;
-    manifests.extend(tests.manifests().cloned());
+    manifests.extend(tests.manifests()?);
     let mut text = flags.preview_all(&manifests)?;
     if matches!(flags.output, Output::Yaml) {
         // The reviewer of the commit does not see the terminal.
@@ -51,17 +57,25 @@ pub fn preview(
 }
 
 /// The Restore that fills the policy's PVCs when they are created again.
-pub fn populator(state: &NamespaceState, plan: &PolicyPlan) -> Result<Value> {
-    let policy = &plan.policy.manifest["spec"];
-    let mut spec =
-        json!({ "source": { "fromPolicy": { "name": plan.name() } }, "target": { "populator": {} } });
-    if let Some(projection) = policy.get("credentialProjection") {
-        spec["credentialProjection"] = projection.clone();
-    }
-    if let Some(first) = policy["repositories"].get(0) {
-        spec["repository"] = first.clone();
-    }
-    Ok(PlannedObject::new("Restore", &state.namespace, plan.name(), spec)?.manifest)
+pub fn populator(state: &NamespaceState, plan: &PolicyPlan) -> Result<Restore> {
+    let policy = &plan.policy.object.spec;
+    let mut spec = RestoreSpec {
+        repository: policy.repositories.first().cloned(),
+        credential_projection: policy.credential_projection.clone(),
+        ..RestoreSpec::default()
+    };
+    spec.source.from_policy = Some(FromPolicy {
+        name: plan.name().to_owned(),
+        ..FromPolicy::default()
+    });
+    spec.target.populator = Some(Populator {});
+    let restore = Restore {
+        metadata: objects::metadata(&state.namespace, plan.name()),
+        spec,
+        status: None,
+    };
+    runs::validate(&restore)?;
+    Ok(restore)
 }
 
 /// The edit that connects the PVCs to the populator; `None` if they all name one. The PVCs themselves are not printed,

@@ -20,6 +20,7 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::CopyMethod;
 
 use crate::client::connect::Connection;
+use crate::client::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::output::print;
 use crate::terminal::restore_test::run_tests;
@@ -29,8 +30,6 @@ use plan::PolicyPlan;
 use restore_test::TestPlan;
 use state::NamespaceState;
 use targets::Group;
-
-const NIGHTLY: &str = "H 2 * * *";
 
 const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload. With --name, all arguments share one policy.
 To change them, repeat the command with other flags.
@@ -144,7 +143,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         plans = plan::for_groups(&state, &without_root, &groups)?.0;
     }
     if flags.dry_run.is_some() {
-        return manifests::preview(&state, &plans, &tests, flags);
+        return manifests::preview(connection, &state, &plans, &tests, flags).await;
     }
     Box::pin(apply(connection, &state, &plans, &tests, flags)).await
 }

@@ -3,79 +3,67 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use kube::ResourceExt as _;
-use kube::api::{Patch, PatchParams};
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::state::NamespaceState;
 use super::targets::Group;
 use super::{Args, create, update};
-use crate::client::connect::{Connection, scoped};
+use crate::client::connect::Connection;
+use crate::client::kinds::Kind;
+use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
-use crate::client::{MANAGER, runs};
-
-/// The request that gives an object its planned spec.
-#[derive(Debug, PartialEq)]
-pub enum Action {
-    Create,
-    /// A JSON merge patch of the spec.
-    Patch(Value),
-    Keep,
-}
+use crate::client::patch::MergePatch;
+use crate::client::runs;
 
 /// An object as it will be after the command.
-pub struct PlannedObject {
-    pub manifest: Value,
-    pub action: Action,
+pub struct PlannedObject<K> {
+    pub object: K,
+    /// The change to the existing object, which may be empty. `None` if the object is new.
+    pub patch: Option<MergePatch>,
 }
 
-impl PlannedObject {
-    /// An object to create. Fails if the spec is invalid.
-    pub fn new(kind: &str, namespace: &str, name: &str, spec: Value) -> Result<Self> {
-        let metadata = json!({ "name": name, "namespace": namespace });
-        let manifest =
-            json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec });
-        runs::validate(&manifest)?;
-        Ok(Self {
-            manifest,
-            action: Action::Create,
-        })
+impl<K: Object + Serialize> PlannedObject<K> {
+    /// An object to create. Fails if its spec is invalid.
+    pub fn new(object: K) -> Result<Self> {
+        runs::validate(&object)?;
+        Ok(Self { object, patch: None })
     }
 
     pub fn name(&self) -> &str {
-        self.manifest["metadata"]["name"].as_str().unwrap_or_default()
+        self.object.meta().name.as_deref().unwrap_or_default()
     }
 
     pub fn changes(&self) -> bool {
-        self.action != Action::Keep
+        self.patch.as_ref().is_none_or(|patch| !patch.is_empty())
     }
 
-    async fn write<K: Object + Serialize>(&self, connection: &Connection, dry_run: bool) -> Result<K> {
-        match &self.action {
-            Action::Create => runs::create(connection, &self.manifest, dry_run).await,
-            Action::Keep => objects::get(connection, self.name()).await,
-            Action::Patch(spec) => {
-                let namespace = Some(connection.namespace.as_str());
-                let params = PatchParams {
-                    dry_run,
-                    ..PatchParams::apply(MANAGER)
-                };
-                scoped::<K>(connection, namespace)
-                    .patch(self.name(), &params, &Patch::Merge(json!({ "spec": spec })))
-                    .await
-                    .map_err(|error| objects::failed("patch", &K::plural(&()), namespace, error))
-            }
+    /// The manifest to commit to Git. Reads an existing object again, to keep the fields that its type lacks.
+    pub async fn manifest(&self, connection: &Connection) -> Result<Manifest> {
+        let Some(patch) = &self.patch else {
+            return Manifest::of(&self.object);
+        };
+        let stored = Kind::named(&K::kind(&()))?
+            .stored(connection, self.name())
+            .await?;
+        Manifest::patched(stored, patch)
+    }
+
+    async fn write(&self, connection: &Connection, dry_run: bool) -> Result<K> {
+        match &self.patch {
+            None => runs::create(connection, &self.object, dry_run).await,
+            Some(patch) if patch.is_empty() => objects::get(connection, self.name()).await,
+            Some(patch) => objects::patch(connection, self.name(), patch, dry_run).await,
         }
     }
 }
 
 /// The objects that protect one group of PVCs.
 pub struct PolicyPlan {
-    pub policy: PlannedObject,
+    pub policy: PlannedObject<SnapshotPolicy>,
     /// `None` if the policy has several schedules, or shares one with other policies.
-    pub schedule: Option<PlannedObject>,
+    pub schedule: Option<PlannedObject<SnapshotSchedule>>,
     pub pvcs: Vec<String>,
     /// The choices and their reasons.
     pub summary: String,
@@ -94,7 +82,7 @@ impl PolicyPlan {
     pub async fn write(&self, connection: &Connection, dry_run: bool) -> Result<SnapshotPolicy> {
         let policy = self.policy.write(connection, dry_run).await?;
         if let Some(schedule) = &self.schedule {
-            schedule.write::<SnapshotSchedule>(connection, dry_run).await?;
+            schedule.write(connection, dry_run).await?;
         }
         Ok(policy)
     }
@@ -164,7 +152,8 @@ pub fn for_groups(
 fn policy_to_update(args: &Args, pvc: &str, policies: &[String]) -> Result<String> {
     let chosen = match &args.flags.name {
         Some(name) => policies.iter().find(|policy| *policy == name),
-        None => policies.first().filter(|_| policies.len() == 1),
+        None if policies.len() == 1 => policies.first(),
+        None => None,
     };
     chosen.cloned().with_context(|| {
         format!(

@@ -4,16 +4,15 @@ use anyhow::{Result, bail};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
-use serde_json::json;
 
-use super::Args;
 use super::plan::PolicyPlan;
 use super::state::NamespaceState;
+use super::{Args, update};
 use crate::client::connect::Connection;
+use crate::client::patch::MergePatch;
 use crate::client::restore_user::allow_root_command;
-use crate::client::{MANAGER, objects, snapshots};
+use crate::client::{objects, snapshots};
 use crate::terminal::prompt;
 
 /// Whether the backups may run as root, as decided by [`settle`].
@@ -83,13 +82,9 @@ pub async fn settle(
 }
 
 async fn allow(connection: &Connection, dry_run: bool) -> Result<()> {
-    let patch = json!({ "metadata": { "annotations": { names::PRIVILEGED_MOVERS: "true" } } });
-    let params = PatchParams {
-        dry_run,
-        ..PatchParams::apply(MANAGER)
-    };
-    Api::<Namespace>::all(connection.client.clone())
-        .patch(&connection.namespace, &params, &Patch::Merge(patch))
+    let api = Api::<Namespace>::all(connection.client.clone());
+    MergePatch::annotation(names::PRIVILEGED_MOVERS, true)
+        .send(&api, &connection.namespace, dry_run)
         .await
         .map(drop)
         .map_err(|error| objects::failed("patch", "namespaces", None, error))
@@ -99,10 +94,14 @@ async fn allow(connection: &Connection, dry_run: bool) -> Result<()> {
 pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
     let namespace = &state.namespace;
     let mut unreadable = state.inventory.typed::<Snapshot>();
-    unreadable.retain(|s| json!(s.status)["failure"]["kopiaErrorClass"] == Reason::SourceUnreadable.as_str());
-    let not_root = policies
-        .iter()
-        .filter(|policy| json!(policy.spec.mover)["privilegedMode"] != true);
+    unreadable.retain(|snapshot| {
+        let failure = snapshot
+            .status
+            .as_ref()
+            .and_then(|status| status.failure.as_ref());
+        failure.is_some_and(|failure| failure.class == Reason::SourceUnreadable)
+    });
+    let not_root = policies.iter().filter(|policy| !update::is_privileged(policy));
     let mut commands = Vec::from_iter(not_root.filter_map(|policy| {
         let name = policy.name_any();
         let failed = unreadable
@@ -124,7 +123,7 @@ pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotP
 
 /// A warning if a backup of the `policies` can only be restored as root, which the namespace does not allow.
 pub fn restore_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
-    let needs_root = state.inventory.typed::<Snapshot>().iter().any(|snapshot| {
+    let needs_root = state.inventory.iter::<Snapshot>().any(|snapshot| {
         let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
         stats.is_some_and(|stats| stats.restore_needs_root)
             && policies

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, bail, ensure};
-use holdfast_api::{Snapshot, names};
+use anyhow::{Result, bail};
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_api::{ClusterRepository, Repository, Snapshot, names};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::{Api, ResourceExt as _};
-use serde_json::{Value, json};
+use kube::{Api, Resource, ResourceExt as _};
 
+use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::inventory::Inventory;
 use crate::client::kinds::Kind;
@@ -69,8 +70,8 @@ impl NamespaceState {
     /// The number of restore points of the PVCs that no policy manages.
     pub fn earlier_backups(&self, pvcs: &[String]) -> usize {
         let paths = BTreeSet::from_iter(pvcs.iter().map(|pvc| format!("/pvc/{pvc}")));
-        let all = self.inventory.typed::<Snapshot>();
-        all.iter()
+        self.inventory
+            .iter::<Snapshot>()
             .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
             .filter(|s| snapshots::path(s).is_some_and(|path| paths.contains(path)))
             .count()
@@ -78,8 +79,8 @@ impl NamespaceState {
 
     /// Whether the policy has a restore point.
     pub fn has_backups(&self, policy: &str) -> bool {
-        let all = self.inventory.typed::<Snapshot>();
-        all.iter()
+        self.inventory
+            .iter::<Snapshot>()
             .any(|s| snapshots::policy(s) == Some(policy) && snapshots::is_restore_point(s))
     }
 
@@ -87,59 +88,70 @@ impl NamespaceState {
         self.inventory.pvcs.iter().find(|pvc| pvc.name_any() == name)
     }
 
-    /// Returns the Holdfast object with this kind and name, if it exists.
-    pub fn object(&self, kind: &str, name: &str) -> Option<&DynamicObject> {
-        let of_kind = self.inventory.objects.iter().filter(|(own, _)| own.name == kind);
-        of_kind
-            .map(|(_, object)| object)
-            .find(|object| object.name_any() == name)
+    /// Whether an object of kind `K` has this name, even one that cannot be decoded.
+    pub fn has<K: Resource<DynamicType = ()>>(&self, name: &str) -> bool {
+        let mut all = self.inventory.objects.iter();
+        all.any(|object| object.kind.is::<K>() && object.name_any() == name)
     }
 
-    /// The reference to the repository, and its spec. The spec is null if the user may not read it.
-    pub fn repository(&self, argument: Option<&str>) -> Result<(Value, Value)> {
-        let namespace = &self.namespace;
-        let of_kind = |kind: &str| {
-            let all = self.inventory.objects.iter().filter(|(own, _)| own.name == kind);
-            let unused = self
-                .inventory
-                .unused_repositories
-                .iter()
-                .filter(|_| kind == "ClusterRepository");
-            Vec::from_iter(all.map(|(_, object)| object).chain(unused))
-        };
+    /// The reference for the value of `--repository`, or to the only repository. Also returns the repository, if it
+    /// exists and the user may read it.
+    pub fn repository(&self, argument: Option<&str>) -> Result<(RepositoryRef, Option<&AnyObject>)> {
         let (kind, name) = match argument {
-            Some(text) => {
-                let (kind, name) = text.split_once('/').unwrap_or(("repository", text));
-                let kind = Kind::named(kind)?.name.as_str();
-                ensure!(
-                    kind.ends_with("Repository"),
-                    "--repository must be NAME or clusterrepository/NAME"
-                );
-                (kind, name.to_owned())
-            }
-            None => {
-                let kind = if of_kind("Repository").is_empty() {
-                    "ClusterRepository"
-                } else {
-                    "Repository"
-                };
-                let all = Vec::from_iter(of_kind(kind).iter().map(|object| object.name_any()));
-                match all.as_slice() {
-                    [only] => (kind, only.clone()),
-                    [] => bail!(
-                        "namespace {namespace} has no repository. Add --repository NAME for one that you will apply later \
-                         (init names it backups), or --repository clusterrepository/NAME, or create one:\n    kubectl holdfast init s3://BUCKET/PREFIX -n {namespace}"
-                    ),
-                    _ => bail!(
-                        "there are several repositories: add --repository {}/NAME with one of {}",
-                        kind.to_lowercase(),
-                        all.join(", ")
-                    ),
-                }
-            }
+            Some(text) => parse_repository(text)?,
+            None => self.only_repository()?,
         };
-        let found = of_kind(kind).into_iter().find(|object| object.name_any() == name);
-        let spec = found.map_or(Value::Null, |object| object.data["spec"].clone());
-        Ok((json!({ "kind": kind, "name": name }), spec))
+        let found = self.repositories(kind).find(|object| object.name_any() == name);
+        Ok((
+            RepositoryRef {
+                kind,
+                name,
+                namespace: None,
+            },
+            found,
+        ))
+    }
+
+    /// The namespace's only Repository or, if it has none, the only ClusterRepository that it may use.
+    fn only_repository(&self) -> Result<(RepositoryKind, String)> {
+        let namespace = &self.namespace;
+        let kind = match self.repositories(RepositoryKind::Repository).next() {
+            Some(_) => RepositoryKind::Repository,
+            None => RepositoryKind::ClusterRepository,
+        };
+        let all: Vec<String> = self.repositories(kind).map(|object| object.name_any()).collect();
+        match all.as_slice() {
+            [only] => Ok((kind, only.clone())),
+            [] => bail!(
+                "namespace {namespace} has no repository. Add --repository NAME for one that you will apply later \
+                 (init names it backups), or --repository clusterrepository/NAME, or create one:\n    kubectl holdfast init s3://BUCKET/PREFIX -n {namespace}"
+            ),
+            _ => bail!(
+                "there are several repositories: add --repository {}/NAME with one of {}",
+                kind.as_str().to_lowercase(),
+                all.join(", ")
+            ),
+        }
+    }
+
+    fn repositories(&self, kind: RepositoryKind) -> impl Iterator<Item = &AnyObject> {
+        let all = self
+            .inventory
+            .objects
+            .iter()
+            .chain(&self.inventory.unused_repositories);
+        all.filter(move |object| object.kind.name == kind.as_str())
+    }
+}
+
+fn parse_repository(argument: &str) -> Result<(RepositoryKind, String)> {
+    let (kind, name) = argument.split_once('/').unwrap_or(("repository", argument));
+    let kind = Kind::named(kind)?;
+    if kind.is::<Repository>() {
+        Ok((RepositoryKind::Repository, name.to_owned()))
+    } else if kind.is::<ClusterRepository>() {
+        Ok((RepositoryKind::ClusterRepository, name.to_owned()))
+    } else {
+        bail!("--repository must be NAME or clusterrepository/NAME")
     }
 }

@@ -1,9 +1,12 @@
 //! Tests the plans of `protect`.
 
-use super::plan::Action;
+use super::plan::PlannedObject;
 use super::*;
+use crate::client::manifest::Manifest;
+use crate::client::objects::Object;
 use clap::Parser;
-use serde_json::json;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 #[derive(Parser)]
 pub struct Line {
@@ -35,6 +38,11 @@ fn plan(state: &NamespaceState, line: &str, group: Group) -> Result<(Vec<PolicyP
     plan::for_groups(state, &Line::parse_from(line.split(' ')).args, &[group])
 }
 
+/// The spec that `--dry-run` prints for a new object.
+fn spec<K: Object + Serialize>(planned: &PlannedObject<K>) -> Value {
+    json!(Manifest::of(&planned.object).unwrap())["spec"].take()
+}
+
 #[test]
 fn pvc_without_csi_gets_a_policy_that_can_run() {
     let (plans, _) = plan(
@@ -44,7 +52,7 @@ fn pvc_without_csi_gets_a_policy_that_can_run() {
     )
     .unwrap();
     assert_eq!(
-        plans[0].policy.manifest["spec"],
+        spec(&plans[0].policy),
         json!({
             "repository": { "kind": "Repository", "name": "backups" },
             "sources": [{ "pvc": { "name": "photos" }, "readOnly": true }],
@@ -56,7 +64,7 @@ fn pvc_without_csi_gets_a_policy_that_can_run() {
         })
     );
     assert_eq!(
-        plans[0].schedule.as_ref().unwrap().manifest["spec"]["schedule"],
+        spec(plans[0].schedule.as_ref().unwrap())["schedule"],
         json!({ "cron": "@daily" })
     );
 }
@@ -72,7 +80,7 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
     let (plans, _) = plan(&state, "protect sts/db", set()).unwrap();
     let selector =
         json!([{ "pvcSelector": { "labelSelector": { "matchLabels": { "app": "db" } } }, "readOnly": true }]);
-    assert_eq!(plans[0].policy.manifest["spec"]["sources"], selector);
+    assert_eq!(spec(&plans[0].policy)["sources"], selector);
     assert!(plans[0].summary.contains("not captured at one instant"));
 
     let spec = json!({ "repository": { "name": "backups" }, "sources": [{ "pvc": { "name": "db-0" } }] });
@@ -81,7 +89,7 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
         .insert("SnapshotPolicy", "old", 1, spec, json!({}));
     let (plans, notes) = plan(&state, "protect sts/db", set()).unwrap();
     assert_eq!(
-        plans[0].policy.manifest["spec"]["sources"],
+        spec(&plans[0].policy)["sources"],
         json!([{ "pvc": { "name": "db-1" }, "readOnly": true }])
     );
     assert!(!plans[0].summary.contains("one instant"));
@@ -108,11 +116,11 @@ fn plan_photos(state: &NamespaceState, flags: &str) -> Result<PolicyPlan> {
 fn protected() -> NamespaceState {
     let mut state = state();
     let first = plan_photos(&state, "--name app --schedule @daily").unwrap();
-    for object in [first.policy, first.schedule.unwrap()] {
-        let kind = object.manifest["kind"].as_str().unwrap();
-        state
-            .inventory
-            .insert(kind, "app", 1, object.manifest["spec"].clone(), json!({}));
+    for (kind, spec) in [
+        ("SnapshotPolicy", spec(&first.policy)),
+        ("SnapshotSchedule", spec(&first.schedule.unwrap())),
+    ] {
+        state.inventory.insert(kind, "app", 1, spec, json!({}));
     }
     state
 }
@@ -130,11 +138,11 @@ fn repeated_command_changes_only_what_its_flags_name() {
     let other = plan_photos(&state, "--privileged --timezone Europe/Berlin").unwrap();
     assert!(other.requests_root);
     assert_eq!(
-        other.policy.action,
-        Action::Patch(json!({ "mover": { "privilegedMode": true } }))
+        json!(other.policy.patch),
+        json!({ "spec": { "mover": { "privilegedMode": true } } })
     );
     assert_eq!(
-        other.schedule.unwrap().manifest["spec"]["schedule"],
+        spec(&other.schedule.unwrap())["schedule"],
         json!({ "cron": "@daily", "timezone": "Europe/Berlin" })
     );
 }
@@ -143,11 +151,8 @@ fn repeated_command_changes_only_what_its_flags_name() {
 fn existing_backups_are_neither_left_behind_nor_pruned_unasked() {
     let mut state = protected();
     let corrected = plan_photos(&state, "--repository other --keep daily=30").unwrap();
-    assert_eq!(corrected.policy.manifest["spec"]["repository"]["name"], "other");
-    assert_eq!(
-        corrected.policy.manifest["spec"]["retention"],
-        json!({ "keepDaily": 30 })
-    );
+    assert_eq!(spec(&corrected.policy)["repository"]["name"], "other");
+    assert_eq!(spec(&corrected.policy)["retention"], json!({ "keepDaily": 30 }));
     assert_eq!(corrected.pruning_warning, None);
 
     state.inventory.insert_backup("photos", 2, true);

@@ -1,14 +1,16 @@
 //! Plans the changes that the flags of `protect` make to an existing policy and its schedule.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::plan::{Action, PlannedObject, PolicyPlan};
+use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create};
 use crate::client::diagnosis::checks;
+use crate::client::objects::Object;
+use crate::client::patch::MergePatch;
 
 /// The labels and annotations with which Flux, Argo CD and Helm mark their objects.
 const MANAGED_BY: [(&str, &str); 3] = [
@@ -20,22 +22,21 @@ const MANAGED_BY: [(&str, &str); 3] = [
 /// Plans the update of an existing policy. Only the settings that the flags name are changed.
 pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Result<PolicyPlan> {
     let name = current.name_any();
-    let policy = patched(
-        state,
-        args,
-        "SnapshotPolicy",
-        &name,
-        policy_patch(state, args, current)?,
-    )?;
+    let policy = updated(args, current, with_flags(state, args, current)?)?;
     let schedule = schedule(state, args, current)?;
     let pvcs = Vec::from_iter(current.reported_pvcs().into_iter().map(str::to_owned));
-    let before = state
-        .object("SnapshotPolicy", &name)
-        .map(|object| &object.data["spec"]);
-    let changes = |field: &str| before.is_some_and(|spec| spec[field] != policy.manifest["spec"][field]);
-    let mut changed = vec!["repository", "copyMethod", "retention", "mover"];
-    changed.retain(|field| changes(field));
-    changed.extend(schedule.iter().any(PlannedObject::changes).then_some("schedule"));
+    let (old, new) = (&current.spec, &policy.object.spec);
+    let changes_retention = old.retention != new.retention;
+    let changed: Vec<&str> = [
+        ("repository", old.repository != new.repository),
+        ("copyMethod", old.copy_method != new.copy_method),
+        ("retention", changes_retention),
+        ("mover", old.mover != new.mover),
+        ("schedule", schedule.iter().any(PlannedObject::changes)),
+    ]
+    .into_iter()
+    .filter_map(|(setting, changes)| changes.then_some(setting))
+    .collect();
     Ok(PolicyPlan {
         summary: if changed.is_empty() {
             format!("The backup settings of policy {name} are unchanged.")
@@ -43,7 +44,7 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
             format!("Policy {name} of PVC {} gets new settings: {}.", pvcs.join(", "), changed.join(", "))
         },
         requests_root: args.privileged == Some(true),
-        pruning_warning: (changes("retention") && state.has_backups(&name)).then(|| {
+        pruning_warning: (changes_retention && state.has_backups(&name)).then(|| {
             format!("--keep replaces all retention rules of policy {name}. Backups that the new rules do not keep are pruned.")
         }),
         policy,
@@ -52,44 +53,47 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
     })
 }
 
-fn policy_patch(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Result<Value> {
-    let mut patch = match &args.repository {
-        Some(argument) => repository_patch(state, argument, policy)?,
-        None => json!({}),
-    };
+/// The policy with the settings that the flags name.
+fn with_flags(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Result<SnapshotPolicy> {
+    let mut policy = current.clone();
+    if let Some(argument) = &args.repository {
+        set_repository(state, argument, &mut policy)?;
+    }
     if let Some((method, _)) = args.copy_method() {
-        patch["copyMethod"] = json!(method);
+        policy.spec.copy_method = method;
     }
     if !args.keep.is_empty() {
-        let (retention, _) = choose::retention(&args.keep, NIGHTLY)?;
-        // A period that the flag omits becomes null, which removes its rule.
-        for (_, field) in choose::PERIODS {
-            patch["retention"][field] = retention[field].clone();
-        }
+        policy.spec.retention = Some(choose::retention(&args.keep, NIGHTLY)?.0);
     }
-    let is_privileged = json!(policy.spec.mover)["privilegedMode"] == true;
-    if let Some(wanted) = args.privileged.filter(|wanted| *wanted != is_privileged) {
-        patch["mover"] = json!({ "privilegedMode": wanted });
+    if let Some(wanted) = args.privileged
+        && wanted != is_privileged(current)
+    {
+        policy.spec.mover.get_or_insert_default().privileged_mode = Some(wanted);
     }
-    Ok(patch)
+    Ok(policy)
+}
+
+/// Whether the policy sets `spec.mover.privilegedMode`.
+pub fn is_privileged(policy: &SnapshotPolicy) -> bool {
+    policy.spec.mover.as_ref().and_then(|mover| mover.privileged_mode) == Some(true)
 }
 
 /// Replaces the repository only before the first backup, because restores search the policy's current repository.
-fn repository_patch(state: &NamespaceState, argument: &str, policy: &SnapshotPolicy) -> Result<Value> {
+fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotPolicy) -> Result<()> {
     let name = policy.name_any();
     let namespace = &state.namespace;
     let (wanted, repository) = state.repository(Some(argument))?;
-    let mut all = Vec::from_iter(policy.spec.repository_refs().map(|own| json!(own)));
+    let mut all: Vec<_> = policy.spec.repository_refs().cloned().collect();
     if all
         .iter()
-        .any(|own| own["name"] == wanted["name"] && own["kind"] == wanted["kind"])
+        .any(|own| own.name == wanted.name && own.kind == wanted.kind)
     {
-        return Ok(json!({}));
+        return Ok(());
     }
     if policy.spec.repository.is_some() && !state.has_backups(&name) {
-        let projection =
-            (repository["credentialProjection"]["allowed"] == true).then(|| json!({ "enabled": true }));
-        return Ok(json!({ "repository": wanted, "credentialProjection": projection }));
+        policy.spec.repository = Some(wanted);
+        policy.spec.credential_projection = create::credential_projection(repository);
+        return Ok(());
     }
     all.push(wanted);
     let remedy = if policy.spec.hooks.is_some() {
@@ -97,7 +101,10 @@ fn repository_patch(state: &NamespaceState, argument: &str, policy: &SnapshotPol
             "A policy with hooks has one repository. Create a copy of it:\n    kubectl get kopiasp/{name} -n {namespace} -o yaml"
         )
     } else {
-        let patch = json!({ "spec": { "repository": null, "repositories": all } });
+        let patch = MergePatch::of_spec(&policy.spec, |spec| {
+            spec.repository = None;
+            spec.repositories = all;
+        });
         format!(
             "To back up there too:\n    kubectl patch kopiasp/{name} -n {namespace} --type=merge -p '{patch}'"
         )
@@ -106,16 +113,24 @@ fn repository_patch(state: &NamespaceState, argument: &str, policy: &SnapshotPol
 }
 
 /// Updates the policy's own schedule, or creates one if the policy has none.
-fn schedule(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Result<Option<PlannedObject>> {
+fn schedule(
+    state: &NamespaceState,
+    args: &Args,
+    policy: &SnapshotPolicy,
+) -> Result<Option<PlannedObject<SnapshotSchedule>>> {
     let name = policy.name_any();
     let mut schedules = state.inventory.typed::<SnapshotSchedule>();
     schedules.retain(|schedule| checks::schedules(schedule, policy));
     match schedules.as_slice() {
         [] => create::schedule(state, args, &name).map(Some),
         [own] if own.spec.policy_ref.is_some() => {
-            let times = choose::times(args.schedule.as_deref(), args.timezone.as_deref())?;
-            let patch = json!({ "schedule": times });
-            patched(state, args, "SnapshotSchedule", &own.name_any(), patch).map(Some)
+            let mut new = own.clone();
+            choose::set_times(
+                &mut new.spec.schedule,
+                args.schedule.as_deref(),
+                args.timezone.as_deref(),
+            )?;
+            updated(args, own, new).map(Some)
         }
         others => {
             ensure!(
@@ -131,32 +146,23 @@ fn schedule(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Res
     }
 }
 
-/// Applies a merge patch to the spec of an existing object. Fails if another tool would undo the change.
-fn patched(
-    state: &NamespaceState,
-    args: &Args,
-    kind: &str,
-    name: &str,
-    patch: Value,
-) -> Result<PlannedObject> {
-    let current = state
-        .object(kind, name)
-        .with_context(|| format!("there is no {kind} {name}"))?;
-    let mut spec = current.data["spec"].clone();
-    json_patch::merge(&mut spec, &patch);
-    let action = if spec == current.data["spec"] {
-        Action::Keep
-    } else if let Some(tool) = manager(current).filter(|_| args.flags.dry_run.is_none()) {
+/// Plans the patch from `current` to `new`. Fails if `new` is invalid, or if another tool would undo the change.
+fn updated<K: Object + Serialize>(args: &Args, current: &K, new: K) -> Result<PlannedObject<K>> {
+    let patch = MergePatch::between(current, &new);
+    if !patch.is_empty()
+        && args.flags.dry_run.is_none()
+        && let Some(tool) = manager(current)
+    {
         bail!(
-            "{tool} manages {kind} {name} and would undo the change. Nothing was changed. To print the manifests \
-             to commit, add --dry-run -o yaml"
+            "{tool} manages {} {} and would undo the change. Nothing was changed. To print the manifests to \
+             commit, add --dry-run -o yaml",
+            K::kind(&()),
+            current.name_any()
         );
-    } else {
-        Action::Patch(patch)
-    };
+    }
     Ok(PlannedObject {
-        action,
-        ..PlannedObject::new(kind, &state.namespace, name, spec)?
+        patch: Some(patch),
+        ..PlannedObject::new(new)?
     })
 }
 

@@ -4,7 +4,6 @@
 //! on the resourceVersion shown to the user. The command is idempotent.
 
 use anyhow::{Result, anyhow};
-use holdfast_api::diff::merge_patch;
 use holdfast_api::ledger::{Artifact, ArtifactStatus};
 use holdfast_api::names;
 use holdfast_core::units;
@@ -15,7 +14,6 @@ use jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde::Serialize;
-use serde_json::json;
 use std::collections::BTreeSet;
 
 use super::permissions::{self, Permission};
@@ -23,6 +21,7 @@ use super::{render, report};
 use crate::client::MANAGER;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::failure::{Code, failure};
+use crate::client::patch::MergePatch;
 use crate::terminal::output::Output;
 use crate::terminal::prompt;
 use crate::terminal::style::{Style, bytes};
@@ -286,18 +285,19 @@ pub fn written_off_status(before: &ArtifactStatus, record: &Record) -> ArtifactS
 }
 
 async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) -> Result<()> {
-    let (Some(version), Some(before)) = (
-        object.and_then(|object| object.metadata.resource_version.as_deref()),
-        object.and_then(|object| object.status.as_ref()),
-    ) else {
+    let object = object.filter(|object| object.metadata.resource_version.is_some());
+    let Some((object, before)) = object.and_then(|object| Some((object, object.status.as_ref()?))) else {
         return Err(anyhow!(
             "the quota record (Artifact) has no status or resourceVersion; run the command again"
         ));
     };
-    let Some(status) = merge_patch(before, &written_off_status(before, record)) else {
+    let patch = MergePatch::of(object, |object| {
+        object.status = Some(written_off_status(before, record))
+    });
+    if patch.is_empty() {
         return Ok(());
-    };
-    let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
+    }
+    let patch = patch.if_unchanged(&object.metadata);
     let params = PatchParams {
         field_manager: Some(MANAGER.to_owned()),
         ..PatchParams::default()

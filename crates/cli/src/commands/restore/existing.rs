@@ -3,16 +3,17 @@
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
+use holdfast_api::Restore;
+use holdfast_api::restore::{PvcRef, RestoreOptions};
 use holdfast_api::workload::{is_block, volumes_of};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
 
 use super::Args;
 use crate::client::connect::Connection;
 use crate::client::pods::pods_using;
 use crate::client::rollback_plan::Request;
-use crate::client::source::Source;
+use crate::client::source::SelectedBackup;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, restore_check};
@@ -38,13 +39,14 @@ impl WriteMode {
         }
     }
 
-    /// The field of `spec.options`.
-    fn option(self) -> &'static str {
+    fn options(self) -> RestoreOptions {
+        let mut options = RestoreOptions::default();
         match self {
-            Self::Overwrite => "overwriteFiles",
-            Self::SkipExisting => "skipExisting",
-            Self::DeleteExtra => "enableFileDeletion",
+            Self::Overwrite => options.overwrite_files = Some(true),
+            Self::SkipExisting => options.skip_existing = Some(true),
+            Self::DeleteExtra => options.enable_file_deletion = true,
         }
+        options
     }
 
     fn effect(self, is_block: bool) -> &'static str {
@@ -74,7 +76,7 @@ impl ExistingPvc<'_> {
     ///
     /// # Errors
     /// If the PVC is being deleted, a pod uses a volume that is restored whole, the dry run fails, or the user declines.
-    pub async fn prepare(&self, source: &Source, manifest: &mut Value) -> Result<()> {
+    pub async fn prepare(&self, source: &SelectedBackup, manifest: &mut Restore) -> Result<()> {
         let Self { connection, args, .. } = self;
         let name = self.pvc.name_any();
         ensure!(
@@ -97,11 +99,14 @@ impl ExistingPvc<'_> {
                 self.alternatives()
             );
         }
-        manifest["spec"]["target"] = json!({ "pvcRef": { "name": name } });
+        manifest.spec.target.pvc_ref = Some(PvcRef {
+            name: name.clone(),
+            namespace: None,
+        });
         let Some(mode) = WriteMode::of(args) else {
             return Ok(());
         };
-        manifest["spec"]["options"] = json!({ mode.option(): true });
+        manifest.spec.options = Some(mode.options());
         self.describe(source, mode, &pods);
         // The Restore itself repeats the checks of a dry run before it writes.
         if args.yes || args.flags.dry_run.is_some() {
@@ -125,7 +130,7 @@ impl ExistingPvc<'_> {
             .unwrap_or_default()
     }
 
-    fn describe(&self, source: &Source, mode: WriteMode, pods: &[Pod]) {
+    fn describe(&self, source: &SelectedBackup, mode: WriteMode, pods: &[Pod]) {
         let name = self.pvc.name_any();
         let part = match self.args.path.as_slice() {
             [] if is_block(&self.pvc) => "the disk image".to_owned(),

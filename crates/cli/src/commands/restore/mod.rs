@@ -6,19 +6,19 @@ pub mod all;
 mod existing;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_api::restore::{self, NewPvc};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
-use holdfast_api::{Repository, Restore, SnapshotPolicy};
+use holdfast_api::{Repository, Restore, RestoreSpec, SnapshotPolicy};
 use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
 
 use self::existing::{ExistingPvc, WriteMode};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::restore_user::RestoreUser;
 use crate::client::runs::{self, Run as _};
-use crate::client::source::{Selection, Source};
+use crate::client::source::{SelectedBackup, Selection};
 use crate::terminal::restore_check;
 use crate::terminal::submit::{self, Flags, TimedOut};
 
@@ -103,10 +103,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         namespace: namespace.to_owned(),
     };
     if !args.path.is_empty() {
-        spec["selection"] = json!({ "paths": args.path });
+        spec.selection = Some(restore::Selection {
+            paths: args.path.clone(),
+        });
     }
     args.user.apply(&mut spec);
-    let mut manifest = args.flags.manifest("Restore", namespace, target, spec);
+    let mut manifest = Restore {
+        metadata: args.flags.metadata(namespace, target),
+        spec,
+        status: None,
+    };
     let existing = objects::find(connection, target).await?.map(|pvc| ExistingPvc {
         connection,
         args,
@@ -115,12 +121,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     });
     match &existing {
         Some(existing) => existing.prepare(&source, &mut manifest).await?,
-        None => {
-            manifest["spec"]["target"] = json!({ "pvc": new_pvc(connection, args, target, original).await? })
-        }
+        None => manifest.spec.target.pvc = Some(new_pvc(connection, args, target, original).await?),
     }
     if args.flags.dry_run.is_some() {
-        return args.flags.preview::<Restore>(connection, &[manifest]).await;
+        return args.flags.preview(connection, &[manifest]).await;
     }
     let mut restore: Restore = runs::create(connection, &manifest, false).await?;
     if args.flags.wait {
@@ -196,32 +200,41 @@ fn report(args: &Args, restore: Restore, target: &str) -> Result<String> {
 }
 
 /// The source's spec for a Restore in `namespace`.
-async fn spec_for_namespace(connection: &Connection, source: &Source, namespace: &str) -> Result<Value> {
+async fn spec_for_namespace(
+    connection: &Connection,
+    source: &SelectedBackup,
+    namespace: &str,
+) -> Result<RestoreSpec> {
     let mut spec = source.spec.clone();
     if namespace == connection.namespace {
         return Ok(spec);
     }
     ensure!(
-        spec["source"].get("identity").is_none(),
+        spec.source.identity.is_none(),
         "a backup in the recycle bin cannot be restored into another namespace: run `kubectl holdfast undelete` first"
     );
-    let references = spec["source"].as_object_mut().into_iter();
-    for reference in references.flat_map(|source| source.values_mut()) {
-        reference["namespace"] = json!(connection.namespace);
+    if let Some(snapshot) = &mut spec.source.snapshot_ref {
+        snapshot.namespace = Some(connection.namespace.clone());
+    }
+    if let Some(policy) = &mut spec.source.from_policy {
+        policy.namespace = Some(connection.namespace.clone());
     }
     if let Some(name) = namespaced_repository(&spec, source.policy.as_ref()) {
         ensure!(
-            spec["source"]["fromPolicy"].is_object(),
+            spec.source.from_policy.is_some(),
             "the Snapshot is in Repository {name}, which serves only its own namespace: name its policy, with --at"
         );
-        spec["repository"] = json!({ "name": same_repository(connection, &name, namespace).await? });
+        spec.repository = Some(RepositoryRef {
+            name: same_repository(connection, &name, namespace).await?,
+            ..RepositoryRef::default()
+        });
     }
     Ok(spec)
 }
 
 /// The name of the repository that the Restore would read, unless that is a ClusterRepository or unknown.
-fn namespaced_repository(spec: &Value, policy: Option<&SnapshotPolicy>) -> Option<String> {
-    let chosen: Option<RepositoryRef> = serde_json::from_value(spec["repository"].clone()).ok();
+fn namespaced_repository(spec: &RestoreSpec, policy: Option<&SnapshotPolicy>) -> Option<String> {
+    let chosen = spec.repository.clone();
     let reference = chosen.or_else(|| policy?.spec.repository_refs().next().cloned());
     reference
         .filter(|reference| reference.kind == RepositoryKind::Repository)
@@ -251,7 +264,7 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
     })
 }
 
-async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<Value> {
+async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<NewPvc> {
     let original = match original {
         Some(name) => objects::find::<PersistentVolumeClaim>(connection, name).await?,
         None => None,
@@ -260,12 +273,10 @@ async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Opt
     let inherited = original
         .and_then(|pvc| pvc.spec?.storage_class_name)
         .filter(|class| !class.is_empty());
-    let mut pvc = json!({ "name": name });
-    if let Some(class) = args.storage_class.clone().or(inherited) {
-        pvc["storageClassName"] = json!(class);
-    }
-    if let Some(size) = &args.size {
-        pvc["capacity"] = json!(size);
-    }
-    Ok(pvc)
+    Ok(NewPvc {
+        name: name.to_owned(),
+        storage_class_name: args.storage_class.clone().or(inherited),
+        capacity: args.size.clone(),
+        ..NewPvc::default()
+    })
 }

@@ -199,7 +199,9 @@ impl Rollback<'_> {
         for manifest in manifests {
             all.push(match objects::find(self.connection, name_of(manifest)).await? {
                 Some(object) => object,
-                None => runs::create(self.connection, manifest, false).await?,
+                None => {
+                    runs::create(self.connection, &serde_json::from_value(manifest.clone())?, false).await?
+                }
             });
         }
         Ok(all)

@@ -56,14 +56,14 @@ pub async fn check_admission(
         check_quota(connection).await?;
     }
     for manifest in backups {
-        runs::create::<Snapshot>(connection, manifest, true).await?;
+        runs::create::<Snapshot>(connection, &serde_json::from_value(manifest.clone())?, true).await?;
     }
     for manifest in plan.restores() {
         if objects::find::<Restore>(connection, name_of(manifest))
             .await?
             .is_none()
         {
-            runs::create::<Restore>(connection, manifest, true).await?;
+            runs::create::<Restore>(connection, &serde_json::from_value(manifest.clone())?, true).await?;
         }
     }
     for workload in workloads {

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::restore::PvcRef;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Restore, Snapshot, names};
 use jiff::Timestamp;
@@ -13,6 +14,8 @@ use super::select::{Volume, check_shrinkage};
 use super::{Args, resume};
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
+use crate::client::manifest::Manifest;
+use crate::client::objects;
 use crate::client::rollback_plan::{RollbackPlan, VolumePlan, name_of};
 use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
@@ -38,12 +41,19 @@ pub async fn volumes(
         );
         let mut spec = source.spec.clone();
         args.user.apply(&mut spec);
-        spec["target"] = json!({ "pvcRef": { "name": pvc } });
-        spec["options"] = json!({ "enableFileDeletion": true });
+        spec.target.pvc_ref = Some(PvcRef {
+            name: pvc.clone(),
+            namespace: None,
+        });
+        spec.options.get_or_insert_default().enable_file_deletion = true;
         // The index distinguishes PVCs whose names differ only at the end.
         let base = String::from_iter(pvc.chars().take(22));
         let name = format!("{}-{id}-{index}", base.trim_end_matches(['-', '.']));
-        restores.push(manifest(connection, "Restore", &name, spec));
+        restores.push(Restore {
+            metadata: objects::metadata(&connection.namespace, &name),
+            spec,
+            status: None,
+        });
     }
     let checks = restore_check::dry_run(connection, &restores, deadline).await?;
     // New safety backups join the run of those that are reused, so that one undo restores them all.
@@ -51,7 +61,7 @@ pub async fn volumes(
     let run = reused.and_then(|manifest| manifest["metadata"]["labels"][names::RUN_LABEL].as_str());
     let mut plans = Vec::new();
     for ((volume, restore), check) in volumes.iter().zip(restores).zip(checks) {
-        let mut plan = checked_volume(volume, restore, check)?;
+        let mut plan = checked_volume(volume, json!(Manifest::of(&restore)?), check)?;
         plan.safety_backup = reusable_safety_backup(connection, args, earlier, &volume.pvc).await?;
         if plan.safety_backup.is_none() && !args.no_safety_backup {
             let name = format!("{}-safety", name_of(&plan.restore));

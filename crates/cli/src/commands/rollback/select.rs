@@ -14,7 +14,7 @@ use kube::ResourceExt as _;
 use crate::client::connect::Connection;
 use crate::client::policy_runs::{self, PolicyRun};
 use crate::client::runs::Run as _;
-use crate::client::source::{Selection, Source};
+use crate::client::source::{SelectedBackup, Selection};
 use crate::client::text::printable;
 use crate::client::{objects, snapshots, target};
 use crate::terminal::transcript;
@@ -25,7 +25,7 @@ pub struct Volume {
     pub is_block: bool,
     /// Whether a dry run can inspect the volume only while no other pod uses it.
     pub is_exclusive: bool,
-    pub source: Source,
+    pub source: SelectedBackup,
 }
 
 /// A policy selects all its current PVCs, unless `--pvc` names one. A Snapshot selects its own PVC, and a safety backup
@@ -72,7 +72,11 @@ async fn list_snapshots(connection: &Connection) -> Result<Vec<Snapshot>> {
 }
 
 /// The backups of the newest run that has all current PVCs of the policy.
-fn of_one_run(policy: &SnapshotPolicy, all: &[Snapshot], selection: &Selection) -> Result<Vec<Source>> {
+fn of_one_run(
+    policy: &SnapshotPolicy,
+    all: &[Snapshot],
+    selection: &Selection,
+) -> Result<Vec<SelectedBackup>> {
     let name = policy.name_any();
     let pvcs = policy.reported_pvcs();
     let first = policy.spec.repository_refs().next();
@@ -109,7 +113,7 @@ fn of_one_run(policy: &SnapshotPolicy, all: &[Snapshot], selection: &Selection) 
             check_shrinkage(pvc, bytes == 0, much_larger(bytes.unsigned_abs(), earlier))?;
         }
         warn_about_member(pvc, snapshot, selection.at);
-        sources.push(Source::of_snapshot(snapshot, Some(policy.clone())));
+        sources.push(SelectedBackup::of_snapshot(snapshot, Some(policy.clone())));
     }
     Ok(sources)
 }
@@ -146,20 +150,23 @@ pub fn check_shrinkage(pvc: &str, is_empty: bool, larger: Option<Timestamp>) -> 
 }
 
 /// The safety backups of one rollback form a run, and are restored together.
-async fn with_other_safety_backups(connection: &Connection, source: Source) -> Result<Vec<Source>> {
+async fn with_other_safety_backups(
+    connection: &Connection,
+    source: SelectedBackup,
+) -> Result<Vec<SelectedBackup>> {
     if !source.is_safety_backup {
         return Ok(vec![source]);
     }
     let all = list_snapshots(connection).await?;
-    let name = &source.spec["source"]["snapshotRef"]["name"];
+    let name = source.spec.source.snapshot_ref.as_ref().map(|named| &named.name);
     let run = all
         .iter()
-        .find(|snapshot| *name == snapshot.name_any())
+        .find(|snapshot| name == snapshot.metadata.name.as_ref())
         .and_then(snapshots::run);
     let others = all
         .iter()
         .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_restore_point(other))
-        .map(|other| Source::of_snapshot(other, source.policy.clone()));
+        .map(|other| SelectedBackup::of_snapshot(other, source.policy.clone()));
     let mut by_pvc = BTreeMap::from_iter(others.map(|other| (other.pvc.clone(), other)));
     by_pvc.insert(source.pvc.clone(), source);
     Ok(by_pvc.into_values().collect())

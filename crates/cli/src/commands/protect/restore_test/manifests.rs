@@ -1,13 +1,22 @@
 //! Builds the CronJob, Restore and NetworkPolicy of a restore test.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
-use holdfast_api::names;
+use holdfast_api::restore::OnMissingSnapshot;
+use holdfast_api::{Restore, names};
 use holdfast_core::jobs::short_hash;
 use holdfast_core::schedule::cron;
-use k8s_openapi::api::core::v1::{PodSpec, Volume};
-use serde_json::{Value, json};
+use k8s_openapi::api::batch::v1::{
+    CronJob, CronJobSpec, JobSpec, JobTemplateSpec, PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement,
+    PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
+};
+use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec, Volume};
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicySpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
 use super::pod::describe_command;
+use crate::client::objects;
 use crate::client::restore_test::RestoreTest;
 use crate::commands::protect::manifests::populator;
 use crate::commands::protect::plan::PolicyPlan;
@@ -20,7 +29,7 @@ const DEADLINE_SECONDS: i64 = 23 * 3600;
 /// How often a run starts again after its pod was evicted. The test itself may cause the node pressure.
 const MAX_EVICTIONS: i32 = 2;
 /// How long a finished Job stays if the operator does not delete it.
-const TTL_SECONDS: i64 = 24 * 3600;
+const TTL_SECONDS: i32 = 24 * 3600;
 /// The longest policy name that leaves room for the suffixes within a CronJob's 52 characters.
 const MAX_POLICY_NAME: usize = 35;
 
@@ -28,9 +37,9 @@ const MAX_POLICY_NAME: usize = 35;
 pub struct PlannedTest {
     /// The name of the SnapshotPolicy.
     pub policy: String,
-    pub network_policy: Value,
-    pub restore: Value,
-    pub cron_job: Value,
+    pub network_policy: NetworkPolicy,
+    pub restore: Restore,
+    pub cron_job: CronJob,
     /// What the test runs, and on which volumes.
     pub summary: String,
 }
@@ -57,47 +66,97 @@ impl PlannedTest {
         pod: &PodSpec,
         current: Option<&RestoreTest>,
     ) -> Result<Self> {
-        let labels = json!({ names::RESTORE_TEST_LABEL: name });
-        let metadata = json!({ "name": name, "namespace": state.namespace, "labels": labels });
+        let labels = BTreeMap::from([(names::RESTORE_TEST_LABEL.to_owned(), name.to_owned())]);
+        let metadata = ObjectMeta {
+            labels: Some(labels.clone()),
+            ..objects::metadata(&state.namespace, name)
+        };
         let mut restore = populator(state, plan)?;
-        restore["metadata"] = metadata.clone();
-        restore["spec"]["policy"] = json!({ "onMissingSnapshot": "Fail" });
+        restore.metadata = metadata.clone();
+        restore.spec.policy.get_or_insert_default().on_missing_snapshot = Some(OnMissingSnapshot::Fail);
         let schedule = match current.and_then(|test| test.cron_job.as_ref()?.spec.as_ref()) {
             Some(spec) => spec.schedule.clone(),
             None => cron::substitute(SCHEDULE, &format!("{}/{name}", state.namespace))?,
         };
-        // The proxy of a service mesh would bring a token, and could not start without the network.
-        let pod_metadata = json!({
-            "labels": { names::RESTORE_TEST_LABEL: name, "sidecar.istio.io/inject": "false" },
-            "annotations": { "linkerd.io/inject": "disabled" },
-        });
-        let job = json!({
-            "backoffLimit": MAX_EVICTIONS,
-            "podFailurePolicy": { "rules": [
-                { "action": "Count", "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
-                { "action": "FailJob", "onExitCodes": { "operator": "NotIn", "values": [0] } },
-            ] },
-            "activeDeadlineSeconds": DEADLINE_SECONDS,
-            "ttlSecondsAfterFinished": TTL_SECONDS,
-            "template": { "metadata": pod_metadata, "spec": pod },
-        });
         Ok(Self {
             policy: plan.name().to_owned(),
-            network_policy: json!({
-                "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata,
-                "spec": { "podSelector": { "matchLabels": labels }, "policyTypes": ["Ingress", "Egress"] },
-            }),
+            network_policy: NetworkPolicy {
+                metadata: metadata.clone(),
+                spec: Some(deny_all_traffic(&labels)),
+            },
             restore,
-            cron_job: json!({
-                "apiVersion": "batch/v1", "kind": "CronJob", "metadata": metadata,
-                "spec": {
-                    "schedule": schedule,
-                    "concurrencyPolicy": "Forbid",
-                    "jobTemplate": { "metadata": { "labels": labels }, "spec": job },
-                },
-            }),
             summary: summary(name, &schedule, pod),
+            cron_job: CronJob {
+                metadata,
+                spec: Some(CronJobSpec {
+                    schedule,
+                    concurrency_policy: Some("Forbid".to_owned()),
+                    job_template: job_template(&labels, pod),
+                    ..CronJobSpec::default()
+                }),
+                status: None,
+            },
         })
+    }
+}
+
+fn deny_all_traffic(labels: &BTreeMap<String, String>) -> NetworkPolicySpec {
+    NetworkPolicySpec {
+        pod_selector: Some(LabelSelector {
+            match_labels: Some(labels.clone()),
+            ..LabelSelector::default()
+        }),
+        policy_types: Some(vec!["Ingress".to_owned(), "Egress".to_owned()]),
+        ..NetworkPolicySpec::default()
+    }
+}
+
+fn job_template(labels: &BTreeMap<String, String>, pod: &PodSpec) -> JobTemplateSpec {
+    let metadata = ObjectMeta {
+        labels: Some(labels.clone()),
+        ..ObjectMeta::default()
+    };
+    // The proxy of a service mesh would bring a token, and could not start without the network.
+    let mut pod_metadata = metadata.clone();
+    let pod_labels = pod_metadata.labels.get_or_insert_default();
+    pod_labels.insert("sidecar.istio.io/inject".to_owned(), "false".to_owned());
+    pod_metadata.annotations = Some([("linkerd.io/inject".to_owned(), "disabled".to_owned())].into());
+    JobTemplateSpec {
+        metadata: Some(metadata),
+        spec: Some(JobSpec {
+            backoff_limit: Some(MAX_EVICTIONS),
+            pod_failure_policy: Some(retry_only_evictions()),
+            active_deadline_seconds: Some(DEADLINE_SECONDS),
+            ttl_seconds_after_finished: Some(TTL_SECONDS),
+            template: PodTemplateSpec {
+                metadata: Some(pod_metadata),
+                spec: Some(pod.clone()),
+            },
+            ..JobSpec::default()
+        }),
+    }
+}
+
+fn retry_only_evictions() -> PodFailurePolicy {
+    let evicted = PodFailurePolicyRule {
+        action: "Count".to_owned(),
+        on_pod_conditions: Some(vec![PodFailurePolicyOnPodConditionsPattern {
+            type_: "DisruptionTarget".to_owned(),
+            status: "True".to_owned(),
+        }]),
+        on_exit_codes: None,
+    };
+    let failed = PodFailurePolicyRule {
+        action: "FailJob".to_owned(),
+        on_pod_conditions: None,
+        on_exit_codes: Some(PodFailurePolicyOnExitCodesRequirement {
+            container_name: None,
+            operator: "NotIn".to_owned(),
+            values: vec![0],
+        }),
+    };
+    PodFailurePolicy {
+        rules: vec![evicted, failed],
     }
 }
 

@@ -15,13 +15,14 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::{Patch, PatchParams};
 use kube::{Resource as _, ResourceExt as _};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::plan::PolicyPlan;
 use super::state::NamespaceState;
 use super::{Args, update};
 use crate::client::MANAGER;
 use crate::client::connect::{Connection, scoped};
+use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
 use manifests::PlannedTest;
 
@@ -147,10 +148,14 @@ impl TestPlan {
     }
 
     /// The objects of the tests, without owners.
-    pub fn manifests(&self) -> impl Iterator<Item = &Value> {
-        self.tests
-            .iter()
-            .flat_map(|test| [&test.network_policy, &test.restore, &test.cron_job])
+    pub fn manifests(&self) -> Result<Vec<Manifest>> {
+        let mut manifests = Vec::new();
+        for test in &self.tests {
+            manifests.push(Manifest::of(&test.network_policy)?);
+            manifests.push(Manifest::of(&test.restore)?);
+            manifests.push(Manifest::of(&test.cron_job)?);
+        }
+        Ok(manifests)
     }
 
     /// Writes and removes the tests. Each is owned by one of `policies`, so that it is deleted with its policy.
@@ -162,11 +167,14 @@ impl TestPlan {
     ) -> Result<()> {
         for test in &self.tests {
             let owner = policies.iter().find(|policy| policy.name_any() == test.policy);
-            apply::<NetworkPolicy>(connection, &test.network_policy, owner, dry_run).await?;
-            apply::<Restore>(connection, &test.restore, owner, dry_run).await?;
-            apply::<CronJob>(connection, &test.cron_job, owner, dry_run).await?;
+            apply(connection, &test.network_policy, owner, dry_run).await?;
+            apply(connection, &test.restore, owner, dry_run).await?;
+            apply(connection, &test.cron_job, owner, dry_run).await?;
         }
-        for name in self.obsolete.iter().filter(|_| !dry_run) {
+        if dry_run {
+            return Ok(());
+        }
+        for name in &self.obsolete {
             objects::delete::<CronJob>(connection, name).await?;
             objects::delete::<NetworkPolicy>(connection, name).await?;
             objects::delete::<Restore>(connection, name).await?;
@@ -176,29 +184,33 @@ impl TestPlan {
 }
 
 /// Applies a restore test's CronJob, Restore or NetworkPolicy server-side. Fails if an unrelated object has its name.
-async fn apply<K: Object>(
+async fn apply<K: Object + Serialize>(
     connection: &Connection,
-    manifest: &Value,
+    object: &K,
     owner: Option<&SnapshotPolicy>,
     dry_run: bool,
 ) -> Result<()> {
-    let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+    let name = &object.name_any();
     let current = objects::find::<K>(connection, name).await?;
     ensure!(
         current.is_none_or(|current| current.labels().contains_key(names::RESTORE_TEST_LABEL)),
         "{} {name} exists and does not belong to a restore test: rename or delete it",
         K::kind(&())
     );
-    let mut owned = manifest.clone();
-    owned["metadata"]["ownerReferences"] =
-        json!(Vec::from_iter(owner.and_then(|policy| policy.owner_ref(&()))));
+    let mut owned = object.clone();
+    owned.meta_mut().owner_references = Some(
+        owner
+            .and_then(|policy| policy.owner_ref(&()))
+            .into_iter()
+            .collect(),
+    );
     let params = PatchParams {
         dry_run,
         ..PatchParams::apply(MANAGER).force()
     };
     let namespace = Some(connection.namespace.as_str());
     let applied = scoped::<K>(connection, namespace)
-        .patch(name, &params, &Patch::Apply(owned))
+        .patch(name, &params, &Patch::Apply(Manifest::of(&owned)?))
         .await;
     applied
         .map(drop)

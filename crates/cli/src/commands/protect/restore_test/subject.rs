@@ -47,10 +47,8 @@ pub fn find<'a>(
     for (pvc, application, pod) in pvcs {
         let protected = BTreeMap::from_iter(pod.volumes.iter().flatten().filter_map(|volume| {
             let claim = &volume.persistent_volume_claim.as_ref()?.claim_name;
-            Some((
-                volume.name.clone(),
-                state.pvc(claim).filter(|_| plan.pvcs.contains(claim))?,
-            ))
+            let pvc = state.pvc(claim)?;
+            plan.pvcs.contains(claim).then(|| (volume.name.clone(), pvc))
         }));
         if !protected.is_empty() && !subjects.iter().any(|earlier| has_volume(&earlier.pod, &[pvc])) {
             subjects.push(Subject {

@@ -2,7 +2,7 @@
 
 use clap::Parser as _;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use serde_json::from_value;
+use serde_json::{Value, from_value, json};
 
 use super::*;
 use crate::client::diagnosis::checks;
@@ -54,14 +54,14 @@ fn planned(state: &NamespaceState, pvcs: &[&str], flags: &str) -> Result<TestPla
     Ok(tests)
 }
 
-fn pod_of(test: &PlannedTest) -> &Value {
-    &test.cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+fn pod_of(test: &PlannedTest) -> Value {
+    json!(test.cron_job)["spec"]["jobTemplate"]["spec"]["template"]["spec"].take()
 }
 
 fn stored(test: &PlannedTest) -> RestoreTest {
     RestoreTest {
-        restore: from_value(test.restore.clone()).unwrap(),
-        cron_job: from_value(test.cron_job.clone()).unwrap(),
+        restore: test.restore.clone(),
+        cron_job: Some(test.cron_job.clone()),
     }
 }
 
@@ -107,7 +107,7 @@ fn pod_has_the_user_and_config_maps_but_no_secrets_host_access_or_live_data() {
     let [test] = plan.tests.as_slice() else {
         panic!("one pod needs one test")
     };
-    let text = test.cron_job.to_string();
+    let text = json!(test.cron_job).to_string();
     for absent in [
         "private",
         "host",
@@ -140,14 +140,14 @@ fn pod_has_the_user_and_config_maps_but_no_secrets_host_access_or_live_data() {
         test.summary
     );
     assert!(
-        test.cron_job["spec"]["schedule"]
+        json!(test.cron_job)["spec"]["schedule"]
             .as_str()
             .unwrap()
             .ends_with(" 6 * * 0")
     );
     let selector = json!({ "matchLabels": { names::RESTORE_TEST_LABEL: "app-restore-test" } });
     assert_eq!(
-        test.network_policy["spec"],
+        json!(test.network_policy.spec),
         json!({ "podSelector": selector, "policyTypes": ["Ingress", "Egress"] })
     );
 }

@@ -10,7 +10,6 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::{Repository, Restore, Snapshot, names};
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
 
 use self::plan::{Action, RecoveryPlan, RecoveryStep};
 use super::Args;
@@ -20,7 +19,7 @@ use crate::client::objects;
 use crate::client::recovery::{self, Choice};
 use crate::client::restore_user::allows_root;
 use crate::client::runs::{self, Run as _};
-use crate::client::source::Source;
+use crate::client::source::SelectedBackup;
 use crate::terminal::{output, prompt, restore_check, scan, submit, transcript};
 
 /// Shows the plan, asks, creates the Restores and waits for them.
@@ -42,7 +41,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         for step in plan.steps.iter().filter(|step| step.action == Action::Restore) {
             manifests.push(manifest(connection, args, &step.choice).await?);
         }
-        return flags.preview::<Restore>(connection, &manifests).await;
+        return flags.preview(connection, &manifests).await;
     }
     if !args.yes {
         check(connection, args, &plan).await?;
@@ -137,13 +136,15 @@ fn confirm(steps: &mut [RecoveryStep<'_>], yes: bool) -> Result<()> {
     prompt::confirm(&format!("Create PVC {}?", new.join(", ")), yes || new.is_empty())
 }
 
-async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> Result<Value> {
-    let mut spec = Source::read(connection, choice.snapshot).await?.spec;
+async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> Result<Restore> {
+    let mut spec = SelectedBackup::read(connection, choice.snapshot).await?.spec;
     args.user.apply(&mut spec);
-    spec["target"] = json!({ "pvc": super::new_pvc(connection, args, choice.pvc, None).await? });
-    Ok(args
-        .flags
-        .manifest("Restore", &connection.namespace, choice.pvc, spec))
+    spec.target.pvc = Some(super::new_pvc(connection, args, choice.pvc, None).await?);
+    Ok(Restore {
+        metadata: args.flags.metadata(&connection.namespace, choice.pvc),
+        spec,
+        status: None,
+    })
 }
 
 /// Runs all Restores at once. Returns those that have not failed, and adds the others to `problems`.

@@ -1,0 +1,29 @@
+//! The SnapshotSchedule that the plugin gives a policy by default.
+
+use holdfast_api::schedule::ScheduleTimes;
+use holdfast_api::shared::PolicyRef;
+use holdfast_api::{SnapshotSchedule, SnapshotScheduleSpec};
+
+use crate::client::objects;
+
+/// Daily, at a stable minute between 02:00 and 03:00.
+pub const NIGHTLY: &str = "H 2 * * *";
+
+/// A new schedule that has the name of its policy, and runs it every night.
+pub fn nightly(namespace: &str, policy: &str) -> SnapshotSchedule {
+    SnapshotSchedule {
+        metadata: objects::metadata(namespace, policy),
+        spec: SnapshotScheduleSpec {
+            policy_ref: Some(PolicyRef {
+                name: policy.to_owned(),
+                namespace: None,
+            }),
+            schedule: ScheduleTimes {
+                cron: NIGHTLY.to_owned(),
+                ..ScheduleTimes::default()
+            },
+            ..SnapshotScheduleSpec::default()
+        },
+        status: None,
+    }
+}
