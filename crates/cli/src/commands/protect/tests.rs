@@ -83,10 +83,8 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
     assert_eq!(spec(&plans[0].policy)["sources"], selector);
     assert!(plans[0].summary.contains("not captured at one instant"));
 
-    let spec = json!({ "repository": { "name": "backups" }, "sources": [{ "pvc": { "name": "db-0" } }] });
-    state
-        .inventory
-        .insert("SnapshotPolicy", "old", 1, spec, json!({}));
+    let old = json!({ "repository": { "name": "backups" }, "sources": [{ "pvc": { "name": "db-0" } }] });
+    state.inventory.insert("SnapshotPolicy", "old", 1, old, json!({}));
     let (plans, notes) = plan(&state, "protect sts/db", set()).unwrap();
     assert_eq!(
         spec(&plans[0].policy)["sources"],

@@ -98,7 +98,9 @@ impl Rollback<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         if self.checks_after_stop && !self.has_restores().await? {
-            let checks = restore_check::dry_run(self.connection, self.plan.restores(), self.deadline).await?;
+            let restores = self.plan.restores().cloned().map(serde_json::from_value);
+            let restores: Vec<Restore> = restores.collect::<Result<_, _>>().map_err(anyhow::Error::from)?;
+            let checks = restore_check::dry_run(self.connection, &restores, self.deadline).await?;
             let mut checks = checks.iter().zip(self.plan.pvcs());
             if let Some(refusal) = checks.find_map(|(check, pvc)| restore_check::refusal(check, pvc)) {
                 return Err(Halt::Refused(refusal));
