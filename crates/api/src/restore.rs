@@ -46,7 +46,7 @@ pub struct RestoreSpec {
     pub options: Option<RestoreOptions>,
     /// Run the checks that precede a restore, and write nothing. The Restore completes if they pass. The target must be
     /// `pvc`, which is not created, or `pvcRef`, which may be in use. A block or ReadWriteOncePod volume is checked only
-    /// if no pod uses it.
+    /// if no pod uses it. A dry run with `metadata.generateName` is deleted a minute after it has ended or stalled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// Behaviour if no snapshot matches.

@@ -93,7 +93,7 @@ pub struct SnapshotStatus {
     pub snapshot: Option<RecordedSnapshot>,
     /// What the backup recorded about its source. With it, a restore of the whole volume needs no Job to look it up.
     pub source: Option<Box<crate::restore::RecordedSource>>,
-    /// What the repository records about a discovered snapshot.
+    /// What the repository records about a discovered or adopted snapshot.
     pub discovered: Option<Discovered>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
@@ -166,7 +166,7 @@ pub struct RecordedSnapshot {
     pub description: Option<String>,
 }
 
-/// What the repository records about a discovered snapshot. Any client of the repository can write these values.
+/// What the repository records about a discovered or adopted snapshot. Any client of the repository can write these values.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -232,6 +232,10 @@ pub struct Stats {
     /// Files and directories that could not be read and are not in the snapshot, as the policy's `errorHandling` allows.
     #[serde(default)]
     pub files_failed: i64,
+    /// A restore into the volume was unfinished, so files may be missing or partly written. Only the safety backup of a
+    /// rollback reads such a volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,

@@ -261,6 +261,15 @@ pub trait Repository: Send {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError>;
 
+    /// Checks, without writing, that the engine's own exclusions would leave no file of the directory `root` out of a
+    /// safety backup of `source`.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Failed`] or [`ErrorClass::SourceUnreadable`] if that backup would fail.
+    fn check_safety_backup(&self, _source: &Source, _root: &Path) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`. The backup of
     /// a block volume also adds the volume's size to the total.
     fn track_backups(&mut self, _counter: ProgressCounter) {}

@@ -6,13 +6,16 @@
 
 use crate::post::ResultsClient;
 use crate::progress::with_progress;
-use crate::run::{Failed, failure, log};
+use crate::run::{Failed, failure, failure_of, log};
 use holdfast_core::restore::{FileAccess, Users};
 use holdfast_engine::survey::Survey;
-use holdfast_engine::{BackupRequest, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED};
+use holdfast_engine::{
+    BackupRequest, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
+};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
-use holdfast_protocol::work::{BackupItem, EngineKind, short_id};
+use holdfast_protocol::restore::Rejection;
+use holdfast_protocol::work::{BackupItem, EngineKind, Source, short_id};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -122,6 +125,22 @@ pub(crate) fn run(
     }
 }
 
+/// Rejects the dry run of a rollback whose safety backup of the directory `root` would fail.
+pub(crate) fn check_safety_backup(
+    repository: &dyn Repository,
+    source: &Source,
+    root: &Path,
+) -> Result<(), Failed> {
+    repository.check_safety_backup(source, root).map_err(|error| {
+        if !matches!(error.class(), ErrorClass::Failed | ErrorClass::SourceUnreadable) {
+            return error.into();
+        }
+        let cause = failure_of(&error).message;
+        let message = format!("{cause}. To roll back without a safety backup, add --no-safety-backup.");
+        crate::restore::rejected(Rejection::TargetUnsuitable, message)
+    })
+}
+
 /// Ids of the items' snapshots that are in `before` but not in `after`, unless they were only rewritten under
 /// a new id.
 fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<String> {
@@ -171,7 +190,7 @@ fn restore_needs_root(tag: BackupMetadata) -> bool {
 
 /// Builds the engine's request, and adds the size of the source's files to the total of `counter`.
 ///
-/// Fails if the source is half restored. A safety backup may be, because no restore selects it by time.
+/// Fails if the source is half restored. Only a safety backup reads such a source, and is marked as incomplete.
 fn request(
     engine: EngineKind,
     cluster: &str,
@@ -190,10 +209,14 @@ fn request(
         options: item.options.clone(),
     };
     let metadata = BackupMetadata::from_tags(&item.tags);
-    if metadata.as_ref().is_none_or(|tag| !tag.safety) {
-        crate::marker::check_source(root)?;
-    }
+    let is_safety_backup = metadata.as_ref().is_some_and(|tag| tag.safety);
+    let incomplete = match crate::marker::check_source(root) {
+        Ok(()) => false,
+        Err(_) if is_safety_backup => true,
+        Err(half_restored) => return Err(half_restored),
+    };
     if let Some(mut metadata) = metadata {
+        metadata.incomplete = incomplete;
         let survey = Survey::of(root, &item.options, engine);
         counter.add_total(survey.bytes);
         metadata.owners = survey.owners.most_common();
@@ -226,6 +249,7 @@ fn report(
         files_modified: sizes.files_modified,
         files_unchanged: sizes.files_unchanged,
         files_failed: sizes.files_failed,
+        incomplete: BackupMetadata::from_tags(&info.tags).is_some_and(|tag| tag.incomplete),
         omitted: info.tags.get(TAG_OMITTED).cloned(),
         restore_needs_root: BackupMetadata::from_tags(&info.tags).is_some_and(restore_needs_root),
         resolved: Some(Box::new(crate::resolve::describe(info))),
@@ -243,7 +267,6 @@ mod tests {
     use super::*;
     use crate::test_support::{snapshot, unexpected_calls};
     use holdfast_engine::EngineError;
-    use holdfast_protocol::work::Source;
     use jiff::Timestamp;
     use std::cell::RefCell;
 

@@ -3,7 +3,7 @@
 use crate::access::is_system_directory;
 use crate::browse::tree;
 use crate::run::{Failed, failure, log};
-use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, choose, much_larger, other_names};
+use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, other_names, search};
 use holdfast_engine::files::FileKind;
 use holdfast_engine::survey::Owners;
 use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, TAG_OMITTED};
@@ -13,6 +13,7 @@ use holdfast_protocol::restore::{
     EXAMPLE_LENGTH, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
 };
 use holdfast_protocol::work::short_id;
+use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// Maximum paths reported for an ambiguous query.
@@ -44,7 +45,7 @@ fn read_owners(
     snapshot: &SnapshotInfo,
     selection: &[String],
 ) -> Option<Vec<BackupUser>> {
-    let selection = Vec::from_iter(selection.iter().map(|path| tree::relative(path)));
+    let selection: Vec<_> = selection.iter().map(|path| tree::relative(path)).collect();
     let was_scanned = BackupMetadata::from_tags(&snapshot.tags).is_some_and(|tag| tag.unallocated.is_some());
     if selection.is_empty() || (was_scanned && selection.contains(&PathBuf::new())) {
         return None;
@@ -80,7 +81,10 @@ fn omitted(info: &SnapshotInfo) -> Option<String> {
         .map(|sizes| sizes.files_failed)
         .filter(|count| *count > 0);
     let unreadable = failed.map(|count| format!("unreadable files and directories ({count})"));
-    let parts = Vec::from_iter(unreadable.into_iter().chain(info.tags.get(TAG_OMITTED).cloned()));
+    let parts: Vec<_> = unreadable
+        .into_iter()
+        .chain(info.tags.get(TAG_OMITTED).cloned())
+        .collect();
     let text = parts.join("; ").replace(char::is_control, " ");
     let start = text.char_indices().take_while(|(at, _)| *at < OMITTED_LENGTH);
     (!text.is_empty()).then(|| start.map(|(_, character)| character).collect())
@@ -115,13 +119,9 @@ pub(crate) fn resolve_in(
     cluster: &str,
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
-    let wants_newest = wanted.snapshot_id.is_none() && wanted.as_of.is_none() && wanted.offset == 0;
-    let describe = |info: &SnapshotInfo| ResolvedSnapshot {
-        larger_snapshot_time: if wants_newest {
-            larger_snapshot_time(listing, info)
-        } else {
-            None
-        },
+    let wants_newest = wanted.as_of.is_none() && wanted.offset == 0;
+    let describe = |info: &SnapshotInfo, larger: Option<Timestamp>| ResolvedSnapshot {
+        larger_snapshot_time: if wants_newest { larger } else { None },
         other_cluster: info.cluster.clone().filter(|c| c != cluster),
         ..describe(info)
     };
@@ -137,7 +137,7 @@ pub(crate) fn resolve_in(
             all_readable(listing)?;
         }
         return Ok(report(RestoreResult::Resolved {
-            found: found.map(describe).map(Box::new),
+            found: found.map(|info| Box::new(describe(info, None))),
             of_identity: all.len() as u64,
             oldest: None,
             paths: Vec::new(),
@@ -168,9 +168,11 @@ pub(crate) fn resolve_in(
         as_of: wanted.as_of,
         cluster: cluster.to_owned(),
     };
-    Ok(report(match choose(&candidates, &wanted) {
-        Choice::Found(found) => RestoreResult::Resolved {
-            found: listing.find(&found.id).map(describe).map(Box::new),
+    Ok(report(match search(&candidates, &wanted) {
+        Choice::Found { snapshot, larger } => RestoreResult::Resolved {
+            found: listing
+                .find(&snapshot.id)
+                .map(|info| Box::new(describe(info, larger))),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),
@@ -214,18 +216,6 @@ fn report(result: RestoreResult) -> OperationResult {
     OperationResult::Restore(result)
 }
 
-fn larger_snapshot_time(listing: &Listing, found: &SnapshotInfo) -> Option<jiff::Timestamp> {
-    let is_earlier = |info: &&SnapshotInfo| {
-        info.source == found.source && info.start < found.start && candidate(info).is_some()
-    };
-    let mut earlier = Vec::from_iter(listing.snapshots.iter().filter(is_earlier));
-    earlier.sort_by_key(|info| std::cmp::Reverse(info.start));
-    let sizes = earlier
-        .into_iter()
-        .filter_map(|info| Some((info.sizes?.size_bytes, info.start)));
-    much_larger(found.sizes?.size_bytes, sizes)
-}
-
 /// Fails if any snapshot is unreadable, because it could be the requested one.
 pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
     match listing.unreadable.as_slice() {
@@ -253,6 +243,7 @@ fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
             hostname: info.source.hostname.clone(),
             path: info.source.path.clone(),
             start: info.start,
+            size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
             pvc: metadata.and_then(|tag| tag.pvc),
             cluster: info.cluster.clone(),
         })

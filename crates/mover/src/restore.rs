@@ -81,6 +81,9 @@ fn restore_files(
     // kopia renames complete files into place unless it writes to an empty target.
     let renames = engine == EngineKind::Kopia;
     let prepared = prepare(to, item, renames).map_err(refuse)?;
+    if item.dry_run && item.check_safety_backup {
+        crate::backup::check_safety_backup(repository, &item.source, to)?;
+    }
     let resumed = prepared.earlier.is_some();
     let method = if resumed && !item.options.delete_extra {
         Method::Overwrite
@@ -449,6 +452,7 @@ mod tests {
         RestoreItem {
             check_repository: false,
             dry_run: false,
+            check_safety_backup: false,
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
             source: Source {

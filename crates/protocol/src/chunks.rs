@@ -67,6 +67,9 @@ pub struct ListedMetadata {
     /// The backup was taken before a rollback.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub safety: bool,
+    /// The safety backup is of a volume whose restore was unfinished.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// The application restarted between the hooks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
@@ -82,6 +85,7 @@ impl From<BackupMetadata> for ListedMetadata {
             class: volume.storage_class_name,
             run: tag.run.filter(|id| is_label_value(id)),
             safety: tag.safety,
+            incomplete: tag.incomplete,
             inconsistent: tag.inconsistent,
         }
     }

@@ -1,7 +1,7 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
-//! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume`, `run`, `safety` and
-//! `inconsistent`. Any client of the repository can write the tag, so its values are untrusted.
+//! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume`, `run`, `safety`,
+//! `incomplete` and `inconsistent`. Any client of the repository can write the tag, so its values are untrusted.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -140,6 +140,9 @@ pub struct BackupMetadata {
     /// The backup was taken before a rollback, so only its ID selects it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub safety: bool,
+    /// The safety backup is of a volume whose restore was unfinished. Set by the mover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// The application restarted between the hooks, so only the ID selects the backup. A restart while the Job runs
     /// is known too late for this tag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -163,6 +166,7 @@ impl BackupMetadata {
             volume: None,
             run: None,
             safety: false,
+            incomplete: false,
             inconsistent: false,
         }
     }

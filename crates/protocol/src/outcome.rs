@@ -266,6 +266,9 @@ pub struct TakenSnapshot {
     /// Unreadable files and directories that the policy allowed the backup to skip.
     #[serde(default)]
     pub files_failed: u64,
+    /// The snapshot is a safety backup of a volume whose restore was unfinished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// Summary of the source data that the engine did not store although the policy does not exclude it.
     pub omitted: Option<String>,
     /// Only root can restore the files so that the application keeps its access to them.

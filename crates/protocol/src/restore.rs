@@ -88,6 +88,9 @@ pub struct RestoreItem {
     /// Stop before the first write. The result is [`RestoreResult::Checked`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// In a dry run, also check that a safety backup of the target would hold every file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check_safety_backup: bool,
 }
 
 /// How files are written.

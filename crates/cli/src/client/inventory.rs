@@ -25,7 +25,7 @@ use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::quota::Limit;
 use crate::client::recovery::missing::{self, MissingPvc};
 use crate::client::restore_test::{self, RestoreTest};
-use crate::client::rollback_plan::Unfinished;
+use crate::client::rollback_state::Unfinished;
 use crate::client::text::word;
 
 /// Maximum concurrent requests for password Secrets.

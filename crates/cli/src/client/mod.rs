@@ -26,7 +26,7 @@ pub mod recovery;
 pub mod restore_test;
 pub mod restore_user;
 pub mod retention;
-pub mod rollback_plan;
+pub mod rollback_state;
 pub mod runs;
 pub mod schedule;
 pub mod snapshots;

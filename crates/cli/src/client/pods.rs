@@ -73,11 +73,14 @@ pub async fn read_log(
 pub async fn pods_using(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Pod>> {
     let no_jobs = format!("!{}", names::OP_LABEL);
     let mut pods = objects::list::<Pod>(connection, Some(&connection.namespace), Some(&no_jobs)).await?;
-    pods.retain(|pod| {
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        !matches!(phase, Some("Succeeded" | "Failed")) && pod.spec.iter().any(|spec| has_volume(spec, pvcs))
-    });
+    pods.retain(|pod| is_using(pod, pvcs));
     Ok(pods)
+}
+
+/// Whether the pod has not finished, and has one of the PVCs as a volume.
+pub fn is_using(pod: &Pod, pvcs: &[&str]) -> bool {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    !matches!(phase, Some("Succeeded" | "Failed")) && pod.spec.iter().any(|spec| has_volume(spec, pvcs))
 }
 
 /// Whether one of the pod's volumes is one of the PVCs.

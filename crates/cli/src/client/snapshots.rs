@@ -94,6 +94,12 @@ pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
     snapshot.annotations().contains_key(names::SAFETY_BACKUP)
 }
 
+/// Whether the backup is of a volume whose restore was unfinished.
+pub fn is_incomplete(snapshot: &Snapshot) -> bool {
+    let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
+    stats.is_some_and(|stats| stats.incomplete)
+}
+
 /// Whether a pod restarted between the backup's hooks.
 pub fn is_inconsistent(snapshot: &Snapshot) -> bool {
     let hooks = snapshot.status.as_ref().and_then(|status| status.hooks.as_ref());

@@ -52,6 +52,8 @@ pub struct SelectedBackup {
     pub description: String,
     /// Whether the backup was named and is the safety backup of a rollback.
     pub is_safety_backup: bool,
+    /// Whether that safety backup is of a partly restored volume.
+    pub is_incomplete: bool,
 }
 
 impl SelectedBackup {
@@ -95,6 +97,7 @@ impl SelectedBackup {
             id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
             description: format!("Snapshot {}", snapshot.name_any()),
             is_safety_backup: snapshots::is_safety_backup(snapshot),
+            is_incomplete: snapshots::is_incomplete(snapshot),
             policy,
         }
     }
@@ -233,6 +236,7 @@ impl Selection {
             id: None,
             description,
             is_safety_backup: false,
+            is_incomplete: false,
             policy: Some(policy.clone()),
         })
     }
@@ -276,6 +280,7 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Selecte
         id: Some(binned.id.clone()),
         description: format!("the deleted Snapshot {}", binned.name),
         is_safety_backup: binned.safety_backup,
+        is_incomplete: binned.stats.iter().any(|stats| stats.incomplete),
     }
 }
 

@@ -1,19 +1,21 @@
 //! Finds, stops and starts the Deployments and StatefulSets that use a PVC.
 
+use std::fmt::Display;
+
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
 use holdfast_api::workload::is_from_claim_template;
-use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ManagedFieldsEntry};
-use kube::api::{ApiResource, DynamicObject, ObjectMeta, Patch, PatchParams};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
+use kube::api::{ApiResource, DynamicObject, ObjectMeta};
 use kube::core::{Selector, SelectorExt as _};
 use kube::{Api, ResourceExt as _};
-use serde_json::{Value, json};
 
 use crate::client::connect::Connection;
+use crate::client::patch::MergePatch;
 use crate::client::pods::has_volume;
-use crate::client::rollback_plan::{RollbackPlan, Stopped};
+use crate::client::rollback_state::RollbackState;
 use crate::client::{MANAGER, objects};
 
 /// A Deployment or StatefulSet.
@@ -23,94 +25,112 @@ pub struct Workload {
     name: String,
     pub metadata: ObjectMeta,
     selector: Selector,
+    pod: PodSpec,
+    /// The names of a StatefulSet's `volumeClaimTemplates`.
+    claim_templates: Vec<String>,
     /// `spec.replicas`.
     pub replicas: i32,
     /// Set while a rollback is unfinished.
-    pub stopped: Option<Stopped>,
+    pub rollback: Option<RollbackState>,
 }
 
 /// Lists the workloads whose pods would use one of `pvcs`, including stopped ones.
 ///
 /// # Errors
-/// If stopping one would delete its PVCs.
+/// If stopping one would delete its PVCs, or if its rollback annotation is unreadable.
 pub async fn find(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Workload>> {
     let namespace = Some(connection.namespace.as_str());
-    let mounts = |template: &PodTemplateSpec| template.spec.iter().any(|pod| has_volume(pod, pvcs));
+    let is_wanted = |workload: &Workload| pvcs.iter().any(|pvc| workload.uses(pvc));
     let mut found = Vec::new();
-    for Deployment { metadata, spec, .. } in objects::list(connection, namespace, None).await? {
-        if let Some(spec) = spec.filter(|spec| mounts(&spec.template)) {
-            found.push(Workload::new(
-                ApiResource::erase::<Deployment>(&()),
-                metadata,
-                spec.selector,
-                spec.replicas,
-            )?);
-        }
+    for deployment in objects::list(connection, namespace, None).await? {
+        found.push(Workload::of_deployment(deployment)?);
     }
-    for StatefulSet { metadata, spec, .. } in objects::list(connection, namespace, None).await? {
-        let name = metadata.name.clone().unwrap_or_default();
-        let spec = spec.unwrap_or_default();
-        let templates = spec.volume_claim_templates.unwrap_or_default();
-        let is_from_template = templates.iter().any(|template| {
-            pvcs.iter()
-                .any(|pvc| is_from_claim_template(pvc, &template.name_any(), &name))
-        });
-        if is_from_template || mounts(&spec.template) {
-            let when_scaled = spec
-                .persistent_volume_claim_retention_policy
-                .and_then(|policy| policy.when_scaled);
-            ensure!(
-                templates.is_empty() || when_scaled.as_deref() != Some("Delete"),
-                "stopping StatefulSet {name} would delete its PVCs. Nothing was changed. Make it keep them:\n    {}",
-                patch_command(
-                    &format!("statefulset/{name}"),
-                    &connection.namespace,
-                    &json!({ "persistentVolumeClaimRetentionPolicy": { "whenScaled": "Retain" } }),
-                )
-            );
-            found.push(Workload::new(
-                ApiResource::erase::<StatefulSet>(&()),
-                metadata,
-                spec.selector,
-                spec.replicas,
-            )?);
+    found.retain(is_wanted);
+    for set in objects::list::<StatefulSet>(connection, namespace, None).await? {
+        let spec = set.spec.clone().unwrap_or_default();
+        let workload = Workload::of_stateful_set(set)?;
+        if !is_wanted(&workload) {
+            continue;
         }
+        let keep_pvcs = |spec: &mut StatefulSetSpec| {
+            let policy = spec
+                .persistent_volume_claim_retention_policy
+                .get_or_insert_default();
+            policy.when_scaled = Some("Retain".to_owned());
+        };
+        let policy = spec.persistent_volume_claim_retention_policy.as_ref();
+        let when_scaled = policy.and_then(|policy| policy.when_scaled.as_deref());
+        ensure!(
+            workload.claim_templates.is_empty() || when_scaled != Some("Delete"),
+            "stopping StatefulSet {} would delete its PVCs. Nothing was changed. Make it keep them:\n    {}",
+            workload.name,
+            patch_command(
+                &workload.title(),
+                &connection.namespace,
+                &MergePatch::of_spec(&spec, keep_pvcs)
+            )
+        );
+        found.push(workload);
+    }
+    for workload in &mut found {
+        workload.rollback = workload.read_rollback()?;
     }
     Ok(found)
 }
 
-/// The kubectl command that merges `spec` into the spec of `object`, which is `kind/name`.
-pub fn patch_command(object: &str, namespace: &str, spec: &Value) -> String {
-    let patch = json!({ "spec": spec });
+/// The kubectl command that applies a JSON merge patch to `object`, which is `kind/name`.
+pub fn patch_command(object: &str, namespace: &str, patch: &impl Display) -> String {
     format!("kubectl patch {object} -n {namespace} --type=merge -p '{patch}' --field-manager={MANAGER}")
 }
 
 impl Workload {
-    fn new(
-        resource: ApiResource,
-        metadata: ObjectMeta,
-        selector: LabelSelector,
-        replicas: Option<i32>,
-    ) -> Result<Self> {
-        let name = metadata.name.clone().unwrap_or_default();
-        let state = metadata
-            .annotations
-            .as_ref()
-            .and_then(|all| all.get(names::ROLLBACK));
-        let stopped = state.map(|text| serde_json::from_str(text)).transpose();
+    fn of_deployment(Deployment { metadata, spec, .. }: Deployment) -> Result<Self> {
+        let spec = spec.unwrap_or_default();
         Ok(Self {
-            stopped: stopped.with_context(|| {
-                format!(
-                    "cannot read the annotation {} of {name}: remove it",
-                    names::ROLLBACK
-                )
-            })?,
-            resource,
-            name,
+            resource: ApiResource::erase::<Deployment>(&()),
+            name: metadata.name.clone().unwrap_or_default(),
             metadata,
-            selector: selector.try_into()?,
-            replicas: replicas.unwrap_or(1),
+            selector: spec.selector.try_into()?,
+            pod: spec.template.spec.unwrap_or_default(),
+            claim_templates: Vec::new(),
+            replicas: spec.replicas.unwrap_or(1),
+            rollback: None,
         })
+    }
+
+    fn of_stateful_set(StatefulSet { metadata, spec, .. }: StatefulSet) -> Result<Self> {
+        let spec = spec.unwrap_or_default();
+        let templates = spec.volume_claim_templates.iter().flatten();
+        Ok(Self {
+            resource: ApiResource::erase::<StatefulSet>(&()),
+            name: metadata.name.clone().unwrap_or_default(),
+            metadata,
+            selector: spec.selector.try_into()?,
+            pod: spec.template.spec.unwrap_or_default(),
+            claim_templates: templates.map(|template| template.name_any()).collect(),
+            replicas: spec.replicas.unwrap_or(1),
+            rollback: None,
+        })
+    }
+
+    fn read_rollback(&self) -> Result<Option<RollbackState>> {
+        let annotations = self.metadata.annotations.as_ref();
+        let text = annotations.and_then(|all| all.get(names::ROLLBACK));
+        let state = text.map(|text| serde_json::from_str(text)).transpose();
+        state.with_context(|| {
+            format!(
+                "cannot read the annotation {} of {}: remove it",
+                names::ROLLBACK,
+                self.title()
+            )
+        })
+    }
+
+    /// Whether one of the workload's pods would use the PVC.
+    pub fn uses(&self, pvc: &str) -> bool {
+        let mut templates = self.claim_templates.iter();
+        has_volume(&self.pod, &[pvc])
+            || templates.any(|template| is_from_claim_template(pvc, template, &self.name))
     }
 
     /// The workload as `kind/name`.
@@ -124,25 +144,36 @@ impl Workload {
     }
 
     /// The number of replicas to run after the rollback.
-    fn usual_replicas(&self) -> i32 {
-        self.stopped
-            .as_ref()
-            .filter(|_| self.replicas == 0)
-            .map_or(self.replicas, |stopped| stopped.replicas)
+    pub fn usual_replicas(&self) -> i32 {
+        match &self.rollback {
+            Some(state) if self.replicas == 0 => state.replicas,
+            Some(_) | None => self.replicas,
+        }
     }
 
-    /// Scales to zero and records the plan in one request, so that an interruption cannot lose the number of replicas.
-    pub async fn stop(&self, connection: &Connection, plan: &RollbackPlan, dry_run: bool) -> Result<()> {
-        let state = serde_json::to_string(&Stopped {
-            replicas: self.usual_replicas(),
-            plan: plan.clone(),
-        })?;
-        self.scale(connection, 0, Some(state), dry_run).await
+    /// Scales to zero and records the state in one request, so that an interruption cannot lose the number of replicas.
+    pub async fn stop(&self, connection: &Connection, state: &RollbackState, dry_run: bool) -> Result<()> {
+        let stopped = fields(Some(0), Some(serde_json::to_string(state)?));
+        self.patch(
+            connection,
+            MergePatch::between(&fields(None, None), &stopped),
+            dry_run,
+        )
+        .await
+    }
+
+    /// Replaces the state that [`Self::stop`] recorded.
+    pub async fn record(&self, connection: &Connection, state: &RollbackState) -> Result<()> {
+        let patch = MergePatch::annotation(names::ROLLBACK, serde_json::to_string(state)?);
+        self.patch(connection, patch, false).await
     }
 
     /// Reverts [`Self::stop`].
     pub async fn start(&self, connection: &Connection) -> Result<()> {
-        self.scale(connection, self.usual_replicas(), None, false).await
+        let stopped = fields(None, Some(String::new()));
+        let started = fields(Some(self.usual_replicas()), None);
+        self.patch(connection, MergePatch::between(&stopped, &started), false)
+            .await
     }
 
     /// Reads `metadata.managedFields`, which the plugin's lists drop. `None` if they cannot be read.
@@ -155,24 +186,28 @@ impl Workload {
         Api::namespaced_with(connection.client.clone(), &connection.namespace, &self.resource)
     }
 
-    async fn scale(
-        &self,
-        connection: &Connection,
-        replicas: i32,
-        state: Option<String>,
-        dry_run: bool,
-    ) -> Result<()> {
-        let patch = json!({ "metadata": { "annotations": { names::ROLLBACK: state } }, "spec": { "replicas": replicas } });
-        let params = PatchParams {
-            dry_run,
-            field_manager: Some(MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
+    async fn patch(&self, connection: &Connection, patch: MergePatch, dry_run: bool) -> Result<()> {
         let namespace = connection.namespace.as_str();
-        let api = self.api(connection);
-        let patched = api.patch(&self.name, &params, &Patch::Merge(patch)).await;
+        let patched = patch.send(&self.api(connection), &self.name, dry_run).await;
         patched
             .map(drop)
             .map_err(|error| objects::failed("patch", &self.resource.plural, Some(namespace), error))
+    }
+}
+
+/// The fields that a rollback changes, which are the same in a StatefulSet. The map of annotations is always present,
+/// because a patch that removes it would also remove the workload's other annotations.
+fn fields(replicas: Option<i32>, state: Option<String>) -> Deployment {
+    let annotation = state.map(|state| (names::ROLLBACK.to_owned(), state));
+    Deployment {
+        metadata: ObjectMeta {
+            annotations: Some(annotation.into_iter().collect()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(DeploymentSpec {
+            replicas,
+            ..DeploymentSpec::default()
+        }),
+        status: None,
     }
 }

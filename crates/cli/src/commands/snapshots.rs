@@ -7,7 +7,9 @@ use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
-use crate::client::snapshots::{is_inconsistent, is_safety_backup, policy, pvc, repository, started};
+use crate::client::snapshots::{
+    is_incomplete, is_inconsistent, is_safety_backup, policy, pvc, repository, started,
+};
 use crate::client::target;
 use crate::terminal::output::{self, Output, cell, table};
 use crate::terminal::style::bytes;
@@ -102,6 +104,9 @@ fn row(snapshot: &Snapshot) -> [String; 12] {
     }
     if is_safety_backup(snapshot) {
         state.push_str(",SafetyBackup");
+    }
+    if is_incomplete(snapshot) {
+        state.push_str(",Incomplete");
     }
     if is_inconsistent(snapshot) {
         state.push_str(",Inconsistent");

@@ -2,74 +2,163 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use holdfast_api::Restore;
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::{Restore, Snapshot};
 use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
-use crate::client::connect::Connection;
+use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 use crate::client::runs::{self, Run};
 use crate::client::source::SelectedBackup;
 use crate::client::text::printable;
-use crate::terminal::submit;
+use crate::terminal::progress::ProgressDisplay;
+use crate::terminal::submit::{self, PollErrors};
+use crate::terminal::transcript;
 
-/// How long an error may block a run before a command gives up. The operator retries meanwhile.
+/// How long an error may block a check or a safety backup before a command gives up. The operator retries meanwhile.
 const MAX_BLOCKED: Duration = Duration::from_secs(25);
 
-/// Whether the object cannot run until someone names a user or allows root.
-pub fn needs_user(object: &impl Run) -> bool {
-    runs::has_reason(
-        object,
-        &[Reason::RestoreNeedsRoot, Reason::PrivilegedMoverNotPermitted],
-    )
+const NEEDS_USER: [Reason; 2] = [Reason::RestoreNeedsRoot, Reason::PrivilegedMoverNotPermitted];
+
+/// Whether the Restore cannot start until someone names a user or allows root. A command waits through every other
+/// obstacle, and through this one if an earlier attempt may have written.
+pub fn needs_user(restore: &Restore) -> bool {
+    runs::has_reason(restore, &NEEDS_USER) && (restore.spec.dry_run || !may_have_written(restore))
 }
 
-/// Waits until the run ends, or stays blocked by a problem that a user must fix.
-pub async fn wait_unless_blocked<K: Run>(
+/// Whether the Restore may have changed its target.
+pub fn may_have_written(restore: &Restore) -> bool {
+    restore
+        .status
+        .as_ref()
+        .is_some_and(|status| match restore.outcome() {
+            Some(_) => !status.target_unchanged,
+            // The start is recorded before the first Job that writes is created.
+            None => status.timing.is_some(),
+        })
+}
+
+/// Adds up the time for which errors have blocked a run.
+#[derive(Default)]
+struct BlockedTime {
+    total: Duration,
+    since: Option<Instant>,
+}
+
+impl BlockedTime {
+    /// Records the run's current state, and returns whether [`MAX_BLOCKED`] is reached.
+    fn is_exceeded(&mut self, is_blocked: bool) -> bool {
+        self.total += self.since.map(|time| time.elapsed()).unwrap_or_default();
+        self.since = is_blocked.then(Instant::now);
+        self.total >= MAX_BLOCKED
+    }
+}
+
+/// Waits until the backup ends, or stays blocked by a problem that a user must fix. An outage of the storage is not
+/// such a problem, because the operator retries.
+pub async fn wait_for_safety_backup(
     connection: &Connection,
-    object: K,
+    snapshot: Snapshot,
     deadline: Option<Instant>,
-) -> Result<K> {
-    let mut blocked = Duration::ZERO;
-    let mut blocked_at: Option<tokio::time::Instant> = None;
-    let is_blocked = |object: &K| {
-        blocked += blocked_at.map(|time| time.elapsed()).unwrap_or_default();
-        blocked_at = runs::obstacle(object.conditions()).map(|_| tokio::time::Instant::now());
-        needs_user(object) || blocked >= MAX_BLOCKED
+) -> Result<Snapshot> {
+    let mut blocked = BlockedTime::default();
+    let gives_up = |snapshot: &Snapshot| {
+        let is_blocked = runs::obstacle(snapshot.conditions()).is_some()
+            && !runs::has_reason(snapshot, &[Reason::BackendUnreachable]);
+        blocked.is_exceeded(is_blocked) || runs::has_reason(snapshot, &NEEDS_USER)
     };
-    submit::wait_unless(connection, object, deadline, false, is_blocked).await
+    submit::wait_unless(connection, snapshot, deadline, true, gives_up).await
 }
 
-/// Runs the Restores of `manifests` with `spec.dryRun`, deletes them, and returns their last state in the same order.
-pub async fn dry_run(
+/// The Restore that checks whether `restore` would work. Its name is generated, so the operator deletes it if this
+/// command does not (`docs/design/backups.md#checks-before-writing`).
+pub fn dry_run_of(connection: &Connection, restore: &Restore) -> Restore {
+    let mut check = restore.clone();
+    check.metadata = ObjectMeta {
+        generate_name: Some("check-".to_owned()),
+        namespace: Some(connection.namespace.clone()),
+        ..ObjectMeta::default()
+    };
+    check.spec.dry_run = true;
+    check
+}
+
+/// Creates the dry runs, waits until each has ended or stays blocked, and deletes them. Returns their last state in the
+/// same order.
+pub async fn run(
     connection: &Connection,
-    manifests: impl IntoIterator<Item = &Restore>,
+    requests: Vec<Restore>,
     deadline: Option<Instant>,
 ) -> Result<Vec<Restore>> {
-    let mut checks = Vec::<Restore>::new();
+    let mut checks = Vec::new();
     let waited = async {
-        for manifest in manifests {
-            let mut manifest = manifest.clone();
-            manifest.metadata = ObjectMeta {
-                generate_name: Some("check-".to_owned()),
-                namespace: Some(connection.namespace.clone()),
-                ..ObjectMeta::default()
-            };
-            manifest.spec.dry_run = true;
-            checks.push(runs::create(connection, &manifest, false).await?);
+        for request in &requests {
+            checks.push(runs::create(connection, request, false).await?);
         }
-        for check in &mut checks {
-            *check = wait_unless_blocked(connection, check.clone(), deadline).await?;
-        }
-        anyhow::Ok(())
+        wait_for_all(connection, &mut checks, deadline).await
     }
     .await;
     for check in &checks {
         objects::delete::<Restore>(connection, &check.name_any()).await?;
     }
     waited.map(|()| checks)
+}
+
+/// Follows all checks at once, because the operator may delete one that has ended while another is still running.
+async fn wait_for_all(
+    connection: &Connection,
+    checks: &mut [Restore],
+    deadline: Option<Instant>,
+) -> Result<()> {
+    let namespace = Some(connection.namespace.as_str());
+    let mut pending: Vec<_> = checks
+        .iter_mut()
+        .map(|check| (check, BlockedTime::default()))
+        .collect();
+    let mut display = ProgressDisplay::new("check".to_owned(), true);
+    let mut errors = PollErrors::default();
+    loop {
+        pending.retain_mut(|(check, blocked)| {
+            let is_blocked = runs::obstacle(check.conditions()).is_some();
+            check.outcome().is_none() && !needs_user(check) && !blocked.is_exceeded(is_blocked)
+        });
+        let Some((first, _)) = pending.first() else {
+            return Ok(());
+        };
+        let message = runs::message(&**first);
+        ensure!(
+            deadline.is_none_or(|at| Instant::now() < at),
+            "timed out waiting for {}: {message}",
+            runs::title(&**first)
+        );
+        display.show(message, None)?;
+        objects::changed(&scoped(connection, namespace), &**first, Duration::from_secs(1)).await;
+        let Some(all) = errors.tolerate(objects::list::<Restore>(connection, namespace, None).await)? else {
+            continue;
+        };
+        for (check, _) in &mut pending {
+            let current = all
+                .iter()
+                .find(|other| other.metadata.name == check.metadata.name);
+            let title = runs::title(&**check);
+            **check = current
+                .with_context(|| format!("{title} was deleted before it finished"))?
+                .clone();
+        }
+    }
+}
+
+/// Warns if the backup is of a partly restored volume.
+pub fn warn_if_incomplete(source: &SelectedBackup) {
+    if source.is_incomplete {
+        transcript::warn(&format!(
+            "{} is incomplete: it was taken while a restore into its volume was unfinished, so the application may not \
+             work with its files.",
+            source.description
+        ));
+    }
 }
 
 /// Why a Restore into `pvc` did not succeed, in the operator's words.
@@ -85,7 +174,7 @@ pub fn omissions(restore: &Restore) -> Option<String> {
 
 /// The ways in which the restored files will differ from those that were backed up, each as a sentence.
 pub fn differences(check: &Restore, source: &SelectedBackup) -> Vec<String> {
-    let mut sentences = Vec::from_iter(omissions(check));
+    let mut sentences: Vec<_> = omissions(check).into_iter().collect();
     if let Some(rules) = excluded_rules(source) {
         let deletes = check
             .spec
@@ -116,7 +205,10 @@ pub fn owner_change(restore: &Restore) -> Option<String> {
 
 /// The `ignoreRules` of the backup's policy, comma-separated. A safety backup excludes nothing.
 pub fn excluded_rules(source: &SelectedBackup) -> Option<String> {
-    let policy = source.policy.as_ref().filter(|_| !source.is_safety_backup)?;
+    if source.is_safety_backup {
+        return None;
+    }
+    let policy = source.policy.as_ref()?;
     let mut rules = policy.spec.files.as_ref()?.ignore_rules.clone()?;
     rules.retain(|rule| rule != "/lost+found");
     (!rules.is_empty()).then(|| printable(&rules.join(", ")))

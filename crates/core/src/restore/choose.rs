@@ -1,98 +1,113 @@
-//! Selects the snapshot to restore from a repository listing, by username, hostname, path, time and offset.
+//! Chooses the backups from which one or more volumes are restored. The mover passes a repository listing, and the
+//! plugin passes Snapshots, so a Restore, `rollback` and `restore --all` follow one rule.
 
 use jiff::Timestamp;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-/// A snapshot in a repository listing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
-    pub id: String,
-    pub username: String,
-    pub hostname: String,
-    pub path: String,
-    /// Name of the source PVC, if recorded.
-    pub pvc: Option<String>,
+/// A backup that may be chosen. `T` is the caller's handle for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backup<'a, T> {
+    pub item: T,
+    /// Orders backups with the same start: the greater ID is newer.
+    pub id: &'a str,
+    /// The PVC name or source path.
+    pub volume: &'a str,
+    /// The repository's name, if the backups are in several.
+    pub repository: Option<&'a str>,
+    /// The run of the policy that took the backup. Without one, the backup is a run of its own.
+    pub run: Option<&'a str>,
     pub start: Timestamp,
-    /// UID of the cluster that took it, if recorded.
-    pub cluster: Option<String>,
+    /// Logical size in bytes, if known.
+    pub size_bytes: Option<u64>,
 }
 
-/// Selection criteria.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
-    pub username: String,
-    pub hostname: String,
-    /// Source path; optional if the identity has only one.
-    pub path: Option<String>,
-    /// Number of snapshots to skip, counting from the newest.
-    pub offset: u32,
-    /// Consider only snapshots started at or before this time.
-    pub as_of: Option<Timestamp>,
-    /// UID of this cluster.
-    pub cluster: String,
+/// The backups that one run of a policy stored in one repository. Those that failed or were pruned are missing.
+#[derive(Debug)]
+pub struct PolicyRun<'a, T> {
+    /// The start of the first backup.
+    pub start: Timestamp,
+    /// The backups by volume.
+    pub backups: BTreeMap<&'a str, Backup<'a, T>>,
 }
 
-/// Result of the selection.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Choice<'a> {
-    /// The matching snapshot.
-    Found(&'a Candidate),
-    /// No snapshot matches.
-    Nothing {
-        /// Number of snapshots of the identity, ignoring time and offset.
-        of_identity: usize,
-        /// Start of the oldest snapshot that another time or offset would select.
-        oldest: Option<Timestamp>,
-    },
-    /// No path was given, and the identity has snapshots of these paths.
-    Ambiguous(Vec<String>),
+/// The backup that was chosen for one volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Chosen<'a, T> {
+    pub backup: Backup<'a, T>,
+    /// An earlier backup that is more than ten times as large, which suggests that the volume had lost data.
+    pub larger: Option<Backup<'a, T>>,
+    /// A backup from a later run that was passed over.
+    pub newer: Option<Backup<'a, T>>,
 }
 
-/// Finds a snapshot that suggests that a snapshot of `bytes` is of an emptied or re-created volume. `earlier` has the
-/// logical sizes of the source's earlier snapshots, newest first. As in retention, a snapshot is compared with the ten
-/// before it (`docs/design/retention.md#sources-that-shrink`), and an empty one with all.
-pub fn much_larger<T>(bytes: u64, earlier: impl Iterator<Item = (u64, T)>) -> Option<T> {
-    let mut compared = earlier.take(if bytes == 0 { usize::MAX } else { 10 });
-    compared
-        .find(|(size, _)| *size > bytes.saturating_mul(10))
-        .map(|(_, found)| found)
-}
-
-/// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
-/// newer. If this cluster has snapshots of the identity, other snapshots count only if they precede all of them.
-/// Earlier ones are the history before a rebuild or migration; later ones come from a different volume.
+/// Chooses the newest run that started by `as_of` and has a backup of each volume, after skipping `offset` such runs.
+/// Returns its backups in the order of `volumes`, or `None` if there is no such run.
 #[must_use]
-pub fn choose<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
-    let of_identity: Vec<&Candidate> = candidates
+pub fn choose<'a, T: Copy>(
+    backups: &[Backup<'a, T>],
+    volumes: &[&str],
+    as_of: Option<Timestamp>,
+    offset: usize,
+) -> Option<Vec<Chosen<'a, T>>> {
+    let runs = group_into_runs(backups, as_of);
+    let (index, run) = runs
         .iter()
-        .filter(|c| c.username == wanted.username && c.hostname == wanted.hostname)
-        .filter(|c| wanted.path.as_ref().is_none_or(|path| *path == c.path))
-        .collect();
-    let is_local = |c: &&Candidate| c.cluster.as_deref() == Some(wanted.cluster.as_str());
-    let first_local = of_identity
-        .iter()
-        .copied()
-        .filter(is_local)
-        .map(|c| c.start)
-        .min();
-    let mut matching: Vec<&Candidate> = of_identity
-        .iter()
-        .copied()
-        .filter(|c| is_local(c) || first_local.is_none_or(|first| c.start < first))
-        .collect();
-    let paths: BTreeSet<&str> = matching.iter().map(|c| c.path.as_str()).collect();
-    if paths.len() > 1 {
-        return Choice::Ambiguous(paths.into_iter().map(str::to_owned).collect());
+        .enumerate()
+        .filter(|(_, run)| volumes.iter().all(|volume| run.backups.contains_key(volume)))
+        .nth(offset)?;
+    let chosen = volumes.iter().map(|&volume| {
+        let backup = run.backups[volume];
+        let of_volume = |run: &PolicyRun<'a, T>| run.backups.get(volume).copied();
+        // The same run can also be in another repository.
+        let is_other_run = |other: &Backup<'a, T>| other.run.is_none() || other.run != backup.run;
+        let earlier = runs[index + 1..].iter().filter_map(of_volume);
+        Chosen {
+            backup,
+            larger: much_larger(&backup, earlier),
+            newer: runs[..index].iter().filter_map(of_volume).find(is_other_run),
+        }
+    });
+    Some(chosen.collect())
+}
+
+/// Returns the runs that started by `as_of`, newest first. A time thus never splits a run.
+#[must_use]
+pub fn group_into_runs<'a, T: Copy>(
+    backups: &[Backup<'a, T>],
+    as_of: Option<Timestamp>,
+) -> Vec<PolicyRun<'a, T>> {
+    let mut oldest_first = backups.to_vec();
+    oldest_first.sort_by_key(|backup| (backup.start, backup.id));
+    let mut runs = Vec::new();
+    let mut positions = BTreeMap::new();
+    for backup in oldest_first {
+        let position = match backup.run {
+            Some(run) => *positions.entry((backup.repository, run)).or_insert(runs.len()),
+            None => runs.len(),
+        };
+        if position == runs.len() {
+            runs.push(PolicyRun {
+                start: backup.start,
+                backups: BTreeMap::new(),
+            });
+        }
+        // A Job that was retried can have stored two snapshots. The later one counts.
+        runs[position].backups.insert(backup.volume, backup);
     }
-    let oldest = matching.iter().map(|c| c.start).min();
-    matching.retain(|c| wanted.as_of.is_none_or(|as_of| c.start <= as_of));
-    matching.sort_by(|a, b| (b.start, &b.id).cmp(&(a.start, &a.id)));
-    let index = usize::try_from(wanted.offset).unwrap_or(usize::MAX);
-    match matching.get(index) {
-        Some(found) => Choice::Found(found),
-        None => Choice::Nothing {
-            of_identity: of_identity.len(),
-            oldest,
-        },
-    }
+    runs.retain(|run| as_of.is_none_or(|as_of| run.start <= as_of));
+    runs.reverse();
+    runs
+}
+
+/// `earlier` is newest first. As in retention, a backup is compared with the ten before it
+/// (`docs/design/retention.md#sources-that-shrink`), and an empty one with all.
+fn much_larger<'a, T>(
+    backup: &Backup<'a, T>,
+    earlier: impl Iterator<Item = Backup<'a, T>>,
+) -> Option<Backup<'a, T>> {
+    let bytes = backup.size_bytes?;
+    earlier
+        .filter(|other| other.size_bytes.is_some())
+        .take(if bytes == 0 { usize::MAX } else { 10 })
+        .find(|other| other.size_bytes > Some(bytes.saturating_mul(10)))
 }

@@ -8,12 +8,14 @@ mod choose;
 mod missing;
 mod other_identities;
 mod reason;
+mod search;
 mod user;
 
-pub use choose::{Candidate, Choice, Wanted, choose, much_larger};
+pub use choose::{Backup, Chosen, PolicyRun, choose, group_into_runs};
 pub use missing::{Missing, OnMissing, missing};
 pub use other_identities::{SearchScope, other_names};
 pub use reason::{ReasonClass, RestoreReason};
+pub use search::{Candidate, Choice, Wanted, search};
 pub use user::{FileAccess, Users};
 
 /// Whether `namespace` may restore snapshots with this hostname. A Repository's namespace owns all its

@@ -1,8 +1,8 @@
 //! Tests how a restore selects its snapshot and handles a missing one.
 
 use holdfast_core::restore::{
-    Candidate, Choice, Missing, OnMissing, SearchScope, Wanted, choose, may_restore, missing, other_names,
-    pvc_size_for,
+    Backup, Candidate, Choice, Missing, OnMissing, SearchScope, Wanted, choose, may_restore, missing,
+    other_names, pvc_size_for, search,
 };
 use jiff::{SignedDuration, Timestamp};
 use proptest::collection::vec;
@@ -16,6 +16,7 @@ fn at(second: i64) -> Timestamp {
 fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candidate {
     Candidate {
         pvc: None,
+        size_bytes: None,
         id: id.into(),
         username: "p".into(),
         hostname: "n".into(),
@@ -38,7 +39,7 @@ fn wanted(offset: u32, as_of: Option<i64>) -> Wanted {
 
 fn id<'a>(choice: &'a Choice<'a>) -> &'a str {
     match choice {
-        Choice::Found(found) => &found.id,
+        Choice::Found { snapshot: found, .. } => &found.id,
         Choice::Nothing { .. } => "nothing",
         Choice::Ambiguous(_) => "ambiguous",
     }
@@ -63,7 +64,7 @@ fn offset_and_as_of_go_back_from_the_newest() {
         (0, Some(9), "nothing"),
     ] {
         assert_eq!(
-            id(&choose(&all, &wanted(offset, as_of))),
+            id(&search(&all, &wanted(offset, as_of))),
             expected,
             "{offset} {as_of:?}"
         );
@@ -71,9 +72,42 @@ fn offset_and_as_of_go_back_from_the_newest() {
     let mut any = wanted(0, None);
     any.path = None;
     assert_eq!(
-        choose(&all, &any),
+        search(&all, &any),
         Choice::Ambiguous(vec!["/pvc/a".into(), "/pvc/other".into()])
     );
+}
+
+#[test]
+fn volumes_get_one_run_and_a_shrunken_one_names_the_larger_backup() {
+    let backups = [
+        ("db-1", "db", "1", 10, 1000),
+        ("db-2", "db", "2", 20, 99),
+        ("web-2", "web", "2", 25, 5),
+        ("db-3", "db", "3", 30, 0),
+    ]
+    .map(|(id, volume, run, start, bytes)| Backup {
+        item: (),
+        id,
+        volume,
+        repository: None,
+        run: Some(run),
+        start: at(start),
+        size_bytes: Some(bytes),
+    });
+    let chosen = |volumes: &[&str], as_of: Option<i64>| -> Vec<_> {
+        let chosen = choose(&backups, volumes, as_of.map(at), 0).unwrap_or_default();
+        chosen
+            .iter()
+            .map(|one| (one.backup.id, one.larger.map(|b| b.id), one.newer.map(|b| b.id)))
+            .collect()
+    };
+    assert_eq!(
+        chosen(&["db", "web"], None),
+        [("db-2", Some("db-1"), Some("db-3")), ("web-2", None, None)]
+    );
+    assert_eq!(chosen(&["db"], None), [("db-3", Some("db-2"), None)]);
+    assert_eq!(chosen(&["web"], Some(20)), [("web-2", None, None)]);
+    assert_eq!(chosen(&["db", "web"], Some(19)), []);
 }
 
 #[test]
@@ -81,12 +115,12 @@ fn other_cluster_snapshots_are_only_a_fallback() {
     let theirs = candidate("t", "/pvc/a", 90, Some("there"));
     let has_local = candidate("o", "/pvc/a", 10, Some("here"));
     assert_eq!(
-        id(&choose(&[theirs.clone(), has_local.clone()], &wanted(0, None))),
+        id(&search(&[theirs.clone(), has_local.clone()], &wanted(0, None))),
         "o"
     );
-    assert_eq!(id(&choose(std::slice::from_ref(&theirs), &wanted(0, None))), "t");
+    assert_eq!(id(&search(std::slice::from_ref(&theirs), &wanted(0, None))), "t");
     // No fallback if local snapshots exist but are too new.
-    assert_eq!(id(&choose(&[theirs, has_local], &wanted(0, Some(5)))), "nothing");
+    assert_eq!(id(&search(&[theirs, has_local], &wanted(0, Some(5)))), "nothing");
 }
 
 #[test]
@@ -101,7 +135,7 @@ prop_compose! {
         id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
         cluster in option::of("here|there"),
     ) -> Candidate {
-        Candidate { id, username: user, hostname: host, path, pvc: None, start: at(start), cluster }
+        Candidate { id, username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, cluster }
     }
 }
 
@@ -246,8 +280,8 @@ proptest! {
                 && (!follows_local(c) || c.cluster.as_deref() == Some("here"))
                 && wanted.as_of.is_none_or(|t| c.start <= t)
         };
-        match choose(&all, &wanted) {
-            Choice::Found(found) => {
+        match search(&all, &wanted) {
+            Choice::Found { snapshot: found, .. } => {
                 prop_assert!(counts(&found));
                 let newer = all.iter().filter(counts).filter(|c| (c.start, &c.id) > (found.start, &found.id));
                 prop_assert!(newer.count() <= wanted.offset as usize);
@@ -272,11 +306,11 @@ proptest! {
         let mut sorted = all.clone();
         sorted.sort_by(|a, b| a.id.cmp(&b.id));
         let reported = |choice: Choice<'_>| match choice {
-            Choice::Found(found) => (found.id.clone(), Some(found.start)),
+            Choice::Found { snapshot: found, .. } => (found.id.clone(), Some(found.start)),
             Choice::Nothing { of_identity, .. } => (format!("nothing of {of_identity}"), None),
             Choice::Ambiguous(paths) => (paths.join(","), None),
         };
-        prop_assert_eq!(reported(choose(&all, &wanted)), reported(choose(&sorted, &wanted)));
+        prop_assert_eq!(reported(search(&all, &wanted)), reported(search(&sorted, &wanted)));
     }
 
     #[test]

@@ -583,6 +583,17 @@ impl Repository for Connection {
         }
     }
 
+    fn check_safety_backup(&self, source: &Source, root: &Path) -> Result<(), EngineError> {
+        let files = policy::read(&self.session, source)?.files_of_safety_backup();
+        let check = SourceCheck {
+            root,
+            ignore_files: &files.ignore_dot_files,
+            central: self.settings.central,
+        };
+        check.run()?;
+        source_scan::omissions(root, &files, &crate::BackupOptions::default(), true).map(drop)
+    }
+
     fn back_up(
         &mut self,
         requests: &[BackupRequest],

@@ -203,11 +203,7 @@ fn rules(current: &[String], requested: &[String], parent: &[String]) -> Vec<Str
         let others = (current != parent).then(|| INHERIT_RULES.to_owned());
         return others.into_iter().collect();
     }
-    // kopia sorts the list, but a negation only works after the rule it negates, so a copy could exclude
-    // wanted files. Backing up too much is safer.
-    let exceptions = parent.iter().any(|rule| rule.starts_with('!'));
-    let copied = if exceptions { &[] } else { parent };
-    let wanted: BTreeSet<&String> = requested.iter().chain(copied).collect();
+    let wanted: BTreeSet<&String> = requested.iter().chain(copied_rules(parent)).collect();
     if current.iter().collect::<BTreeSet<_>>() == wanted {
         return Vec::new();
     }
@@ -216,6 +212,13 @@ fn rules(current: &[String], requested: &[String], parent: &[String]) -> Vec<Str
     let extra = current.iter().filter(|rule| !wanted.contains(rule));
     add.chain(extra.map(|rule| format!("--remove-ignore={rule}")))
         .collect()
+}
+
+/// The inherited rules that a source with rules of its own keeps. kopia sorts the list, but a negation only works after
+/// the rule it negates, so a copy could exclude wanted files. Backing up too much is safer.
+fn copied_rules(parent: &[String]) -> &[String] {
+    let has_negation = parent.iter().any(|rule| rule.starts_with('!'));
+    if has_negation { &[] } else { parent }
 }
 
 /// The effective policy of each source, in order.
@@ -356,6 +359,19 @@ fn is_below(path: &str, parent: &str) -> bool {
 pub(super) struct Current {
     own: EffectivePolicy,
     inherited: EffectivePolicy,
+}
+
+impl Current {
+    /// The file policy that [`apply`] would return for a backup that excludes only the system directories.
+    pub(super) fn files_of_safety_backup(self) -> Files {
+        let mut ignore = crate::SYSTEM_DIRECTORIES.map(|name| format!("/{name}")).to_vec();
+        ignore.extend_from_slice(copied_rules(&self.inherited.files.ignore));
+        Files {
+            ignore,
+            ignore_cache_dirs: Some(false),
+            ..self.own.files
+        }
+    }
 }
 
 pub(super) fn read(session: &Session, source: &Source) -> Result<Current, EngineError> {

@@ -59,12 +59,12 @@ pub(super) fn omissions(
     if !found.invalid.is_empty() {
         return Err(invalid_names(&found.invalid));
     }
-    if let Some(path) = found.excluded.as_ref().filter(|_| needs_all_files) {
+    if needs_all_files && let Some(path) = &found.excluded {
         return Err(EngineError::explained(
             ErrorClass::Failed,
-            "a safety backup must hold every file that the rollback can delete",
-            format!("a .kopiaignore file or the repository's own kopia policy excludes {path}"),
-            "No snapshot was saved. Remove that rule",
+            format!("the rollback could delete {path}, but a safety backup would not contain it"),
+            "a .kopiaignore file or the repository's own kopia policy excludes it",
+            "Remove that rule",
         ));
     }
     let parts: Vec<String> = found

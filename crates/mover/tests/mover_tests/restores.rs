@@ -48,6 +48,7 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
     RestoreItem {
         check_repository: false,
         dry_run: false,
+        check_safety_backup: false,
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),
         source: source(),
@@ -153,7 +154,7 @@ fn newest_snapshot_of_an_emptied_volume_names_the_last_one_with_data() {
 }
 
 #[test]
-fn safety_backup_may_be_half_restored_and_is_never_the_newest_snapshot() {
+fn safety_backup_of_a_half_restored_volume_is_incomplete_and_never_the_newest_snapshot() {
     let fixture = Fixture::new();
     let regular = fixture.back_up(0..1).remove(0);
     fs::write(fixture.path("source/.holdfast-restore-x"), "").unwrap();
@@ -161,10 +162,7 @@ fn safety_backup_may_be_half_restored_and_is_never_the_newest_snapshot() {
     metadata.safety = true;
     let mut item = fixture.item("safety");
     item.tags.extend([metadata.tag()]);
-    assert_eq!(
-        fixture.run(Operation::Backup { items: vec![item] }).taken().len(),
-        1
-    );
+    assert!(fixture.run(Operation::Backup { items: vec![item] }).taken()[0].incomplete);
     assert_eq!(fixture.found(0).unwrap().snapshot_id, regular.snapshot_id);
 }
 

@@ -48,6 +48,7 @@ on_both_engines!(
     half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     undeletable_extra_file_is_reported_before_deleting,
     safety_backup_holds_every_file_or_fails,
+    dry_run_predicts_that_a_safety_backup_would_lack_a_file,
     unreadable_extra_directory_is_reported_before_deleting,
     failed_backup_names_the_user_that_has_the_permissions,
     rollback_succeeds_on_an_ordinary_volume,
@@ -192,6 +193,20 @@ fn safety_backup_holds_every_file_or_fails(fixture: &Fixture, _: &TakenSnapshot)
         named(fixture, &run.taken()[0], "r", Existing::Replace, &[]),
     );
     assert!(fixture.path("target/sub/b").exists());
+}
+
+fn dry_run_predicts_that_a_safety_backup_would_lack_a_file(fixture: &Fixture, taken: &TakenSnapshot) {
+    succeed(fixture, rollback(fixture, taken));
+    let check = |rule: &str| {
+        fs::write(fixture.path("target/sub/.kopiaignore"), rule).unwrap();
+        let mut item = rollback(fixture, taken);
+        (item.dry_run, item.check_safety_backup) = (true, true);
+        fixture.run_as(1000, Operation::Restore { item })
+    };
+    assert_eq!(check("absent").class(), None);
+    let run = check("b");
+    let is_refused = run.message.contains("could delete sub/b") && run.message.contains("--no-safety-backup");
+    assert_eq!(is_refused, fixture.engine == EngineKind::Kopia, "{}", run.message);
 }
 
 fn rollback_succeeds_on_an_ordinary_volume(fixture: &Fixture, _: &TakenSnapshot) {

@@ -544,6 +544,26 @@ fn inconsistent_snapshot_is_not_adopted_and_displaces_no_other() {
 }
 
 #[test]
+fn adopted_snapshot_keeps_what_the_repository_records() {
+    let mut listing = [listed("x", 3)];
+    listing[0].metadata.capacity = Some("5Gi".into());
+    listing[0].metadata.class = Some("fast".into());
+    listing[0].metadata.incomplete = true;
+    let repository = repository();
+    let given = Given {
+        adopters: vec![adopter(|_| {})],
+        ..Given::default()
+    };
+    let plan = planned(&listing, &given, &repository);
+    let status = adopted::status(&repository, &plan.adopt[0].adoptee, Some(1), at(STARTED));
+    assert_eq!(
+        status["discovered"],
+        json!({ "capacity": "5Gi", "storageClassName": "fast" })
+    );
+    assert_eq!(status["stats"]["incomplete"], true);
+}
+
+#[test]
 fn adopted_safety_backup_displaces_no_other() {
     let mut newest = listed("safety", 2);
     newest.metadata.safety = true;

@@ -107,12 +107,9 @@ pub fn status(
     };
     let status = listed_status(repository, listed, listed.metadata.pvc.as_deref());
     let mut patch = ready_patch(status, listed, Reason::Discovered, &message, generation, now);
-    patch["discovered"] = json!(Discovered {
-        other_cluster: foreign.map(str::to_owned),
-        capacity: listed.metadata.capacity.clone(),
-        storage_class_name: listed.metadata.class.clone(),
-        inconsistent: listed.metadata.inconsistent,
-    });
+    if let Some(cluster) = foreign {
+        patch["discovered"]["otherCluster"] = json!(cluster);
+    }
     patch
 }
 
@@ -152,7 +149,7 @@ pub fn listed_status(
     }
 }
 
-/// Marks the status Ready and converts it to a merge patch.
+/// Marks the status Ready and converts it to a merge patch, with the fields that the cache does not hold.
 pub fn ready_patch(
     mut status: SnapshotStatusView,
     listed: &ListedSnapshot,
@@ -170,12 +167,21 @@ pub fn ready_patch(
     let mut patch =
         holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     patch["observedGeneration"] = json!(generation);
-    // The listing has no statistics other than the size.
+    patch["discovered"] = json!(Discovered {
+        other_cluster: None,
+        capacity: listed.metadata.capacity.clone(),
+        storage_class_name: listed.metadata.class.clone(),
+        inconsistent: listed.metadata.inconsistent,
+    });
+    if listed.metadata.incomplete {
+        patch["stats"]["incomplete"] = json!(true);
+    }
+    // The listing has no file counts.
     let size = listed
         .size_bytes
         .map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
     if let Some(size) = size {
-        patch["stats"] = json!({ "sizeBytes": size });
+        patch["stats"]["sizeBytes"] = json!(size);
     }
     patch["display"] = json!(DisplayValues::new(status.snapshot.as_ref(), size, None));
     patch

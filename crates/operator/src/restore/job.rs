@@ -218,6 +218,11 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
         options: write_options(restore.spec.options.as_ref()),
         check_repository: false,
         dry_run: restore.spec.dry_run,
+        check_safety_backup: restore
+            .metadata
+            .annotations
+            .iter()
+            .any(|all| all.contains_key(names::SAFETY_BACKUP)),
     }
 }
 

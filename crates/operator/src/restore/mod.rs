@@ -7,6 +7,7 @@
 //! - A Restore that runs a browse session is deleted when the session ends.
 //! - A whole existing volume is restored only while no other pod uses it.
 
+mod abandoned_check;
 mod act;
 mod central;
 mod checks;
@@ -51,6 +52,11 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(Next::Settled);
     }
     let now = ctx.clock.now();
+    let expiry = abandoned_check::expires_at(&view);
+    if expiry.is_some_and(|time| time <= now) {
+        ctx.writer.delete_unchanged(&*view).await?;
+        return Ok(Next::Settled);
+    }
     let view = record_uid(ctx, view).await?;
     let facts = observe::facts(ctx, view).await?;
     if let Some(next) = session::supervise(ctx, &facts, now).await? {
@@ -60,7 +66,8 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Box::pin(test_run::reconcile(ctx, facts, now)).await;
     }
     let step = decide::decide(&facts, now);
-    Box::pin(act::apply(ctx, &facts, step, now)).await
+    let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;
+    Ok(expiry.map_or(next, |time| next.sooner(time.duration_since(now).into())))
 }
 
 /// Records the UID of a one-time Restore before it first acts, so that a copy of the object can be recognized.

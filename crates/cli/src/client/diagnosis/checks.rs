@@ -29,7 +29,7 @@ use crate::client::kinds::kubectl_argument;
 use crate::client::manifest::Manifest;
 use crate::client::operator::{DEPLOYMENT, is_paused};
 use crate::client::recovery::missing::{self, MissingPvc};
-use crate::client::rollback_plan::Unfinished;
+use crate::client::rollback_state::Unfinished;
 use crate::client::text::word;
 use crate::client::{schedule, snapshots};
 
@@ -135,7 +135,7 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
 fn unfinished_rollback(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Finding {
     let mut runs = inventory.objects.iter().filter(|object| {
         object.meta().namespace.as_ref() == Some(&stopped.namespace)
-            && stopped.runs.contains(&object.name_any())
+            && object.labels().get(names::ROLLBACK) == Some(&stopped.run.id)
     });
     let is_unfinished = |run: &AnyObject| {
         run.snapshot_phase()
@@ -144,12 +144,12 @@ fn unfinished_rollback(inventory: &Inventory, stopped: &Unfinished, now: Timesta
                 .restore_phase()
                 .is_some_and(|phase| phase != RestorePhase::Completed)
     };
-    let is_active = now.duration_since(stopped.requested_at) <= MAX_WAIT || runs.clone().any(is_unfinished);
+    let is_active = now.duration_since(stopped.run.started_at) <= MAX_WAIT || runs.clone().any(is_unfinished);
     let has_failed = stopped.is_running || runs.any(AnyObject::has_failed);
     let severity = if is_active && !has_failed { Warning } else { Error };
     let reason = Reason::RollbackUnfinished;
     let finding = Finding::new(severity, &stopped.workload, reason, &reason.message());
-    let finding = finding.command(stopped.command.clone());
+    let finding = finding.command(stopped.run.command(&stopped.namespace));
     if !stopped.is_running {
         return finding;
     }
@@ -567,15 +567,16 @@ mod tests {
     fn long_rollback_is_an_error_only_once_its_restore_has_ended() {
         let stopped = Unfinished {
             workload: "deployment/wiki -n shop".to_owned(),
-            command: String::new(),
             is_running: false,
             namespace: "shop".to_owned(),
-            runs: vec!["back".to_owned()],
-            requested_at: Timestamp::UNIX_EPOCH,
+            run: Default::default(),
         };
         for (phase, expected) in [("Restoring", Warning), ("Failed", Error), ("Completed", Error)] {
             let mut inventory = Inventory::default();
             inventory.insert("Restore", "back", 1, json!({}), json!({ "phase": phase }));
+            inventory.objects[0]
+                .labels_mut()
+                .insert(names::ROLLBACK.to_owned(), stopped.run.id.clone());
             assert_eq!(
                 unfinished_rollback(&inventory, &stopped, now()).severity,
                 expected

@@ -28,7 +28,10 @@ pub struct MissingPvc {
 
 /// The missing PVCs, sorted by namespace and name.
 pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<MissingPvc> {
-    let existing = BTreeSet::from_iter(existing.iter().map(|pvc| (pvc.namespace(), pvc.name_any())));
+    let existing: BTreeSet<_> = existing
+        .iter()
+        .map(|pvc| (pvc.namespace(), pvc.name_any()))
+        .collect();
     let mut backups = BTreeMap::<_, Vec<&Snapshot>>::new();
     for snapshot in all.iter().filter(|s| snapshots::is_default_candidate(s)) {
         let key = snapshots::pvc(snapshot).map(|pvc| (snapshot.namespace(), pvc.to_owned()));
@@ -53,7 +56,12 @@ pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<Missing
 
 /// A sentence that names the missing PVCs of one namespace.
 pub fn describe(missing: &[MissingPvc]) -> String {
-    let names = Vec::from_iter(missing.iter().take(NAMED).map(|one| one.pvc.as_str())).join(", ");
+    let names = missing
+        .iter()
+        .take(NAMED)
+        .map(|one| one.pvc.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
     match missing.len() {
         1 => format!("PVC {names} does not exist, but it has backups."),
         count if count > NAMED => {

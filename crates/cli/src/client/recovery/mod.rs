@@ -9,12 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use holdfast_api::Snapshot;
-use holdfast_core::restore::much_larger;
+use holdfast_core::restore::{self, PolicyRun, group_into_runs};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
-use crate::client::policy_runs::{self, PolicyRun};
-use crate::client::snapshots;
+use crate::client::{policy_runs, snapshots};
 
 /// A PVC's backups have ended if they lag the namespace's by this much, and by two of their own intervals.
 const ENDED_AFTER: SignedDuration = SignedDuration::from_hours(48);
@@ -37,7 +36,7 @@ pub struct Choice<'a> {
 impl Choice<'_> {
     /// The doubts, and how the choice departs from the policy's newest run, as sentences.
     pub fn remarks(&self) -> Vec<String> {
-        let mut remarks = Vec::from_iter(self.doubts.iter().map(Doubt::to_string));
+        let mut remarks: Vec<_> = self.doubts.iter().map(Doubt::to_string).collect();
         if let Some(newer) = self.newer.map(describe) {
             remarks.push(format!(
                 "The newer {newer} is from a run that lacks other PVCs of the policy."
@@ -119,10 +118,10 @@ pub fn describe(snapshot: &Snapshot) -> String {
 /// Chooses a backup for each PVC that had one at `at`, sorted by PVC. The choice does not depend on which PVCs exist,
 /// so a recovery that is repeated continues with the same runs.
 pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
-    let runs = policy_runs::group(all, at);
+    let runs = group_into_runs(&policy_runs::candidates(all), at);
     let mut by_pvc = BTreeMap::<&str, Vec<&Snapshot>>::new();
-    for (pvc, snapshot) in runs.iter().flat_map(|run| &run.snapshots) {
-        by_pvc.entry(pvc).or_default().push(snapshot);
+    for (pvc, backup) in runs.iter().flat_map(|run| &run.backups) {
+        by_pvc.entry(pvc).or_default().push(backup.item);
     }
     let mut policies = BTreeMap::<_, Vec<History<'_>>>::new();
     for history in by_pvc.iter().filter_map(|(pvc, found)| History::new(pvc, found)) {
@@ -132,42 +131,47 @@ pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
     let Some(last) = newest.max_by_key(|s| (has_own_hostname(s), started(s))) else {
         return Vec::new();
     };
-    let mut choices = Vec::from_iter(policies.values().flat_map(|pvcs| of_policy(pvcs, last)));
+    let mut choices: Vec<_> = policies.values().flat_map(|pvcs| of_policy(pvcs, last)).collect();
     choices.sort_by_key(|choice| choice.pvc);
     choices
 }
 
 /// Chooses one run for the PVCs of a policy. `last` is the namespace's newest backup.
 fn of_policy<'a>(pvcs: &[History<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
-    let runs = policy_runs::group(
-        pvcs.iter().flat_map(|history| history.backups.iter().copied()),
-        None,
-    );
+    let backups = policy_runs::candidates(pvcs.iter().flat_map(|history| history.backups.iter().copied()));
+    let runs = group_into_runs(&backups, None);
     // A retired PVC must not take the others back to its last run.
     let current = pvcs
         .iter()
         .filter(|history| !history.has_ended(&runs, started(last)));
-    let current = BTreeSet::from_iter(current.map(|history| history.pvc));
-    let common = runs.iter().find(|run| run.covers(&current));
-    let choices = pvcs.iter().map(|history| {
-        let is_current = current.contains(history.pvc);
-        let in_run = common.and_then(|run| run.snapshots.get(history.pvc).copied());
-        let snapshot = in_run.filter(|_| is_current).unwrap_or(history.newest);
+    let current: Vec<&str> = current.map(|history| history.pvc).collect();
+    let common = restore::choose(&backups, &current, None, 0);
+    let choices = pvcs.iter().filter_map(|history| {
+        let is_current = current.contains(&history.pvc);
+        let in_run = common
+            .iter()
+            .flatten()
+            .find(|chosen| chosen.backup.volume == history.pvc);
+        let chosen = match in_run {
+            Some(chosen) => *chosen,
+            None => restore::choose(&backups, &[history.pvc], None, 0)?.pop()?,
+        };
+        let snapshot = chosen.backup.item;
         let is_foreign = has_own_hostname(last) && !has_own_hostname(snapshot);
         let doubts = [
-            history.much_larger_than(snapshot).map(Doubt::Shrank),
+            chosen.larger.map(|larger| Doubt::Shrank(larger.item)),
             (!is_current).then(|| Doubt::Ended(started(last))),
             history.other_identity.map(Doubt::OtherIdentity),
             is_foreign.then(|| Doubt::OtherHostname(owner(snapshot).1)),
         ];
-        Choice {
+        Some(Choice {
             pvc: history.pvc,
             snapshot,
             started: started(snapshot),
-            newer: Some(history.newest).filter(|newest| snapshots::run(newest) != snapshots::run(snapshot)),
+            newer: chosen.newer.map(|newer| newer.item),
             lacks_common_run: is_current && common.is_none(),
             doubts: doubts.into_iter().flatten().collect(),
-        }
+        })
     });
     choices.collect()
 }
@@ -203,25 +207,16 @@ impl<'a> History<'a> {
     }
 
     /// `runs` are those of the PVC's policy, and `last` is the start of the namespace's newest backup.
-    fn has_ended(&self, runs: &[PolicyRun<'_>], last: Timestamp) -> bool {
-        let missed = runs.iter().take_while(|run| !run.covers([self.pvc]));
-        let missed = missed.flat_map(|run| run.snapshots.values().copied().filter_map(snapshots::run));
+    fn has_ended(&self, runs: &[PolicyRun<'_, &Snapshot>], last: Timestamp) -> bool {
+        let missed = runs.iter().take_while(|run| !run.backups.contains_key(self.pvc));
+        let missed: BTreeSet<_> = missed
+            .flat_map(|run| run.backups.values().filter_map(|backup| backup.run))
+            .collect();
         let newest = started(self.newest);
         let mut earlier = self.backups.iter().skip(1);
         let previous = earlier.find(|s| snapshots::repository(s) == snapshots::repository(self.newest));
         let interval = previous.map_or(SignedDuration::ZERO, |s| newest.duration_since(started(s)));
-        BTreeSet::from_iter(missed).len() >= ENDED_AFTER_RUNS
-            || last.duration_since(newest) > ENDED_AFTER.max(interval * 2)
-    }
-
-    fn much_larger_than(&self, chosen: &Snapshot) -> Option<&'a Snapshot> {
-        let size = |snapshot: &Snapshot| u64::try_from(snapshots::size(snapshot)?).ok();
-        let earlier = self
-            .backups
-            .iter()
-            .copied()
-            .filter(|s| started(s) < started(chosen));
-        much_larger(size(chosen)?, earlier.filter_map(|s| Some((size(s)?, s))))
+        missed.len() >= ENDED_AFTER_RUNS || last.duration_since(newest) > ENDED_AFTER.max(interval * 2)
     }
 }
 

@@ -7,7 +7,9 @@ use super::*;
 use crate::fixtures::discovered;
 
 fn backups(pvc: &str, days: &[u8]) -> Vec<Snapshot> {
-    Vec::from_iter(days.iter().map(|day| discovered(pvc, *day, |_| {})))
+    days.iter()
+        .map(|day| discovered(pvc, *day, |_| {}))
+        .collect::<Vec<_>>()
 }
 
 /// A backup whose identity has another `username` or `hostname`.
@@ -21,15 +23,18 @@ fn renamed(pvc: &str, day: u8, field: &str) -> Snapshot {
 /// The chosen Snapshots, each with its doubts.
 fn chosen(all: &[Snapshot], at: Option<&str>) -> Vec<String> {
     let choices = choose(all, at.map(|at| at.parse().unwrap()));
-    Vec::from_iter(choices.iter().map(|choice| {
-        let doubts = choice.doubts.iter().map(|doubt| match doubt {
-            Doubt::Shrank(larger) => format!(" smaller than {}", larger.name_any()),
-            Doubt::Ended(_) => " ended".to_owned(),
-            Doubt::OtherIdentity(other) => format!(" or {}", other.name_any()),
-            Doubt::OtherHostname(_) => " foreign".to_owned(),
-        });
-        choice.snapshot.name_any() + &String::from_iter(doubts)
-    }))
+    choices
+        .iter()
+        .map(|choice| {
+            let doubts = choice.doubts.iter().map(|doubt| match doubt {
+                Doubt::Shrank(larger) => format!(" smaller than {}", larger.name_any()),
+                Doubt::Ended(_) => " ended".to_owned(),
+                Doubt::OtherIdentity(other) => format!(" or {}", other.name_any()),
+                Doubt::OtherHostname(_) => " foreign".to_owned(),
+            });
+            choice.snapshot.name_any() + &doubts.collect::<String>()
+        })
+        .collect::<Vec<_>>()
 }
 
 #[test]

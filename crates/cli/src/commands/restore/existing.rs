@@ -12,7 +12,7 @@ use kube::ResourceExt as _;
 use super::Args;
 use crate::client::connect::Connection;
 use crate::client::pods::pods_using;
-use crate::client::rollback_plan::Request;
+use crate::client::rollback_state::RollbackRun;
 use crate::client::source::SelectedBackup;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
@@ -88,9 +88,9 @@ impl ExistingPvc<'_> {
             "--size and --storage-class apply to a new PVC, but {name} exists: choose another name with --to"
         );
         let pods = self.pods().await;
-        if let Some(pod) = pods
-            .first()
-            .filter(|_| args.path.is_empty() && args.flags.dry_run.is_none())
+        if args.path.is_empty()
+            && args.flags.dry_run.is_none()
+            && let Some(pod) = pods.first()
         {
             bail!(
                 "Pod {} is using PVC {name}, and replacing files under a running application can corrupt its data. \
@@ -112,7 +112,8 @@ impl ExistingPvc<'_> {
         if args.yes || args.flags.dry_run.is_some() {
             return Ok(());
         }
-        for check in restore_check::dry_run(connection, [&*manifest], args.flags.deadline()).await? {
+        let request = restore_check::dry_run_of(connection, manifest);
+        for check in restore_check::run(connection, vec![request], args.flags.deadline()).await? {
             if let Some(refusal) = restore_check::refusal(&check, &name) {
                 bail!("{refusal}\nNothing was changed.");
             }
@@ -155,8 +156,8 @@ impl ExistingPvc<'_> {
     /// The ways to get a whole backup back although the PVC has data.
     pub fn alternatives(&self) -> String {
         let replace = if self.is_original {
-            let command =
-                Request::new(&self.args.backup, &self.args.user).command(&self.connection.namespace);
+            let command = RollbackRun::new(&self.args.backup, &self.args.user, false)
+                .command(&self.connection.namespace);
             format!("roll back, which stops the application and can be undone:\n    {command}")
         } else {
             "stop its pods and add --delete-extra.".to_owned()
@@ -192,11 +193,10 @@ fn restored_sub_path<'a>(pod: &'a Pod, pvc: &str, paths: &[String]) -> Option<&'
     let spec = pod.spec.as_ref()?;
     let is_pvc = |name: &str| volumes_of(spec, pvc).any(|volume| volume.name == name);
     let relative = |path: &str| {
-        PathBuf::from_iter(
-            Path::new(path)
-                .components()
-                .filter(|part| matches!(part, Component::Normal(_))),
-        )
+        Path::new(path)
+            .components()
+            .filter(|part| matches!(part, Component::Normal(_)))
+            .collect::<PathBuf>()
     };
     spec.containers
         .iter()

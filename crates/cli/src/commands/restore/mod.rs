@@ -15,10 +15,10 @@ use kube::ResourceExt as _;
 
 use self::existing::{ExistingPvc, WriteMode};
 use crate::client::connect::Connection;
-use crate::client::objects;
 use crate::client::restore_user::RestoreUser;
-use crate::client::runs::{self, Run as _};
+use crate::client::runs;
 use crate::client::source::{SelectedBackup, Selection};
+use crate::client::{objects, policy_runs};
 use crate::terminal::restore_check;
 use crate::terminal::submit::{self, Flags, TimedOut};
 
@@ -86,17 +86,18 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if args.all {
         return Box::pin(all::run(connection, args)).await;
     }
-    let source = args.backup.resolve(connection).await?;
+    let source = choose_source(connection, args).await?;
     let target = args
         .to
         .as_ref()
         .or(source.pvc.as_ref())
         .context("the Snapshot does not record its PVC: choose a target with --to")?;
     let (namespace, target) = target.split_once('/').unwrap_or((&connection.namespace, target));
-    let original = source
-        .pvc
-        .as_deref()
-        .filter(|_| namespace == connection.namespace);
+    let original = if namespace == connection.namespace {
+        source.pvc.as_deref()
+    } else {
+        None
+    };
     let mut spec = spec_for_namespace(connection, &source, namespace).await?;
     let connection = &Connection {
         client: connection.client.clone(),
@@ -138,7 +139,22 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     Ok(text)
 }
 
-/// Waits until the Restore ends or needs another user.
+/// Names the backup's Snapshot where that spares the operator a Job. A printed manifest keeps naming the policy, so that
+/// it stays valid after retention has pruned the Snapshot.
+async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedBackup> {
+    let mut source = args.backup.resolve(connection).await?;
+    restore_check::warn_if_incomplete(&source);
+    let namespace = args.to.as_ref().and_then(|to| Some(to.split_once('/')?.0));
+    // Another namespace reaches the backups in a Repository only through the policy.
+    let needs_policy = namespace.is_some_and(|namespace| namespace != connection.namespace)
+        && namespaced_repository(&source.spec, source.policy.as_ref()).is_some();
+    if args.path.is_empty() && args.flags.dry_run.is_none() && !needs_policy {
+        policy_runs::prefer_snapshot(connection, &args.backup, &mut source).await?;
+    }
+    Ok(source)
+}
+
+/// Waits until the Restore ends or needs another user, also through the operator's retries.
 async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<Restore> {
     let name = restore.name_any();
     let waited = submit::wait_unless(
@@ -167,11 +183,13 @@ async fn fail_if_refused(
     target: &str,
     existing: Option<&ExistingPvc<'_>>,
 ) -> Result<()> {
-    let is_unchanged =
-        restore.outcome().is_none() || restore.status.iter().any(|status| status.target_unchanged);
+    let is_unchanged = !restore_check::may_have_written(restore);
     let is_unusable = runs::has_reason(restore, &[Reason::TargetNotUsable]);
     let is_refused = is_unchanged && (is_unusable || restore_check::needs_user(restore));
-    let Some(refusal) = restore_check::refusal(restore, target).filter(|_| is_refused) else {
+    if !is_refused {
+        return Ok(());
+    }
+    let Some(refusal) = restore_check::refusal(restore, target) else {
         return Ok(());
     };
     objects::delete::<Restore>(connection, &restore.name_any()).await?;
@@ -190,7 +208,9 @@ fn report(args: &Args, restore: Restore, target: &str) -> Result<String> {
     let taken = status.and_then(|status| status.resolved.as_ref()?.start_time);
     let omissions = restore_check::omissions(&restore);
     let mut text = args.flags.report(&[restore])?;
-    if let Some(taken) = taken.filter(|_| !args.flags.output.is_structured()) {
+    if !args.flags.output.is_structured()
+        && let Some(taken) = taken
+    {
         text.push_str(&format!(
             "The data in PVC {target} was restored from the backup of {taken:.0}.\n"
         ));

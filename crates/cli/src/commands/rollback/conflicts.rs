@@ -4,16 +4,15 @@ use std::fmt;
 
 use anyhow::{Result, ensure};
 use holdfast_api::{Restore, names};
-use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 use k8s_openapi::api::batch::v1::{CronJob, Job, JobSpec};
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
-use serde_json::json;
 
-use super::{gitops, resume};
+use super::{gitops, leftovers};
 use crate::client::connect::Connection;
+use crate::client::patch::MergePatch;
 use crate::client::pods::{has_volume, pods_using};
-use crate::client::rollback_plan::{RollbackPlan, name_of};
 use crate::client::runs::Run as _;
 use crate::client::text::printable;
 use crate::client::workload::{Workload, patch_command};
@@ -43,7 +42,7 @@ impl fmt::Display for Conflict {
 pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<()> {
     let namespace = connection.namespace.as_str();
     let mut found = other_users(connection, workloads, pvcs).await?;
-    found.extend(other_restores(connection, workloads, pvcs).await?);
+    found.extend(other_restores(connection, pvcs).await?);
     let autoscalers = objects::list(connection, Some(namespace), None).await?;
     for workload in workloads {
         found.extend(owning_operator(workload, namespace));
@@ -54,10 +53,15 @@ pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str
         );
         found.extend(gitops::conflicts(connection, workload).await);
     }
+    refuse(&found)
+}
+
+/// Fails unless there are no conflicts.
+pub fn refuse(found: &[Conflict]) -> Result<()> {
+    let list: String = found.iter().map(Conflict::to_string).collect();
     ensure!(
         found.is_empty(),
-        "the volume could be used during the rollback. Nothing was changed.{}",
-        String::from_iter(found.iter().map(Conflict::to_string))
+        "the volume could be used during the rollback. Nothing was changed.{list}"
     );
     Ok(())
 }
@@ -75,30 +79,14 @@ pub async fn other_users(
 
 /// The unfinished Restores into one of the PVCs, apart from those of an interrupted rollback. A Restore that waits for
 /// the application to stop would overwrite the volume before the safety backup.
-async fn other_restores(
-    connection: &Connection,
-    workloads: &[Workload],
-    pvcs: &[&str],
-) -> Result<Vec<Conflict>> {
+pub async fn other_restores(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Conflict>> {
     let namespace = connection.namespace.as_str();
-    let planned = resume::stopped_by(workloads)
-        .into_iter()
-        .flat_map(RollbackPlan::restores);
-    let planned = Vec::from_iter(planned.map(name_of));
+    let no_rollbacks = format!("!{}", names::ROLLBACK);
     let mut found = Vec::new();
-    for restore in objects::list::<Restore>(connection, Some(namespace), None).await? {
+    for restore in objects::list::<Restore>(connection, Some(namespace), Some(&no_rollbacks)).await? {
         let name = restore.name_any();
-        let is_target = restore
-            .spec
-            .target
-            .pvc_ref
-            .iter()
-            .any(|pvc| pvcs.contains(&pvc.name.as_str()));
-        if is_target
-            && !restore.spec.dry_run
-            && restore.outcome().is_none()
-            && !planned.contains(&name.as_str())
-        {
+        let is_target = leftovers::target(&restore).is_some_and(|pvc| pvcs.contains(&pvc));
+        if is_target && !restore.spec.dry_run && restore.outcome().is_none() {
             found.push(Conflict {
                 cause: format!(
                     "Restore {name} has yet to finish writing to the volume. Wait for it, or cancel it."
@@ -147,7 +135,11 @@ async fn jobs(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Conflict>> {
         }
     }
     let conflicts = titles.iter().map(|title| {
-        let suspend = |value: bool| patch_command(title, namespace, &json!({ "suspend": value }));
+        let suspend = |value: bool| {
+            // A CronJob has the same field.
+            let patch = MergePatch::of_spec(&JobSpec::default(), |spec| spec.suspend = Some(value));
+            patch_command(title, namespace, &patch)
+        };
         Conflict {
             cause: format!("The pods of {title} mount the volume."),
             remedy: suspend(true),
@@ -183,7 +175,10 @@ async fn other_pods(connection: &Connection, workloads: &[Workload], pvcs: &[&st
 
 /// Each operator is paused in its own way, so only a workload that stays at zero shows that it is paused.
 fn owning_operator(workload: &Workload, namespace: &str) -> Option<Conflict> {
-    let owner = controller(&workload.metadata).filter(|_| workload.replicas > 0)?;
+    if workload.replicas == 0 {
+        return None;
+    }
+    let owner = controller(&workload.metadata)?;
     let title = workload.title();
     let scale = |replicas: i32| format!("kubectl scale {title} -n {namespace} --replicas={replicas}");
     Some(Conflict {
@@ -217,7 +212,11 @@ fn autoscaler(
         });
     }
     let object = format!("hpa/{}", autoscaler.name_any());
-    let minimum = |replicas: i32| patch_command(&object, namespace, &json!({ "minReplicas": replicas }));
+    let minimum = |replicas: i32| {
+        let empty = HorizontalPodAutoscalerSpec::default();
+        let patch = MergePatch::of_spec(&empty, |spec| spec.min_replicas = Some(replicas));
+        patch_command(&object, namespace, &patch)
+    };
     (spec.min_replicas == Some(0)).then(|| Conflict {
         cause: format!("The autoscaler {object} would start {title} again."),
         remedy: minimum(1),

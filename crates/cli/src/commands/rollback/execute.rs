@@ -1,32 +1,40 @@
 //! Carries out a confirmed rollback: one stop, all safety backups, all restores, and one start.
 
+use std::cell::OnceCell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use holdfast_api::{Restore, Snapshot};
+use holdfast_api::{Restore, Snapshot, names};
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
-use serde_json::Value;
 
-use super::{conflicts, resume};
+use super::conflicts;
+use super::leftovers::Leftovers;
+use super::lock::{Lock, Superseded};
+use super::plan::VolumePlan;
 use crate::client::connect::Connection;
-use crate::client::objects;
-use crate::client::pods::pods_using;
-use crate::client::rollback_plan::{RollbackPlan, name_of};
-use crate::client::runs::{self, Run};
+use crate::client::pods::is_using;
+use crate::client::rollback_state::{RollbackRun, RollbackState};
+use crate::client::runs::{self, Run as _};
 use crate::client::workload::{self, Workload};
+use crate::client::{objects, snapshots};
+use crate::terminal::restore_check::{self, may_have_written};
 use crate::terminal::transcript::{self, tell};
-use crate::terminal::{interrupt, restore_check, submit};
+use crate::terminal::{interrupt, submit};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Rollback<'a> {
-    pub connection: &'a Connection,
-    /// As they were before this command changed them.
-    pub workloads: Vec<Workload>,
-    pub plan: RollbackPlan,
-    pub deadline: Option<Instant>,
-    /// Whether to repeat the dry runs once the volumes are unused.
-    pub checks_after_stop: bool,
+    connection: &'a Connection,
+    lock: &'a Lock<'a>,
+    run: &'a RollbackRun,
+    plans: &'a [VolumePlan],
+    deadline: Option<Instant>,
+    /// As they were when the lock was acquired.
+    workloads: Vec<Workload>,
+    leftovers: Leftovers,
+    /// The finished safety backups. Set just before this run's first Restore is created.
+    safety_backups: OnceCell<Vec<Snapshot>>,
 }
 
 /// Why a rollback ends early.
@@ -47,128 +55,214 @@ impl From<anyhow::Error> for Halt {
     }
 }
 
-impl Rollback<'_> {
+impl<'a> Rollback<'a> {
+    /// Reads the cluster again, because the checks and the confirmation can take any time. `confirmed` are the
+    /// workloads that the user agreed to stop, and that `lock` covers.
+    pub async fn prepare(
+        connection: &'a Connection,
+        lock: &'a Lock<'a>,
+        run: &'a RollbackRun,
+        plans: &'a [VolumePlan],
+        confirmed: &[Workload],
+        deadline: Option<Instant>,
+    ) -> Result<Self> {
+        let pvcs = pvcs(plans);
+        let workloads = workload::find(connection, &pvcs).await?;
+        ensure!(
+            workloads
+                .iter()
+                .map(Workload::title)
+                .eq(confirmed.iter().map(Workload::title)),
+            "the workloads that use the volume have changed since the checks. Nothing was changed: run the command again"
+        );
+        conflicts::refuse(&conflicts::other_restores(connection, &pvcs).await?)?;
+        Ok(Self {
+            leftovers: Leftovers::find(connection, &workloads, &pvcs).await?,
+            connection,
+            lock,
+            run,
+            plans,
+            deadline,
+            workloads,
+            safety_backups: OnceCell::new(),
+        })
+    }
+
     pub async fn run(&self) -> Result<String> {
-        let _notice = interrupt::Notice::new(&self.how_to_resume())?;
+        let _notice = interrupt::Notice::new(&self.how_to_finish())?;
         if let Err(halt) = self.steps().await {
-            return Err(anyhow!(
-                "{}",
-                self.recover(halt)
-                    .await
-                    .unwrap_or_else(|error| { format!("{error:#}\n{}", self.how_to_resume()) })
-            ));
+            return Err(match self.recover(halt).await {
+                Ok(message) => anyhow!("{}", message.trim_end()),
+                Err(error) if error.is::<Superseded>() => error,
+                Err(error) => {
+                    let text = format!("{error:#}\n{}\n{}", self.how_to_finish(), self.offer_undo());
+                    anyhow!("{}", text.trim_end())
+                }
+            });
         }
-        let mut text = String::from_iter(self.plan.volumes.iter().map(|volume| {
-            format!(
-                "PVC {} was rolled back to the backup of {:.0}.\n",
-                volume.pvc, volume.backup_time
-            )
-        }));
-        text.extend(self.workloads.iter().map(|workload| {
-            format!(
+        let mut text = String::new();
+        for VolumePlan {
+            volume, backup_time, ..
+        } in self.plans
+        {
+            text += &format!(
+                "PVC {} was rolled back to the backup of {backup_time:.0}.\n",
+                volume.pvc
+            );
+        }
+        for workload in &self.workloads {
+            text += &format!(
                 "To wait until the application is ready: kubectl rollout status {} -n {}\n",
                 workload.title(),
                 self.connection.namespace
-            )
-        }));
+            );
+        }
         Ok(text + &self.offer_undo())
     }
 
     async fn steps(&self) -> Result<(), Halt> {
-        let mut is_restored = true;
-        for manifest in self.plan.restores() {
-            is_restored &= resume::outcome::<Restore>(self.connection, manifest).await? == Some(true);
-        }
-        if !is_restored {
-            self.stop().await?;
-            let result = tokio::select! {
-                result = self.while_stopped() => result,
-                halt = self.watch_for_restart() => return Err(halt),
-            };
-            // Polling alone could miss a start just before the end.
-            self.check_stopped().await?;
-            result?;
-        }
+        // A waiting Restore would start once the workloads stop. A writing one keeps their pods off its volume.
+        let (writing, waiting): (Vec<_>, Vec<_>) = self
+            .leftovers
+            .restores
+            .iter()
+            .partition(|restore| may_have_written(restore));
+        self.cancel_restores(waiting).await?;
+        self.stop().await?;
+        self.cancel_restores(writing).await?;
+        self.cancel_safety_backups(&self.leftovers.safety_backups).await;
+        let result = tokio::select! {
+            result = self.while_stopped() => result,
+            halt = self.watch_for_restart() => return Err(halt),
+        };
+        // Polling alone could miss a start just before the end.
+        self.check_stopped().await?;
+        result?;
         Ok(self.start().await?)
     }
 
     async fn while_stopped(&self) -> Result<(), Halt> {
-        while self.is_in_use().await? {
-            self.check_other_pods().await?;
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        if self.checks_after_stop && !self.has_restores().await? {
-            let restores = self.plan.restores().cloned().map(serde_json::from_value);
-            let restores: Vec<Restore> = restores.collect::<Result<_, _>>().map_err(anyhow::Error::from)?;
-            let checks = restore_check::dry_run(self.connection, &restores, self.deadline).await?;
-            let mut checks = checks.iter().zip(self.plan.pvcs());
-            if let Some(refusal) = checks.find_map(|(check, pvc)| restore_check::refusal(check, pvc)) {
-                return Err(Halt::Refused(refusal));
-            }
-        }
-        self.back_up().await?;
+        self.wait_until_unused().await?;
+        self.check_exclusive_volumes().await?;
+        let safety_backups = self.back_up().await?;
         self.check_stopped().await?;
         self.check_other_pods().await?;
+        self.lock.renew().await?;
+        let _ = self.safety_backups.set(safety_backups);
+        for workload in &self.workloads {
+            workload.record(self.connection, &self.state(workload)).await?;
+        }
         self.restore().await
     }
 
-    /// Fails if a pod still uses a volume at the deadline.
-    async fn is_in_use(&self) -> Result<bool> {
-        let Some(pod) = pods_using(self.connection, &self.plan.pvcs()).await?.pop() else {
-            return Ok(false);
+    /// Waits for the pods of the workloads and of cancelled Restores, which write until they have ended.
+    async fn wait_until_unused(&self) -> Result<(), Halt> {
+        let pvcs = pvcs(self.plans);
+        let writes = |pod: &&Pod| {
+            let operation = pod.labels().get(names::OP_LABEL);
+            operation.is_none_or(|operation| operation == names::OP_RESTORE) && is_using(pod, &pvcs)
         };
-        ensure!(
-            self.deadline.is_none_or(|at| Instant::now() < at),
-            "timed out waiting for pod {} to stop",
-            pod.name_any()
-        );
-        Ok(true)
+        let mut announced = String::new();
+        loop {
+            let pods = objects::list::<Pod>(self.connection, Some(&self.connection.namespace), None).await?;
+            let Some(name) = pods.iter().find(writes).map(|pod| pod.name_any()) else {
+                return Ok(());
+            };
+            if self.deadline.is_some_and(|at| Instant::now() >= at) {
+                return Err(anyhow!("timed out waiting for pod {name} to stop").into());
+            }
+            if name != announced {
+                tell!("Waiting for pod {name} to stop.");
+                announced = name;
+            }
+            self.check_other_pods().await?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Repeats the dry runs that could not mount their volume, so that no PVC is restored if another is refused. A single
+    /// Restore checks its volume itself before it writes.
+    async fn check_exclusive_volumes(&self) -> Result<(), Halt> {
+        if self.plans.len() == 1 {
+            return Ok(());
+        }
+        let exclusive = self.plans.iter().filter(|plan| plan.volume.is_exclusive);
+        let requests = exclusive
+            .clone()
+            .map(|plan| plan.dry_run(self.connection))
+            .collect();
+        let checks = restore_check::run(self.connection, requests, self.deadline).await?;
+        let mut checks = checks.iter().zip(exclusive);
+        match checks.find_map(|(check, plan)| restore_check::refusal(check, &plan.volume.pvc)) {
+            Some(refusal) => Err(Halt::Refused(refusal)),
+            None => Ok(()),
+        }
     }
 
     async fn check_other_pods(&self) -> Result<(), Halt> {
-        let found = conflicts::other_users(self.connection, &self.workloads, &self.plan.pvcs()).await?;
-        found.first().map_or(Ok(()), |conflict| {
-            Err(Halt::Refused(format!(
+        let found = conflicts::other_users(self.connection, &self.workloads, &pvcs(self.plans)).await?;
+        match found.first() {
+            Some(conflict) => Err(Halt::Refused(format!(
                 "something else began to use the volume.{conflict}"
-            )))
-        })
+            ))),
+            None => Ok(()),
+        }
     }
 
-    async fn back_up(&self) -> Result<(), Halt> {
-        for snapshot in self.create::<Snapshot>(self.plan.safety_backups()).await? {
+    /// Takes the safety backups, and returns them once all have succeeded.
+    async fn back_up(&self) -> Result<Vec<Snapshot>, Halt> {
+        self.lock.renew().await?;
+        let mut created = Vec::new();
+        for snapshot in self.plans.iter().flat_map(|plan| &plan.safety_backup) {
+            created.push(runs::create(self.connection, snapshot, false).await?);
+        }
+        let mut finished = Vec::new();
+        for snapshot in created {
             tell!("Waiting for the safety backup {}.", runs::title(&snapshot));
             let snapshot =
-                restore_check::wait_unless_blocked(self.connection, snapshot, self.deadline).await?;
+                restore_check::wait_for_safety_backup(self.connection, snapshot, self.deadline).await?;
             if snapshot.outcome() != Some(true) {
-                self.cancel_safety_backups().await;
                 return Err(Halt::Refused(format!(
-                    "the safety backup failed: {} To go without it, add --no-safety-backup.",
-                    runs::message(&snapshot)
+                    "the safety backup failed: {}. To roll back without it, add --no-safety-backup.",
+                    runs::message(&snapshot).trim_end_matches('.')
                 )));
             }
+            finished.push(snapshot);
         }
-        Ok(())
+        Ok(finished)
     }
 
-    /// An unfinished safety backup would copy the running application later. That is harmless, so errors are ignored.
-    async fn cancel_safety_backups(&self) {
-        for manifest in self.plan.safety_backups() {
-            if matches!(
-                resume::outcome::<Snapshot>(self.connection, manifest).await,
-                Ok(None)
-            ) {
-                let _ = objects::delete::<Snapshot>(self.connection, name_of(manifest)).await;
+    /// An unfinished safety backup would copy the volume later, while it is restored or used. No command offers such a
+    /// backup as an undo, so errors are ignored.
+    async fn cancel_safety_backups(&self, names: &[String]) {
+        for name in names {
+            if let Ok(Some(snapshot)) = objects::find::<Snapshot>(self.connection, name).await
+                && snapshot.outcome().is_none()
+            {
+                let _ = objects::delete::<Snapshot>(self.connection, name).await;
             }
         }
+    }
+
+    async fn cancel_restores(&self, restores: Vec<&Restore>) -> Result<()> {
+        for restore in restores {
+            self.lock.renew().await?;
+            tell!("Cancelling {}.", runs::title(restore));
+            objects::delete::<Restore>(self.connection, &restore.name_any()).await?;
+        }
+        Ok(())
     }
 
     /// Waits for every Restore, also after one has failed, so that none is writing when the command ends.
     async fn restore(&self) -> Result<(), Halt> {
         let connection = self.connection;
-        let restores = self.create::<Restore>(self.plan.restores()).await?;
+        let mut restores = Vec::new();
+        for plan in self.plans {
+            restores.push(runs::create(connection, &plan.restore, false).await?);
+        }
         let mut errors = Vec::new();
         let mut is_unchanged = true;
-        for (restore, pvc) in restores.into_iter().zip(self.plan.pvcs()) {
+        for (restore, pvc) in restores.into_iter().zip(pvcs(self.plans)) {
             let restore = submit::wait_unless(
                 connection,
                 restore,
@@ -178,14 +272,12 @@ impl Rollback<'_> {
             )
             .await?;
             match restore.outcome() {
-                Some(true) => {
-                    tell!("{}", runs::message(&restore));
-                    is_unchanged = false;
-                }
-                Some(false) => is_unchanged &= restore.status.iter().any(|status| status.target_unchanged),
+                Some(true) => tell!("{}", runs::message(&restore)),
+                Some(false) => {}
                 // The Restore would start as soon as the namespace allows root.
                 None => objects::delete::<Restore>(connection, &restore.name_any()).await?,
             }
+            is_unchanged &= !may_have_written(&restore);
             errors.extend(restore_check::refusal(&restore, pvc));
         }
         match errors.join("\n") {
@@ -195,34 +287,8 @@ impl Rollback<'_> {
         }
     }
 
-    /// Creates the objects that an interrupted run did not, and returns all of them.
-    async fn create<K: Run>(&self, manifests: impl Iterator<Item = &Value>) -> Result<Vec<K>> {
-        let mut all = Vec::new();
-        for manifest in manifests {
-            all.push(match objects::find(self.connection, name_of(manifest)).await? {
-                Some(object) => object,
-                None => {
-                    runs::create(self.connection, &serde_json::from_value(manifest.clone())?, false).await?
-                }
-            });
-        }
-        Ok(all)
-    }
-
-    async fn has_restores(&self) -> Result<bool> {
-        for manifest in self.plan.restores() {
-            if objects::find::<Restore>(self.connection, name_of(manifest))
-                .await?
-                .is_some()
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     async fn check_stopped(&self) -> Result<(), Halt> {
-        let workloads = workload::find(self.connection, &self.plan.pvcs()).await?;
+        let workloads = workload::find(self.connection, &pvcs(self.plans)).await?;
         let started = workloads.iter().find(|workload| workload.replicas > 0);
         started.map_or(Ok(()), |workload| Err(Halt::Restarted(workload.title())))
     }
@@ -237,40 +303,41 @@ impl Rollback<'_> {
     }
 
     /// Starts the workloads again only if the volumes still have the files that they last used, and returns the
-    /// message for the user. An error means that the rollback can be resumed.
+    /// message for the user. An error means that the rollback is unfinished.
     async fn recover(&self, halt: Halt) -> Result<String> {
-        // An earlier command may have written, even if its Restores are gone.
-        let mut may_have_written = resume::stopped_by(&self.workloads).is_some();
+        let mut is_written = !self.leftovers.written.is_empty();
         let message = match halt {
             Halt::Unfinished(error) => return Err(error),
             Halt::Refused(message) => message,
             Halt::Failed(message) => {
-                may_have_written = true;
+                is_written = true;
                 message
             }
             Halt::Restarted(title) => {
-                may_have_written |= self.has_restores().await?;
-                if may_have_written {
+                let has_restores = self.safety_backups.get().is_some();
+                is_written |= has_restores;
+                if is_written {
                     self.stop().await?;
                 }
-                // The application may have changed any volume, so the completed Restores must be repeated too.
-                for manifest in self.plan.restores() {
-                    objects::delete::<Restore>(self.connection, name_of(manifest)).await?;
+                if has_restores {
+                    self.cancel_restores(self.plans.iter().map(|plan| &plan.restore).collect())
+                        .await?;
                 }
-                self.cancel_safety_backups().await;
                 format!(
                     "something started {title} during the rollback, probably a GitOps controller or an autoscaler: \
                      suspend it first."
                 )
             }
         };
-        if may_have_written {
-            let text = format!(
+        let own = self.plans.iter().flat_map(|plan| &plan.safety_backup);
+        let own: Vec<_> = own.map(|snapshot| snapshot.name_any()).collect();
+        self.cancel_safety_backups(&own).await;
+        if is_written {
+            return Ok(format!(
                 "{message}\nThe workload stays stopped, because its data may be partly restored. Run the command \
-                 again, or roll back to another backup. {}",
+                 again, or roll back to another backup.\n{}",
                 self.offer_undo()
-            );
-            return Ok(text.trim_end().to_owned());
+            ));
         }
         self.start()
             .await
@@ -280,15 +347,37 @@ impl Rollback<'_> {
         ))
     }
 
+    /// What a later command needs if this one dies now.
+    fn state(&self, workload: &Workload) -> RollbackState {
+        let mut written = self.leftovers.written.clone();
+        let own = self.safety_backups.get();
+        if own.is_some() {
+            written.extend(pvcs(self.plans).into_iter().map(str::to_owned));
+        }
+        let first = self.leftovers.first_safety_backup.as_ref();
+        RollbackState {
+            replicas: workload.usual_replicas(),
+            written,
+            first_safety_backup: first
+                .or(own.and_then(|all| all.first()))
+                .map(|one| one.name_any()),
+            run: self.run.clone(),
+        }
+    }
+
     async fn stop(&self) -> Result<()> {
+        self.lock.renew().await?;
         for workload in &self.workloads {
             tell!("Stopping {}.", workload.title());
-            workload.stop(self.connection, &self.plan, false).await?;
+            workload
+                .stop(self.connection, &self.state(workload), false)
+                .await?;
         }
         Ok(())
     }
 
     async fn start(&self) -> Result<()> {
+        self.lock.renew().await?;
         for workload in &self.workloads {
             tell!("Starting {}.", workload.title());
             workload.start(self.connection).await?;
@@ -296,23 +385,64 @@ impl Rollback<'_> {
         Ok(())
     }
 
-    fn how_to_resume(&self) -> String {
+    fn how_to_finish(&self) -> String {
         let titles = self.workloads.iter().map(Workload::title);
-        let stopped = String::from_iter(titles.map(|title| format!(", and {title} stays stopped")));
+        let stopped: String = titles
+            .map(|title| format!(", and {title} stays stopped"))
+            .collect();
         format!(
-            "The rollback is unfinished{stopped}. To resume, run:\n    {}",
-            self.plan.request.command(&self.connection.namespace)
+            "The rollback is unfinished{stopped}. To finish it, run:\n    {}",
+            self.run.command(&self.connection.namespace)
         )
     }
 
-    /// Returns the advice on undoing the rollback, and records its Snapshot for the console.
+    /// Returns the commands that undo this run and the first unfinished one, and records one of them for the console.
     fn offer_undo(&self) -> String {
-        self.plan.undone_by().map_or_else(String::new, |snapshot| {
-            transcript::update(|transcript| transcript.undo_snapshot = Some(snapshot.to_owned()));
+        let command = |snapshot: &Snapshot| {
+            let name = snapshot.name_any();
             format!(
-                "To undo the rollback within a week: kubectl holdfast rollback snapshot/{snapshot} -n {}\n",
+                "kubectl holdfast rollback snapshot/{name} -n {}",
                 self.connection.namespace
             )
-        })
+        };
+        let own = self.safety_backups.get().map_or(&[][..], Vec::as_slice);
+        let is_incomplete = own.iter().any(snapshots::is_incomplete);
+        let first = self.leftovers.first_safety_backup.as_ref().filter(|first| {
+            let mut sources = self
+                .plans
+                .iter()
+                .flat_map(|plan| &plan.restore.spec.source.snapshot_ref);
+            sources.all(|source| source.name != first.name_any())
+        });
+        let mut text = String::new();
+        if let Some(snapshot) = own.first() {
+            let result = if is_incomplete {
+                ", back to the partly restored files"
+            } else {
+                ""
+            };
+            text += &format!(
+                "To undo the rollback within a week{result}: {}\n",
+                command(snapshot)
+            );
+        }
+        if let Some(snapshot) = first {
+            text += &format!(
+                "To return to the files of {:.0}, from before the first unfinished rollback: {}\n",
+                snapshots::started(snapshot).unwrap_or_default(),
+                command(snapshot)
+            );
+        }
+        let preferred = if is_incomplete {
+            first
+        } else {
+            own.first().or(first)
+        };
+        transcript::update(|transcript| transcript.undo_snapshot = preferred.map(|one| one.name_any()));
+        text
     }
+}
+
+pub fn pvcs(plans: &[VolumePlan]) -> Vec<&str> {
+    plans.iter().map(|plan| plan.volume.pvc.as_str()).collect()
 }

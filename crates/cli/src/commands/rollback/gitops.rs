@@ -100,7 +100,7 @@ async fn helm_release(connection: &Connection, workload: &Workload) -> Option<Co
     let spec = &release.data["spec"];
     let object = format!("helmrelease/{}", release.name_any());
     let namespace = release.namespace()?;
-    let suspend = |value: bool| patch_command(&object, &namespace, &json!({ "suspend": value }));
+    let suspend = |value: bool| patch_command(&object, &namespace, &json!({ "spec": { "suspend": value } }));
     (spec["driftDetection"]["mode"] == "enabled" && spec["suspend"] != true).then(|| Conflict {
         cause: format!("Flux's drift detection would start {} again.", workload.title()),
         remedy: suspend(true),
@@ -117,8 +117,10 @@ fn tracked_by<'a>(workload: &'a Workload, managed: &[ManagedFieldsEntry]) -> Opt
     let is_applied = managed
         .iter()
         .any(|entry| entry.manager.iter().any(|name| name.starts_with("argocd")));
-    mark(workload, "argocd.argoproj.io/instance")
-        .or(mark(workload, "app.kubernetes.io/instance").filter(|_| is_applied))
+    match mark(workload, "argocd.argoproj.io/instance") {
+        None if is_applied => mark(workload, "app.kubernetes.io/instance"),
+        named => named,
+    }
 }
 
 async fn application(
@@ -148,7 +150,7 @@ async fn application(
         patch_command(
             &object,
             &namespace,
-            &json!({ "syncPolicy": { "automated": { "selfHeal": value } } }),
+            &json!({ "spec": { "syncPolicy": { "automated": { "selfHeal": value } } } }),
         )
     };
     Some(Conflict {

@@ -1,14 +1,16 @@
 //! `kubectl holdfast rollback`: stops the workloads that use some PVCs, backs the PVCs up, restores their backups
 //! exactly, and starts the workloads again (`docs/design/plugin.md#rollback`).
 //!
-//! Only [`execute`] changes a workload or a volume. The other modules check everything that can be known before.
+//! Only [`execute`] changes a workload or a volume. The other modules check everything that can be known before. Each
+//! run does what its own arguments say, and never continues an earlier one.
 
 mod conflicts;
 mod execute;
 mod gitops;
+mod leftovers;
+mod lock;
 mod permissions;
 mod plan;
-mod resume;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -17,11 +19,15 @@ use anyhow::Result;
 use jiff::SignedDuration;
 
 use self::execute::Rollback;
+use self::leftovers::Leftovers;
+use self::lock::Lock;
+use self::plan::VolumePlan;
 use self::select::Volume;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::restore_user::RestoreUser;
-use crate::client::rollback_plan::{Request, RollbackPlan};
+use crate::client::rollback_state::RollbackRun;
+use crate::client::runs;
 use crate::client::source::Selection;
 use crate::client::workload::{self, Workload};
 use crate::terminal::transcript::{self, tell};
@@ -42,7 +48,7 @@ pub struct Args {
     no_safety_backup: bool,
     #[command(flatten)]
     user: RestoreUser,
-    /// How long to wait in all, such as 30m. Unlimited by default. Run the command again to resume.
+    /// How long to wait in all, such as 30m. Unlimited by default. After a timeout, the workload stays stopped.
     #[arg(long, value_name = "DURATION")]
     timeout: Option<SignedDuration>,
     /// Do not ask for confirmation.
@@ -50,7 +56,7 @@ pub struct Args {
     yes: bool,
 }
 
-/// Plans a rollback or finds an interrupted one, asks for confirmation, and carries it out.
+/// Plans a rollback, asks for confirmation, and carries it out.
 ///
 /// # Errors
 /// An error before the confirmation changes nothing. After a failed step, the workloads are started again only if all
@@ -58,49 +64,48 @@ pub struct Args {
 /// again.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let deadline = args.timeout.and_then(submit::deadline);
-    let mut request = Request::new(&args.backup, &args.user);
-    request
-        .flags
-        .extend(args.no_safety_backup.then(|| "--no-safety-backup".to_owned()));
+    let run = RollbackRun::new(&args.backup, &args.user, args.no_safety_backup);
     permissions::check_rbac(connection, !args.no_safety_backup).await?;
     let volumes = select::volumes(connection, &args.backup).await?;
-    let pvcs = Vec::from_iter(volumes.iter().map(|volume| volume.pvc.as_str()));
+    let names: Vec<String> = volumes.iter().map(|volume| volume.pvc.clone()).collect();
+    let pvcs: Vec<&str> = names.iter().map(String::as_str).collect();
     let workloads = workload::find(connection, &pvcs).await?;
+    let mut lock = Lock::check(connection, &run.id, &workloads, &pvcs).await?;
     conflicts::check(connection, &workloads, &pvcs).await?;
-    let plan = match resume::earlier_plan(connection, &workloads, &pvcs)? {
-        Some(earlier) if resume::continues(connection, earlier, &request).await? => {
-            tell!("Resuming an interrupted rollback.");
-            earlier.clone()
-        }
-        earlier => {
-            if args.yes {
-                volumes.iter().try_for_each(reject_dump)?;
-            }
-            let volumes = plan::volumes(connection, args, &volumes, earlier, deadline).await?;
-            RollbackPlan { request, volumes }
-        }
-    };
-    permissions::check_admission(connection, &workloads, &plan).await?;
-    describe(connection, &volumes, &workloads, &plan);
-    prompt::confirm(&format!("Roll back {}?", pvcs.join(", ")), args.yes)?;
-    Rollback {
-        connection,
-        workloads,
-        plan,
-        deadline,
-        // A single Restore checks its volume itself before it writes.
-        checks_after_stop: volumes.len() > 1 && volumes.iter().any(|volume| volume.is_exclusive),
+    let leftovers = Leftovers::find(connection, &workloads, &pvcs).await?;
+    if args.yes {
+        volumes.iter().try_for_each(reject_dump)?;
     }
-    .run()
-    .await
+    let plans = plan::volumes(connection, args, &run.id, volumes, deadline).await?;
+    permissions::check_admission(connection, &workloads, &plans).await?;
+    describe(connection, &plans, &workloads, &leftovers);
+    prompt::confirm(&format!("Roll back {}?", pvcs.join(", ")), args.yes)?;
+
+    // The lock is taken only now, because it cannot be renewed during the prompt.
+    let result = async {
+        lock.acquire().await?;
+        let work = async {
+            let rollback = Rollback::prepare(connection, &lock, &run, &plans, &workloads, deadline).await?;
+            rollback.run().await
+        };
+        tokio::select! {
+            result = Box::pin(work) => result,
+            error = lock.keep() => Err(error),
+        }
+    }
+    .await;
+    lock.release().await;
+    result
 }
 
 /// Fails if the backup may contain only a dump. Hooks that pause an application have a counterpart that resumes it.
 fn reject_dump(volume: &Volume) -> Result<()> {
     let mut hooks = volume.source.policy.iter().flat_map(|policy| &policy.spec.hooks);
     let may_dump = hooks.any(|hooks| !hooks.before_snapshot.is_empty() && hooks.after_snapshot.is_empty());
-    let Some(rules) = restore_check::excluded_rules(&volume.source).filter(|_| may_dump && !volume.is_block)
-    else {
+    if !may_dump || volume.is_block {
+        return Ok(());
+    }
+    let Some(rules) = restore_check::excluded_rules(&volume.source) else {
         return Ok(());
     };
     Err(failure(
@@ -114,34 +119,43 @@ fn reject_dump(volume: &Volume) -> Result<()> {
     ))
 }
 
-fn describe(connection: &Connection, volumes: &[Volume], workloads: &[Workload], plan: &RollbackPlan) {
-    let policy = volumes.first().and_then(|volume| volume.source.policy.as_ref());
+fn describe(connection: &Connection, plans: &[VolumePlan], workloads: &[Workload], leftovers: &Leftovers) {
+    let policy = plans.first().and_then(|plan| plan.volume.source.policy.as_ref());
     let mut others = policy.map(|policy| policy.reported_pvcs()).unwrap_or_default();
-    others.retain(|pvc| !plan.pvcs().contains(pvc));
+    others.retain(|pvc| plans.iter().all(|plan| plan.volume.pvc != *pvc));
     if !others.is_empty() {
         transcript::warn(&format!(
             "the policy's other PVCs keep their current data: {}.",
             others.join(", ")
         ));
     }
-    for planned in &plan.volumes {
-        let pvc = &planned.pvc;
-        let effect = if volumes.iter().any(|volume| volume.pvc == *pvc && volume.is_block) {
+    for VolumePlan {
+        volume, backup_time, ..
+    } in plans
+    {
+        let effect = if volume.is_block {
             "The whole block volume is OVERWRITTEN."
         } else {
             "Files are OVERWRITTEN, and files that are not in the backup are DELETED."
         };
         tell!(
-            "This returns PVC {}/{pvc} to the backup of {:.0}. {effect}",
+            "This returns PVC {}/{} to the backup of {backup_time:.0}. {effect}",
             connection.namespace,
-            planned.backup_time
+            volume.pvc
         );
     }
     for workload in workloads {
         tell!("  All pods of {} are stopped meanwhile.", workload.title());
     }
-    match plan.undone_by() {
-        Some(_) => tell!("  A safety backup keeps the current data for a week."),
-        None => tell!("  There is no safety backup, so this cannot be undone."),
+    for restore in &leftovers.restores {
+        tell!(
+            "  The {} of an interrupted rollback is cancelled first.",
+            runs::title(restore)
+        );
+    }
+    if plans.iter().all(|plan| plan.safety_backup.is_some()) {
+        tell!("  A safety backup keeps the current data for a week.");
+    } else {
+        tell!("  There is no safety backup, so this cannot be undone.");
     }
 }

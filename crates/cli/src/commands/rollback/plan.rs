@@ -1,44 +1,55 @@
-//! Builds the Snapshots and Restores of a new rollback, and has the operator check the Restores.
+//! Builds the Snapshots and Restores of a rollback, and has the operator check the Restores.
 
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_api::restore::PvcRef;
-use holdfast_api::shared::RepositoryRef;
-use holdfast_api::{Restore, Snapshot, names};
+use holdfast_api::repository::Mode;
+use holdfast_api::restore::{FromIdentity, PvcRef, RestoreSource};
+use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryKind, RepositoryRef};
+use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
+use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, names};
 use jiff::Timestamp;
-use kube::ResourceExt as _;
-use serde_json::{Value, json};
+use kube::api::ObjectMeta;
+use kube::{Api, ResourceExt as _};
 
-use super::select::{Volume, check_shrinkage};
-use super::{Args, resume};
+use super::Args;
+use super::select::Volume;
 use crate::client::connect::Connection;
-use crate::client::kinds::Kind;
-use crate::client::manifest::Manifest;
-use crate::client::objects;
-use crate::client::rollback_plan::{RollbackPlan, VolumePlan, name_of};
+use crate::client::{objects, policy_runs};
 use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
 
-/// Plans each volume, and warns about what its backup does not bring back. `earlier` is the rollback that this one
-/// replaces.
+/// What a rollback does with one PVC.
+pub struct VolumePlan {
+    pub volume: Volume,
+    /// Start of the backup to restore.
+    pub backup_time: Timestamp,
+    pub safety_backup: Option<Snapshot>,
+    pub restore: Restore,
+}
+
+/// Plans each volume for the run with the ID `run`, and warns about what its backup does not bring back.
 ///
 /// # Errors
 /// If a restore would not work, or a safety backup cannot be taken.
 pub async fn volumes(
     connection: &Connection,
     args: &Args,
-    volumes: &[Volume],
-    earlier: Option<&RollbackPlan>,
+    run: &str,
+    volumes: Vec<Volume>,
     deadline: Option<Instant>,
 ) -> Result<Vec<VolumePlan>> {
-    let id = format!("rollback-{}", Timestamp::now().strftime("%y%m%d-%H%M%S%3f"));
-    let mut restores = Vec::new();
-    for (index, Volume { pvc, source, .. }) in volumes.iter().enumerate() {
-        tell!(
-            "Checking that {} can be restored into PVC {pvc}.",
-            source.description
-        );
+    let mut plans = Vec::new();
+    for (index, volume) in volumes.into_iter().enumerate() {
+        let Volume { pvc, source, .. } = &volume;
+        // The index distinguishes PVCs whose names differ only at the end.
+        let base: String = pvc.chars().take(22).collect();
+        let name = format!("{}-{run}-{index}", base.trim_end_matches(['-', '.']));
+        let safety_backup = if args.no_safety_backup {
+            None
+        } else {
+            Some(safety_backup(connection, &volume, &format!("{name}-safety"), run).await?)
+        };
         let mut spec = source.spec.clone();
         args.user.apply(&mut spec);
         spec.target.pvc_ref = Some(PvcRef {
@@ -46,84 +57,94 @@ pub async fn volumes(
             namespace: None,
         });
         spec.options.get_or_insert_default().enable_file_deletion = true;
-        // The index distinguishes PVCs whose names differ only at the end.
-        let base = String::from_iter(pvc.chars().take(22));
-        let name = format!("{}-{id}-{index}", base.trim_end_matches(['-', '.']));
-        restores.push(Restore {
-            metadata: objects::metadata(&connection.namespace, &name),
-            spec,
-            status: None,
+        tell!(
+            "Checking that {} can be restored into PVC {pvc}.",
+            source.description
+        );
+        plans.push(VolumePlan {
+            volume,
+            // The dry run reports the time.
+            backup_time: Timestamp::default(),
+            safety_backup,
+            restore: Restore {
+                metadata: metadata(connection, &name, run),
+                spec,
+                status: None,
+            },
         });
     }
-    let checks = restore_check::dry_run(connection, &restores, deadline).await?;
-    // New safety backups join the run of those that are reused, so that one undo restores them all.
-    let reused = earlier.and_then(|plan| plan.safety_backups().next());
-    let run = reused.and_then(|manifest| manifest["metadata"]["labels"][names::RUN_LABEL].as_str());
-    let mut plans = Vec::new();
-    for ((volume, restore), check) in volumes.iter().zip(restores).zip(checks) {
-        let mut plan = checked_volume(volume, json!(Manifest::of(&restore)?), check)?;
-        plan.safety_backup = reusable_safety_backup(connection, args, earlier, &volume.pvc).await?;
-        if plan.safety_backup.is_none() && !args.no_safety_backup {
-            let name = format!("{}-safety", name_of(&plan.restore));
-            plan.safety_backup = Some(safety_backup(connection, volume, &name, run.unwrap_or(&id)).await?);
-        }
-        plans.push(plan);
+    let requests = plans.iter().map(|plan| plan.dry_run(connection)).collect();
+    let checks = restore_check::run(connection, requests, deadline).await?;
+    for (plan, check) in plans.iter_mut().zip(checks) {
+        plan.accept(check)?;
     }
     Ok(plans)
 }
 
-fn manifest(connection: &Connection, kind: &str, name: &str, spec: Value) -> Value {
-    let metadata = json!({ "name": name, "namespace": connection.namespace });
-    json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec })
-}
-
-/// The plan, without a safety backup, that restores the snapshot of the dry run `check`.
-fn checked_volume(volume: &Volume, mut restore: Value, check: Restore) -> Result<VolumePlan> {
-    let pvc = &volume.pvc;
-    if let Some(refusal) = restore_check::refusal(&check, pvc) {
-        bail!("{refusal}\nNothing was changed, and no workload was stopped.");
-    }
-    if !volume.is_block {
-        for sentence in restore_check::differences(&check, &volume.source) {
-            transcript::warn(&format!("PVC {pvc}: {sentence}"));
+impl VolumePlan {
+    /// The dry run that predicts whether the safety backup and the Restore work.
+    pub fn dry_run(&self, connection: &Connection) -> Restore {
+        let mut check = restore_check::dry_run_of(connection, &self.restore);
+        if self.safety_backup.is_some() {
+            check
+                .annotations_mut()
+                .insert(names::SAFETY_BACKUP.to_owned(), "true".to_owned());
         }
+        check
     }
-    let resolved = check.status.and_then(|status| status.resolved);
-    let resolved = resolved.context("the Restore selected no backup")?;
-    check_shrinkage(pvc, resolved.size_bytes == Some(0), resolved.larger_snapshot_time)?;
-    if restore["spec"]["source"]["snapshotRef"].is_null() {
-        // The policy could select another backup later.
-        let mut identity = json!(resolved.identity);
-        identity["snapshotID"] = json!(resolved.kopia_snapshot_id);
-        restore["spec"]["source"] = json!({ "identity": identity });
-        restore["spec"]["repository"] = json!(resolved.repository);
+
+    /// Makes the plan restore the snapshot that its dry run selected.
+    fn accept(&mut self, check: Restore) -> Result<()> {
+        let Volume {
+            pvc,
+            source,
+            is_block,
+            ..
+        } = &self.volume;
+        if let Some(refusal) = restore_check::refusal(&check, pvc) {
+            bail!("{refusal}\nNothing was changed, and no workload was stopped.");
+        }
+        restore_check::warn_if_incomplete(source);
+        if !is_block {
+            for sentence in restore_check::differences(&check, source) {
+                transcript::warn(&format!("PVC {pvc}: {sentence}"));
+            }
+        }
+        let resolved = check.status.and_then(|status| status.resolved);
+        let resolved = resolved.context("the Restore selected no backup")?;
+        if let Some(larger) = resolved.larger_snapshot_time {
+            policy_runs::check_shrinkage(pvc, resolved.size_bytes == Some(0), larger)?;
+        }
+        self.backup_time = resolved.start_time.context("the backup has no start time")?;
+        let spec = &mut self.restore.spec;
+        if spec.source.snapshot_ref.is_none() {
+            // The policy could select another backup later.
+            let identity = resolved.identity.context("the backup has no identity")?;
+            spec.source = RestoreSource {
+                identity: Some(FromIdentity {
+                    username: identity.username,
+                    hostname: identity.hostname,
+                    source_path: Some(identity.source_path),
+                    snapshot_id: resolved.kopia_snapshot_id,
+                    ..FromIdentity::default()
+                }),
+                ..RestoreSource::default()
+            };
+            spec.repository = resolved.repository;
+        }
+        Ok(())
     }
-    Ok(VolumePlan {
-        pvc: pvc.clone(),
-        backup_time: resolved.start_time.context("the backup has no start time")?,
-        safety_backup: None,
-        restore,
-    })
 }
 
-/// After a failed rollback, only its safety backup has the original files.
-async fn reusable_safety_backup(
-    connection: &Connection,
-    args: &Args,
-    earlier: Option<&RollbackPlan>,
-    pvc: &str,
-) -> Result<Option<Value>> {
-    let volume = earlier.and_then(|plan| plan.volumes.iter().find(|volume| volume.pvc == pvc));
-    let Some(manifest) = volume.and_then(|volume| volume.safety_backup.as_ref()) else {
-        return Ok(None);
-    };
-    let outcome = resume::outcome::<Snapshot>(connection, manifest).await?;
-    Ok(outcome
-        .unwrap_or(!args.no_safety_backup)
-        .then(|| manifest.clone()))
+/// The label lets a later rollback find the object if this command dies.
+fn metadata(connection: &Connection, name: &str, run: &str) -> ObjectMeta {
+    ObjectMeta {
+        labels: Some([(names::ROLLBACK.to_owned(), run.to_owned())].into()),
+        ..objects::metadata(&connection.namespace, name)
+    }
 }
 
-async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run: &str) -> Result<Value> {
+async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run: &str) -> Result<Snapshot> {
     let Volume { pvc, source, .. } = volume;
     let policy = source
         .policy
@@ -147,33 +168,61 @@ async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run
         .next()
         .context("the SnapshotPolicy has no repository")?;
     check_writable(connection, repository).await?;
-    let mut spec = json!({ "policyRef": { "name": policy.name_any() }, "description": "Safety backup before a rollback" });
-    // The workload is down meanwhile, and is started again after a failure.
-    spec["failurePolicy"] = json!({ "backoffLimit": 0 });
-    // Otherwise the operator adds a Snapshot for each other source and repository.
-    if policy.spec.has_several_sources() {
-        spec["pvc"] = json!({ "name": pvc });
-    }
-    if repositories.next().is_some() {
-        spec["repository"] = json!(repository);
-    }
-    let mut snapshot = manifest(connection, "Snapshot", name, spec);
-    snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" });
-    snapshot["metadata"]["labels"] = json!({ names::RUN_LABEL: run });
+    let spec = SnapshotSpec {
+        policy_ref: Some(PolicyRef {
+            name: policy.name_any(),
+            namespace: None,
+        }),
+        description: Some("Safety backup before a rollback".to_owned()),
+        // The workload is down meanwhile, and is started again after a failure.
+        failure_policy: Some(FailurePolicy {
+            backoff_limit: Some(0),
+            ..FailurePolicy::default()
+        }),
+        // Without these, the operator adds a Snapshot for each other source and repository.
+        pvc: policy
+            .spec
+            .has_several_sources()
+            .then(|| LocalRef { name: pvc.clone() }),
+        repository: repositories.next().is_some().then(|| repository.clone()),
+        ..SnapshotSpec::default()
+    };
+    let mut snapshot = Snapshot {
+        metadata: metadata(connection, name, run),
+        spec,
+        status: None,
+    };
+    snapshot
+        .annotations_mut()
+        .insert(names::SAFETY_BACKUP.to_owned(), "true".to_owned());
+    snapshot
+        .labels_mut()
+        .insert(names::RUN_LABEL.to_owned(), run.to_owned());
     Ok(snapshot)
 }
 
 /// Fails if the repository serves restores but takes no backups. Tenants may not read a ClusterRepository.
 async fn check_writable(connection: &Connection, reference: &RepositoryRef) -> Result<()> {
-    let api = Kind::named(reference.kind.as_str())?.api(connection, Some(&connection.namespace));
-    if let Ok(repository) = api.get(&reference.name).await {
-        let spec = &repository.data["spec"];
-        ensure!(
-            spec["suspend"] != true && spec["mode"] != "ReadOnly",
-            "repository {} is suspended or read-only, so it takes no safety backup. Nothing was changed: change its \
-             spec.suspend or spec.mode, or add --no-safety-backup",
-            reference.name
-        );
-    }
+    let name = &reference.name;
+    let settings = if reference.kind == RepositoryKind::Repository {
+        let found = objects::find::<Repository>(connection, name).await.ok().flatten();
+        found.map(|repository| (repository.spec.suspend, repository.spec.mode))
+    } else {
+        let found = Api::<ClusterRepository>::all(connection.client.clone())
+            .get(name)
+            .await
+            .ok();
+        found.map(|repository| {
+            (
+                repository.spec.repository.suspend,
+                repository.spec.repository.mode,
+            )
+        })
+    };
+    ensure!(
+        settings.is_none_or(|(suspend, mode)| !suspend && mode != Mode::ReadOnly),
+        "repository {name} is suspended or read-only, so it takes no safety backup. Nothing was changed: change its \
+         spec.suspend or spec.mode, or add --no-safety-backup"
+    );
     Ok(())
 }

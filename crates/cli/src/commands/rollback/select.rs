@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
 use holdfast_api::workload::is_block;
 use holdfast_api::{Snapshot, SnapshotPolicy};
-use holdfast_core::restore::much_larger;
+use holdfast_core::restore::choose;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
-use crate::client::policy_runs::{self, PolicyRun};
+use crate::client::policy_runs;
 use crate::client::runs::Run as _;
 use crate::client::source::{SelectedBackup, Selection};
 use crate::client::text::printable;
@@ -40,7 +40,11 @@ pub async fn volumes(connection: &Connection, selection: &Selection) -> Result<V
     };
     let sources = match policy.filter(|policy| policy.reported_pvcs().len() > 1) {
         Some(policy) => of_one_run(&policy, &list_snapshots(connection).await?, selection)?,
-        None => with_other_safety_backups(connection, selection.resolve(connection).await?).await?,
+        None => {
+            let mut source = selection.resolve(connection).await?;
+            policy_runs::prefer_snapshot(connection, selection, &mut source).await?;
+            with_other_safety_backups(connection, source).await?
+        }
     };
     let mut volumes = Vec::new();
     for source in sources {
@@ -79,17 +83,12 @@ fn of_one_run(
 ) -> Result<Vec<SelectedBackup>> {
     let name = policy.name_any();
     let pvcs = policy.reported_pvcs();
-    let first = policy.spec.repository_refs().next();
-    let repository = selection
-        .repository
-        .as_deref()
-        .or(first.map(|first| first.name.as_str()));
-    let own = all.iter().filter(|snapshot| {
-        snapshots::policy(snapshot) == Some(name.as_str()) && snapshots::repository(snapshot) == repository
-    });
-    let runs = policy_runs::group(own, selection.at);
-    let Some(index) = runs.iter().position(|run| run.covers(&pvcs)) else {
-        let by = String::from_iter(selection.at.map(|at| format!(" by {at:.0}")));
+    let backups = policy_runs::candidates(all.iter().filter(|snapshot| {
+        snapshots::policy(snapshot) == Some(name.as_str())
+            && policy_runs::is_in_repository(snapshot, policy, selection)
+    }));
+    let Some(run) = choose(&backups, &pvcs, selection.at, 0) else {
+        let by = selection.at.map(|at| format!(" by {at:.0}")).unwrap_or_default();
         bail!(
             "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. To roll back \
              one PVC on its own, add --pvc {}",
@@ -97,22 +96,16 @@ fn of_one_run(
             pvcs.join(" or --pvc ")
         );
     };
-    if index > 0 {
+    if let Some(later) = run.iter().filter_map(|chosen| Some(chosen.newer?.start)).max() {
         transcript::warn(&format!(
-            "the later run of {:.0} does not have all PVCs. To roll back one PVC to it, use --pvc.",
-            runs[0].started
+            "the later run of {later:.0} does not have all PVCs. To roll back one PVC to it, use --pvc."
         ));
     }
     let mut sources = Vec::new();
-    for (pvc, snapshot) in runs[index].snapshots.iter().filter(|(pvc, _)| pvcs.contains(pvc)) {
-        let size = |run: &PolicyRun<'_>| snapshots::size(run.snapshots.get(*pvc)?);
-        if let Some(bytes) = size(&runs[index]).filter(|_| selection.at.is_none()) {
-            let earlier = runs[index + 1..]
-                .iter()
-                .filter_map(|run| Some((size(run)?.unsigned_abs(), run.started)));
-            check_shrinkage(pvc, bytes == 0, much_larger(bytes.unsigned_abs(), earlier))?;
-        }
-        warn_about_member(pvc, snapshot, selection.at);
+    for chosen in &run {
+        let snapshot = chosen.backup.item;
+        policy_runs::check_chosen(chosen, selection)?;
+        warn_about_member(chosen.backup.volume, snapshot, selection.at);
         sources.push(SelectedBackup::of_snapshot(snapshot, Some(policy.clone())));
     }
     Ok(sources)
@@ -134,21 +127,6 @@ fn warn_about_member(pvc: &str, snapshot: &Snapshot, at: Option<Timestamp>) {
     }
 }
 
-/// The newest backup may already show the loss that the user wants to undo. `larger` is the start of an earlier backup
-/// that is more than ten times as large.
-pub fn check_shrinkage(pvc: &str, is_empty: bool, larger: Option<Timestamp>) -> Result<()> {
-    let Some(time) = larger else { return Ok(()) };
-    ensure!(
-        !is_empty,
-        "the newest backup of PVC {pvc} is empty, but the backup of {time:.0} has data. Nothing was changed: add \
-         --at {time:.0}, or use --at 0s for the empty backup"
-    );
-    transcript::warn(&format!(
-        "the backup of PVC {pvc} of {time:.0} is more than ten times as large. To restore it, use --at {time:.0}."
-    ));
-    Ok(())
-}
-
 /// The safety backups of one rollback form a run, and are restored together.
 async fn with_other_safety_backups(
     connection: &Connection,
@@ -167,7 +145,7 @@ async fn with_other_safety_backups(
         .iter()
         .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_restore_point(other))
         .map(|other| SelectedBackup::of_snapshot(other, source.policy.clone()));
-    let mut by_pvc = BTreeMap::from_iter(others.map(|other| (other.pvc.clone(), other)));
+    let mut by_pvc: BTreeMap<_, _> = others.map(|other| (other.pvc.clone(), other)).collect();
     by_pvc.insert(source.pvc.clone(), source);
     Ok(by_pvc.into_values().collect())
 }

@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use clap::Parser as _;
 use holdfast_api::names;
 use serde_json::{Value, json};
 
 use crate::client::connect::Connection;
-use crate::client::rollback_plan::Unfinished;
+use crate::client::rollback_state::Unfinished;
 use crate::terminal::transcript::{SharedTranscript, recording};
 use crate::{Cli, Command};
+
+/// The changes of a rollback that succeeds.
+const ALL_STEPS: &str = "check, scale 0, backup, restore, scale 2";
 
 #[derive(Default)]
 struct Cluster {
@@ -26,7 +30,11 @@ struct Cluster {
     restart: Option<&'static str>,
     /// The step whose creation the API server rejects.
     outage: Option<&'static str>,
+    /// The step whose object stays unfinished.
+    stall: Option<&'static str>,
     forbidden_verb: Option<&'static str>,
+    /// Increases with each write of a Lease.
+    version: u32,
 }
 
 fn merge(into: &mut Value, patch: &Value) {
@@ -55,6 +63,10 @@ fn pod_template() -> Value {
     })
 }
 
+fn conflict() -> Value {
+    json!({ "status": "Failure", "reason": "Conflict", "code": 409 })
+}
+
 impl Cluster {
     fn respond(&mut self, method: &str, url: &str, body: Value) -> Option<Value> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
@@ -65,20 +77,34 @@ impl Cluster {
         let key = path.split_once("/namespaces/").or(path.rsplit_once('/'))?.1;
         let key = key.strip_prefix("shop/").unwrap_or(key);
         match method {
+            "POST" | "PUT" if key.starts_with("leases") => Some(self.write_lease(body)),
             "GET" if key.contains('/') => self.objects.get(key).cloned(),
             "GET" => {
                 let stored = self
                     .objects
                     .iter()
                     .filter(|(name, _)| name.starts_with(&format!("{key}/")));
-                let mut items = Vec::from_iter(stored.map(|(_, object)| object.clone()));
+                let mut items: Vec<_> = stored.map(|(_, object)| object.clone()).collect();
+                let parameters = url::form_urlencoded::parse(query.as_bytes());
+                for (_, selector) in
+                    parameters.filter(|(name, value)| name == "labelSelector" && !value.is_empty())
+                {
+                    let label = selector.trim_start_matches('!');
+                    items.retain(|item| {
+                        item["metadata"]["labels"][label].is_null() == selector.starts_with('!')
+                    });
+                }
                 items.extend((key == "pods" && self.replicas() > 0).then(pod_template));
                 Some(json!({ "metadata": {}, "items": items }))
             }
             "DELETE" => self.objects.remove(key),
             _ if query.contains("dryRun") => Some(body),
             "PATCH" => {
-                self.log.push(format!("scale {}", body["spec"]["replicas"]));
+                self.log.extend(
+                    body["spec"]["replicas"]
+                        .as_i64()
+                        .map(|count| format!("scale {count}")),
+                );
                 merge(self.objects.get_mut(key)?, &body);
                 self.objects.get(key).cloned()
             }
@@ -86,7 +112,19 @@ impl Cluster {
         }
     }
 
-    /// Creates a Snapshot or Restore that has already finished.
+    fn write_lease(&mut self, mut lease: Value) -> Value {
+        let key = format!("leases/{}", lease["metadata"]["name"].as_str().unwrap());
+        let stored = self.objects.get(&key).unwrap_or(&Value::Null);
+        if stored["metadata"]["resourceVersion"] != lease["metadata"]["resourceVersion"] {
+            return conflict();
+        }
+        self.version += 1;
+        lease["metadata"]["resourceVersion"] = json!(self.version.to_string());
+        self.objects.insert(key, lease.clone());
+        lease
+    }
+
+    /// Creates a Snapshot or Restore that has already finished, unless its step stalls.
     fn run(&mut self, plural: &str, mut object: Value) -> Option<Value> {
         let (step, success) = match plural {
             "snapshots" => ("backup", "Succeeded"),
@@ -95,6 +133,10 @@ impl Cluster {
         };
         if self.outage == Some(step) {
             return None;
+        }
+        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        if self.objects.contains_key(&format!("{plural}/{name}")) {
+            return Some(conflict());
         }
         self.log.push(step.to_owned());
         let failure = self.failure.filter(|(failing, _)| *failing == step);
@@ -120,6 +162,15 @@ impl Cluster {
                 "omitted": "hard links",
             });
         }
+        if step == "backup" {
+            let pvc = object["spec"]["pvc"]["name"].as_str().unwrap_or("data");
+            object["status"]["resolved"] = json!({ "sources": [{ "pvc": pvc }] });
+            object["status"]["snapshot"] = json!({ "kopiaSnapshotID": "id" });
+        }
+        if self.stall == Some(step) {
+            object["status"]["phase"] = json!(if step == "backup" { "Running" } else { "Restoring" });
+            object["status"]["timing"] = json!({});
+        }
         if self.restart == Some(step) {
             self.objects.get_mut("deployments/wiki")?["spec"]["replicas"] = json!(2);
         }
@@ -143,16 +194,22 @@ impl Cluster {
         self.put("snapshotpolicies/wiki", json!({ "spec": { "sources": sources } }));
         self.put("persistentvolumeclaims/logs", json!({}));
         for (day, pvc) in [(1, "logs"), (2, "data"), (2, "logs"), (3, "data")] {
-            let name = format!("{pvc}-{day}");
-            let snapshot = crate::fixtures::snapshot(&name, |s| {
-                s["metadata"]["labels"][names::RUN_LABEL] = json!(day.to_string());
-                s["spec"]["policyRef"]["name"] = json!("wiki");
-                s["status"]["resolved"]["repository"]["name"] = json!("nas");
-                s["status"]["snapshot"]["identity"]["sourcePath"] = json!(format!("/pvc/{pvc}"));
-                s["status"]["timing"]["startTime"] = json!(format!("2026-01-0{day}T00:00:00Z"));
-            });
-            self.put(&format!("snapshots/{name}"), json!(snapshot));
+            self.add_backup(pvc, day);
         }
+    }
+
+    /// Adds the policy's Snapshot `PVC-DAY`.
+    fn add_backup(&mut self, pvc: &str, day: u8) {
+        let name = format!("{pvc}-{day}");
+        let snapshot = crate::fixtures::snapshot(&name, |s| {
+            s["metadata"]["labels"][names::RUN_LABEL] = json!(day.to_string());
+            s["spec"]["policyRef"]["name"] = json!("wiki");
+            s["status"]["origin"] = json!("scheduled");
+            s["status"]["resolved"]["repository"]["name"] = json!("nas");
+            s["status"]["snapshot"]["identity"]["sourcePath"] = json!(format!("/pvc/{pvc}"));
+            s["status"]["timing"]["startTime"] = json!(format!("2026-01-0{day}T00:00:00Z"));
+        });
+        self.put(&format!("snapshots/{name}"), json!(snapshot));
     }
 
     fn replicas(&self) -> i64 {
@@ -161,8 +218,34 @@ impl Cluster {
             .unwrap()
     }
 
+    fn names(&self, plural: &str) -> Vec<String> {
+        let names = self
+            .objects
+            .keys()
+            .filter_map(|key| key.strip_prefix(plural)?.strip_prefix('/'));
+        names.map(str::to_owned).collect()
+    }
+
+    fn scale(&mut self, replicas: i32) {
+        self.put("deployments/wiki", json!({ "spec": { "replicas": replicas } }));
+    }
+
+    /// Lets the stalled objects of a kind reach this phase.
+    fn finish(&mut self, plural: &str, phase: &str) {
+        for name in self.names(plural) {
+            self.put(
+                &format!("{plural}/{name}"),
+                json!({ "status": { "phase": phase } }),
+            );
+        }
+    }
+
     fn only(&self, plural: &str) -> &Value {
-        let found = Vec::from_iter(self.objects.iter().filter(|(key, _)| key.starts_with(plural)));
+        let found: Vec<_> = self
+            .objects
+            .iter()
+            .filter(|(key, _)| key.starts_with(plural))
+            .collect();
         assert_eq!(found.len(), 1, "{found:?}");
         found[0].1
     }
@@ -170,20 +253,19 @@ impl Cluster {
 
 fn serve(mut stream: &TcpStream, cluster: &Mutex<Cluster>) {
     let mut reader = BufReader::new(stream);
-    let head = Vec::from_iter(
-        (&mut reader)
-            .lines()
-            .map_while(Result::ok)
-            .take_while(|line| !line.is_empty()),
-    );
+    let head: Vec<_> = (&mut reader)
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty())
+        .collect();
     let length = head
         .iter()
         .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let body = serde_json::from_reader(reader.take(length.unwrap_or(0))).unwrap_or_default();
     let Some(request) = head.first() else { return };
-    let request = Vec::from_iter(request.split(' '));
+    let request: Vec<_> = request.split(' ').collect();
     let (code, body) = match cluster.lock().unwrap().respond(request[0], request[1], body) {
-        Some(body) => (200, body),
+        Some(body) => (body["code"].as_u64().unwrap_or(200), body),
         None => (
             404,
             json!({ "status": "Failure", "reason": "NotFound", "code": 404 }),
@@ -245,6 +327,24 @@ impl Test {
         (result.unwrap_or_else(|error| format!("error: {error:#}")), log)
     }
 
+    /// Waits until a command has created the object of a step.
+    async fn reached(&self, step: &str) {
+        while !self.cluster().log.iter().any(|done| done == step) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Runs a command until it waits for `step`, and then ends it as SIGKILL would.
+    async fn kill_during(&self, step: &'static str, line: &str) {
+        self.cluster().stall = Some(step);
+        tokio::select! {
+            (output, _) = Box::pin(self.run(line)) => panic!("{output}"),
+            () = self.reached(step) => {}
+        }
+        self.cluster().stall = None;
+        self.cluster().log.clear();
+    }
+
     /// Returns the warnings of a command that succeeds.
     async fn warnings(&self, line: &str) -> String {
         let transcript = SharedTranscript::default();
@@ -270,7 +370,7 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
     test.expect(
         "rollback wiki --at 2d",
         "rollback snapshot/data-rollback-",
-        "check, scale 0, backup, restore, scale 2",
+        ALL_STEPS,
     )
     .await;
     let cluster = test.cluster();
@@ -280,6 +380,7 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
     assert_eq!(restore["spec"]["options"]["enableFileDeletion"], true);
     assert_eq!(snapshot["metadata"]["annotations"][names::SAFETY_BACKUP], "true");
     assert_eq!(cluster.only("deployments/")["metadata"]["annotations"], json!({}));
+    assert!(cluster.names("leases").is_empty());
     for manifest in [restore, snapshot] {
         assert_eq!(holdfast_api::manifest::violations(manifest).unwrap(), []);
     }
@@ -335,11 +436,10 @@ async fn yes_does_not_confirm_a_rollback_to_a_dump() {
     let hook = json!([{ "workloadExec": { "podSelector": {}, "command": ["true"] } }]);
     let dump = json!({ "beforeSnapshot": hook });
     let pause = json!({ "beforeSnapshot": hook, "afterSnapshot": hook });
-    let all = "check, scale 0, backup, restore, scale 2";
     for (hooks, rule, text, changes) in [
         (&dump, "/pgdata", "only a database dump", ""),
-        (&dump, "/lost+found", "was rolled back", all),
-        (&pause, "/cache", "was rolled back", all),
+        (&dump, "/lost+found", "was rolled back", ALL_STEPS),
+        (&pause, "/cache", "was rolled back", ALL_STEPS),
     ] {
         let test = Test::new(|cluster| {
             let spec = &mut cluster.objects.get_mut("snapshotpolicies/wiki").unwrap()["spec"];
@@ -405,7 +505,7 @@ async fn nothing_is_stopped_if_a_check_fails() {
         .expect("rollback wiki", "may not delete restores", "")
         .await;
 
-    let read_only = json!({ "metadata": {}, "spec": { "mode": "ReadOnly" } });
+    let read_only = json!({ "metadata": {}, "spec": { "mode": "ReadOnly", "backend": {}, "encryption": { "passwordSecretRef": { "name": "s" } } } });
     let mut other = pod_template();
     other["metadata"] = json!({ "name": "debug" });
     let set = json!({ "metadata": { "name": "db" }, "spec": {
@@ -417,7 +517,7 @@ async fn nothing_is_stopped_if_a_check_fails() {
     for (key, object, text, changes) in [
         ("pods/debug", other, "kubectl delete pod/debug", ""),
         ("statefulsets/db", set, "would delete its PVCs", ""),
-        ("repositories/nas", read_only, "--no-safety-backup", "check"),
+        ("repositories/nas", read_only, "--no-safety-backup", ""),
         ("resourcequotas/q", quota, "--no-safety-backup", "check"),
     ] {
         let test = Test::new(|cluster| _ = cluster.objects.insert(key.to_owned(), object));
@@ -426,32 +526,214 @@ async fn nothing_is_stopped_if_a_check_fails() {
 }
 
 #[tokio::test]
-async fn interrupted_rollback_is_resumed_unless_the_arguments_differ() {
-    for (outage, before, again, changes) in [
-        (
-            "restore",
-            "check, scale 0, backup",
-            "--at 2d",
-            "scale 0, restore, scale 2",
-        ),
-        (
-            "restore",
-            "check, scale 0, backup",
-            "--at 1d",
-            "check, scale 0, restore, scale 2",
-        ),
-        (
-            "backup",
-            "check, scale 0",
-            "--at 2d --no-safety-backup",
-            "check, scale 0, restore, scale 2",
-        ),
+async fn rollback_after_an_interrupted_one_takes_its_own_safety_backup() {
+    for has_finished in [false, true] {
+        let test = Test::new(|_| {});
+        test.kill_during("backup", "rollback wiki --at 2d").await;
+        let earlier = test.cluster().names("snapshots").remove(0);
+        if has_finished {
+            test.cluster().finish("snapshots", "Succeeded");
+        }
+        let (output, changes) = test.run("rollback wiki --at 1d").await;
+        assert_eq!(changes, ALL_STEPS, "{output}");
+        assert!(
+            output.contains("To undo") && !output.contains(&earlier),
+            "{output}"
+        );
+        assert_eq!(test.cluster().names("snapshots").contains(&earlier), has_finished);
+    }
+}
+
+#[tokio::test]
+async fn repeated_rollback_restores_again_and_offers_both_undos() {
+    let test = Test::new(|_| {});
+    test.kill_during("restore", "rollback wiki").await;
+    let first = test.cluster().names("snapshots").remove(0);
+    test.kill_during("restore", "rollback wiki").await;
+    test.cluster().finish("restores", "Completed");
+    let (output, changes) = test.run("rollback wiki").await;
+    assert_eq!(changes, ALL_STEPS, "{output}");
+    let own = test.cluster().names("snapshots").remove(2);
+    for undo in [
+        format!("within a week: kubectl holdfast rollback snapshot/{own} "),
+        format!("first unfinished rollback: kubectl holdfast rollback snapshot/{first} "),
     ] {
-        let test = Test::new(|cluster| cluster.outage = Some(outage));
-        test.expect("rollback wiki --at 2d", "To resume", before).await;
-        test.cluster().outage = None;
-        test.expect(&format!("rollback wiki {again}"), "was rolled back", changes)
-            .await;
+        assert!(output.contains(&undo), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn restore_of_a_dead_rollback_is_cancelled_and_its_pod_ends_before_the_safety_backup() {
+    let test = Test::new(|_| {});
+    test.kill_during("restore", "rollback wiki").await;
+    let mut pod = pod_template();
+    pod["metadata"] = json!({ "labels": { names::OP_LABEL: names::OP_RESTORE } });
+    test.cluster().put("pods/mover", pod);
+    let end_pod = async {
+        test.reached("scale 0").await;
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        assert!(test.cluster().names("restores").is_empty());
+        assert_eq!(test.cluster().log, ["check", "scale 0"]);
+        test.cluster().objects.remove("pods/mover");
+    };
+    tokio::join!(
+        Box::pin(test.expect("rollback wiki", "was rolled back", ALL_STEPS)),
+        end_pod
+    );
+}
+
+#[tokio::test]
+async fn second_rollback_is_refused_while_the_first_runs() {
+    let test = Test::new(|cluster| cluster.stall = Some("restore"));
+    let second = async {
+        test.reached("restore").await;
+        let changes = "check, scale 0, backup, restore";
+        Box::pin(test.expect(
+            "rollback wiki",
+            "another rollback of deployment/wiki is running",
+            changes,
+        ))
+        .await;
+        test.cluster().finish("restores", "Completed");
+    };
+    tokio::join!(
+        Box::pin(test.expect("rollback wiki", "was rolled back", "scale 2")),
+        second
+    );
+}
+
+#[tokio::test]
+async fn of_two_rollbacks_that_start_together_one_is_refused() {
+    let test = Test::new(|_| {});
+    let (one, other) = tokio::join!(
+        Box::pin(test.run("rollback wiki")),
+        Box::pin(test.run("rollback wiki"))
+    );
+    let outputs = one.0 + &other.0;
+    assert!(
+        outputs.contains("was rolled back") && outputs.contains("another rollback"),
+        "{outputs}"
+    );
+    assert_eq!(test.cluster().names("restores").len(), 1);
+}
+
+#[tokio::test]
+async fn rollback_that_was_taken_over_changes_nothing_more() {
+    let test = Test::new(|cluster| cluster.stall = Some("backup"));
+    let take_over = async {
+        test.reached("backup").await;
+        let lease =
+            json!({ "metadata": { "resourceVersion": "other" }, "spec": { "holderIdentity": "other" } });
+        test.cluster()
+            .put("leases/holdfast-rollback-deployment-wiki", lease);
+        test.cluster().finish("snapshots", "Succeeded");
+    };
+    tokio::join!(
+        Box::pin(test.expect("rollback wiki", "has taken over", "check, scale 0, backup")),
+        take_over
+    );
+    assert_eq!(test.cluster().only("leases/")["spec"]["holderIdentity"], "other");
+}
+
+#[tokio::test]
+async fn second_recovery_waits_for_the_restores_of_the_first() {
+    let test = Test::new(|cluster| {
+        cluster.put(
+            "snapshots/lost-1",
+            json!(crate::fixtures::discovered("lost", 1, |_| {})),
+        );
+    });
+    let (one, other) = tokio::join!(
+        Box::pin(test.run("restore --all")),
+        Box::pin(test.run("restore --all"))
+    );
+    assert_eq!((one.0.as_str(), other.0.as_str()), ("", ""));
+    assert_eq!(test.cluster().names("restores").len(), 1);
+    // The PVC is still missing, so a later command restores it again.
+    test.expect("restore --all", "", "restore").await;
+}
+
+#[tokio::test]
+async fn commands_wait_through_the_retries_of_a_restore_and_say_why() {
+    for line in ["rollback wiki", "restore wiki --to copy", "restore --all"] {
+        let test = Test::new(|cluster| {
+            cluster.put(
+                "snapshots/lost-1",
+                json!(crate::fixtures::discovered("lost", 1, |_| {})),
+            );
+            cluster.stall = Some("restore");
+            // Once an attempt has written, not even this reason ends the wait.
+            cluster.failure = Some(("restore", "RestoreNeedsRoot"));
+        });
+        let transcript = SharedTranscript::default();
+        let retry = async {
+            while !transcript
+                .borrow()
+                .lines
+                .iter()
+                .any(|line| line.ends_with("RestoreNeedsRoot"))
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            test.cluster().finish("restores", "Completed");
+        };
+        let ((output, _), ()) = tokio::join!(recording(transcript.clone(), Box::pin(test.run(line))), retry);
+        assert!(!output.starts_with("error"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn whole_volume_is_restored_from_its_snapshot_if_this_cluster_took_it() {
+    for (line, origin, field) in [
+        ("rollback wiki", "scheduled", "snapshotRef"),
+        ("restore wiki --to copy", "manual", "snapshotRef"),
+        ("restore wiki --to copy", "adopted", "fromPolicy"),
+        ("restore wiki --to copy --at 2025-01-01", "manual", "fromPolicy"),
+        ("restore wiki --path a", "manual", "fromPolicy"),
+    ] {
+        let test = Test::new(|cluster| {
+            cluster.add_backup("data", 1);
+            cluster.put("snapshots/data-1", json!({ "status": { "origin": origin } }));
+        });
+        let (output, _) = test.run(line).await;
+        assert!(
+            test.cluster().only("restores/")["spec"]["source"][field].is_object(),
+            "{line}: {output}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn empty_newest_backup_is_restored_only_on_request() {
+    for line in ["rollback wiki", "restore wiki --to copy"] {
+        let test = Test::new(|cluster| {
+            cluster.add_backup("data", 1);
+            cluster.add_backup("data", 2);
+            cluster.put(
+                "snapshots/data-2",
+                json!({ "status": { "stats": { "sizeBytes": 0 } } }),
+            );
+        });
+        test.expect(line, "add --at 2026-01-01T00:00:00Z", "").await;
+        test.warnings(&format!("{line} --at 0s")).await;
+    }
+}
+
+#[tokio::test]
+async fn incomplete_backup_is_restored_with_a_warning() {
+    let test = Test::new(|cluster| {
+        cluster.add_backup("data", 1);
+        cluster.put(
+            "snapshots/data-1",
+            json!({ "status": { "stats": { "incomplete": true } } }),
+        );
+    });
+    for line in ["rollback snapshot/data-1", "restore snapshot/data-1 --to copy"] {
+        assert!(
+            test.warnings(line)
+                .await
+                .contains("Snapshot data-1 is incomplete")
+        );
     }
 }
 
@@ -466,12 +748,7 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
     .await;
 
     let test = Test::new(|cluster| cluster.failure = Some(("restore", "TargetNotUsable")));
-    test.expect(
-        "rollback wiki",
-        "was started again",
-        "check, scale 0, backup, restore, scale 2",
-    )
-    .await;
+    test.expect("rollback wiki", "was started again", ALL_STEPS).await;
 
     let test = Test::new(|cluster| cluster.failure = Some(("restore", "damaged")));
     test.expect(
@@ -481,19 +758,18 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
     )
     .await;
     test.cluster().failure = Some(("restore", "TargetNotUsable"));
-    test.expect("rollback wiki", "stays stopped", "check, scale 0, restore")
-        .await;
-    test.cluster().failure = None;
     test.expect(
-        "rollback wiki --at 2d",
-        "To undo",
-        "check, scale 0, restore, scale 2",
+        "rollback wiki",
+        "stays stopped",
+        "check, scale 0, backup, restore",
     )
     .await;
+    test.cluster().failure = None;
+    test.expect("rollback wiki --at 2d", "To undo", ALL_STEPS).await;
 }
 
 #[tokio::test]
-async fn undo_of_a_failed_rollback_offers_no_further_undo() {
+async fn undo_of_a_failed_rollback_does_not_offer_itself() {
     let test = Test::new(|cluster| cluster.failure = Some(("restore", "damaged")));
     let (output, _) = test.run("rollback wiki").await;
     let safety = output
@@ -501,21 +777,18 @@ async fn undo_of_a_failed_rollback_offers_no_further_undo() {
         .find(|word| word.starts_with("snapshot/"))
         .expect(&output);
     test.cluster().failure = None;
-    let key = safety.replace("snapshot/", "snapshots/");
-    test.cluster().objects.get_mut(&key).unwrap()["status"]["resolved"] =
-        json!({ "sources": [{ "pvc": "data", "sourcePath": "/pvc/data" }] });
     let (output, log) = test.run(&format!("rollback {safety}")).await;
-    assert_eq!(log, "check, scale 0, restore, scale 2", "{output}");
+    assert_eq!(log, ALL_STEPS, "{output}");
     assert!(
         output.contains("was rolled back")
             && output.contains("kubectl rollout status")
-            && !output.contains("To undo"),
+            && !output.contains(safety),
         "{output}"
     );
 }
 
 #[tokio::test]
-async fn doctor_names_the_command_that_resumes_an_interrupted_rollback() {
+async fn doctor_names_the_command_that_finishes_an_interrupted_rollback() {
     let test = Test::new(|cluster| cluster.outage = Some("restore"));
     test.run("rollback wiki --at 2d").await;
     let findings = || {
@@ -524,7 +797,7 @@ async fn doctor_names_the_command_that_resumes_an_interrupted_rollback() {
         let replicas = test.cluster().replicas().try_into().ok();
         let stopped = Unfinished::of("deployment", &serde_json::from_value(metadata).unwrap(), replicas);
         let inventory = crate::client::inventory::Inventory {
-            rollbacks: Vec::from_iter(stopped),
+            rollbacks: stopped.into_iter().collect(),
             ..Default::default()
         };
         crate::client::diagnosis::checks::all(&inventory, "ops", jiff::Timestamp::now())
@@ -536,8 +809,7 @@ async fn doctor_names_the_command_that_resumes_an_interrupted_rollback() {
     );
     test.cluster().outage = None;
     let line = found.commands[0].trim_start_matches("kubectl holdfast ");
-    test.expect(line, "was rolled back", "scale 0, restore, scale 2")
-        .await;
+    test.expect(line, "was rolled back", ALL_STEPS).await;
     assert!(findings().is_empty());
 }
 
@@ -551,8 +823,7 @@ async fn workload_that_is_started_meanwhile_fails_the_rollback() {
     )
     .await;
     test.cluster().restart = None;
-    test.expect("rollback wiki", "was rolled back", "scale 0, restore, scale 2")
-        .await;
+    test.expect("rollback wiki", "was rolled back", ALL_STEPS).await;
 
     let test = Test::new(|cluster| cluster.restart = Some("backup"));
     test.expect(
@@ -568,8 +839,7 @@ async fn whole_backup_is_merged_only_on_request_and_never_under_a_pod() {
     let test = Test::new(|_| {});
     let rollback = "\n    kubectl holdfast rollback wiki -n shop";
     test.expect("restore wiki --overwrite", rollback, "").await;
-    test.cluster()
-        .put("deployments/wiki", json!({ "spec": { "replicas": 0 } }));
+    test.cluster().scale(0);
     for (line, overwrites) in [
         ("wiki", false),
         ("wiki --overwrite", true),
@@ -623,11 +893,7 @@ async fn restore_that_waits_for_root_is_refused_and_deleted() {
     for (line, step, changes) in [
         ("restore wiki --path a", "restore", "restore"),
         ("rollback wiki", "check", "check"),
-        (
-            "rollback wiki",
-            "restore",
-            "check, scale 0, backup, restore, scale 2",
-        ),
+        ("rollback wiki", "restore", ALL_STEPS),
     ] {
         let test = Test::new(|cluster| cluster.failure = Some((step, "RestoreNeedsRoot")));
         test.expect(line, "Nothing was changed", changes).await;
@@ -657,7 +923,7 @@ async fn all_pvcs_return_to_one_run_or_the_rollback_is_refused() {
     let restored = objects
         .values()
         .filter_map(|object| object["spec"]["source"]["snapshotRef"]["name"].as_str());
-    assert_eq!(Vec::from_iter(restored), ["data-2", "logs-2"]);
+    assert_eq!(restored.collect::<Vec<_>>(), ["data-2", "logs-2"]);
     assert!(
         test.warnings("rollback wiki --pvc data")
             .await
@@ -690,12 +956,7 @@ async fn restore_that_would_start_when_the_workload_stops_is_a_conflict() {
         .await;
     test.cluster()
         .put("restores/old", json!({ "status": { "phase": "Failed" } }));
-    test.expect(
-        "rollback wiki",
-        "was rolled back",
-        "check, scale 0, backup, restore, scale 2",
-    )
-    .await;
+    test.expect("rollback wiki", "was rolled back", ALL_STEPS).await;
 }
 
 #[tokio::test]
@@ -708,7 +969,7 @@ async fn exclusive_volumes_are_checked_again_and_a_failed_rollback_is_not_narrow
         );
         cluster.failure = Some(("restore", "damaged"));
     });
-    let changes = "check, check, scale 0, check, check, backup, backup, restore, restore";
+    let changes = "check, check, scale 0, check, backup, backup, restore, restore";
     test.expect("rollback wiki", "stays stopped", changes).await;
     test.expect("rollback wiki --pvc data", "Finish that rollback first", "")
         .await;
@@ -747,12 +1008,7 @@ async fn controllers_that_would_start_pods_are_refused_until_the_printed_patch_i
         let command = output.lines().find(|line| line.starts_with("    kubectl patch"));
         let patch = command.expect(&output).split('\'').nth(1).unwrap();
         test.cluster().put(key, serde_json::from_str(patch).unwrap());
-        test.expect(
-            "rollback wiki",
-            "was rolled back",
-            "check, scale 0, backup, restore, scale 2",
-        )
-        .await;
+        test.expect("rollback wiki", "was rolled back", ALL_STEPS).await;
     }
 }
 

@@ -402,8 +402,13 @@ fn success_message(taken: &TakenSnapshot) -> String {
         .as_ref()
         .map_or_else(String::new, |omitted| format!(" Not stored: {omitted}."));
     let without = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
+    let incomplete = if taken.incomplete {
+        " It is incomplete, because a restore into the volume was unfinished."
+    } else {
+        ""
+    };
     format!(
-        "The snapshot contains {}{added}.{without}{omitted}",
+        "The snapshot contains {}{added}.{incomplete}{without}{omitted}",
         units::bytes(taken.size_bytes)
     )
 }
@@ -429,6 +434,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
         files_modified: signed(taken.files_modified),
         files_unchanged: signed(taken.files_unchanged),
         files_failed: signed(taken.files_failed),
+        incomplete: taken.incomplete,
         restore_needs_root: taken.restore_needs_root,
     }
 }

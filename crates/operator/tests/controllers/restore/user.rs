@@ -237,6 +237,31 @@ async fn dry_run_cannot_change_a_pvc_in_use() {
 }
 
 #[tokio::test]
+async fn finished_dry_run_is_deleted_if_its_name_was_generated() {
+    for generate_name in [Some("check-"), None] {
+        let fixture = with_application();
+        fixture.restore_of(json!({ "dryRun": true }));
+        fixture.server.edit(&restore_path(), |r| {
+            r["metadata"]["generateName"] = json!(generate_name)
+        });
+        fixture.writing_job().await;
+        finish(&fixture, json!("checked")).await;
+        assert_eq!(ready(&fixture).0, "RestoreSucceeded");
+        let earlier = fixture.ctx.clock.now() - jiff::SignedDuration::from_mins(2);
+        fixture.server.edit(&restore_path(), |r| {
+            for condition in r["status"]["conditions"].as_array_mut().unwrap() {
+                condition["lastTransitionTime"] = json!(format!("{earlier:.0}"));
+            }
+        });
+        fixture.reconcile_restore().await;
+        assert_eq!(
+            fixture.server.get(&restore_path()).is_none(),
+            generate_name.is_some()
+        );
+    }
+}
+
+#[tokio::test]
 async fn dry_run_of_a_new_pvc_reports_the_user_and_omissions_and_creates_nothing() {
     for has_snapshot in [true, false] {
         let fixture = Fixture::new(10);

@@ -1,6 +1,7 @@
 //! `kubectl holdfast restore --all`: brings back every PVC of the namespace that has backups but does not exist.
 //!
 //! The command keeps no state. It only creates PVCs, and a Restore that fails leaves none, so it can be repeated.
+//! Two commands that run at once give a PVC's Restore the same name, so the second waits for that of the first.
 
 mod next_steps;
 pub mod plan;
@@ -9,6 +10,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::{Repository, Restore, Snapshot, names};
+use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
 
 use self::plan::{Action, RecoveryPlan, RecoveryStep};
@@ -20,6 +22,7 @@ use crate::client::recovery::{self, Choice};
 use crate::client::restore_user::allows_root;
 use crate::client::runs::{self, Run as _};
 use crate::client::source::SelectedBackup;
+use crate::terminal::transcript::tell;
 use crate::terminal::{output, prompt, restore_check, scan, submit, transcript};
 
 /// Shows the plan, asks, creates the Restores and waits for them.
@@ -31,9 +34,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
     let namespace = connection.namespace.as_str();
     let snapshots = read_backups(connection, args).await?;
+    // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
+    let earlier = objects::list(connection, Some(namespace), None).await?;
     let pvcs = objects::list(connection, Some(namespace), None).await?;
-    let restores = objects::list(connection, Some(namespace), None).await?;
-    let mut plan = RecoveryPlan::new(&snapshots, args.backup.at, &pvcs, &restores);
+    let mut plan = RecoveryPlan::new(&snapshots, args.backup.at, &pvcs, &earlier);
     let allows_root = allows_root(connection).await;
     flags.say(&plan.describe(namespace, allows_root, args.storage_class.as_deref()))?;
     if flags.dry_run.is_some() {
@@ -48,7 +52,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     confirm(&mut plan.steps, args.yes)?;
     let mut problems = plan.left_out(namespace);
-    let restores = restore(connection, args, &plan.steps, &mut problems).await?;
+    let restores = restore(connection, args, &plan.steps, &earlier, &mut problems).await?;
     if !restores.is_empty() || flags.output.is_structured() {
         output::print(&flags.report(&restores)?)?;
     }
@@ -68,7 +72,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     let policies = objects::list(connection, Some(namespace), None).await?;
     let kept = plan.steps.iter().filter(|step| step.action != Action::Declined);
-    let kept = Vec::from_iter(kept.map(|step| &step.choice));
+    let kept: Vec<_> = kept.map(|step| &step.choice).collect();
     for paragraph in next_steps::describe(&kept, &policies, namespace) {
         flags.say(&format!("\n{paragraph}"))?;
     }
@@ -97,9 +101,10 @@ async fn read_backups(connection: &Connection, args: &Args) -> Result<Vec<Snapsh
 async fn check(connection: &Connection, args: &Args, plan: &RecoveryPlan<'_>) -> Result<()> {
     let mut manifests = Vec::new();
     for step in plan.candidates() {
-        manifests.push(manifest(connection, args, &step.choice).await?);
+        let restore = manifest(connection, args, &step.choice).await?;
+        manifests.push(restore_check::dry_run_of(connection, &restore));
     }
-    let checks = restore_check::dry_run(connection, &manifests, args.flags.deadline()).await?;
+    let checks = restore_check::run(connection, manifests, args.flags.deadline()).await?;
     for (step, check) in plan.candidates().zip(&checks) {
         match restore_check::refusal(check, step.choice.pvc) {
             Some(refusal) => transcript::warn(&refusal),
@@ -132,7 +137,7 @@ fn confirm(steps: &mut [RecoveryStep<'_>], yes: bool) -> Result<()> {
         }
     }
     let new = steps.iter().filter(|step| step.action == Action::Restore);
-    let new = Vec::from_iter(new.map(|step| step.choice.pvc));
+    let new: Vec<_> = new.map(|step| step.choice.pvc).collect();
     prompt::confirm(&format!("Create PVC {}?", new.join(", ")), yes || new.is_empty())
 }
 
@@ -152,18 +157,17 @@ async fn restore(
     connection: &Connection,
     args: &Args,
     steps: &[RecoveryStep<'_>],
+    earlier: &[Restore],
     problems: &mut Vec<String>,
 ) -> Result<Vec<Restore>> {
     let mut started = Vec::new();
     for step in steps {
         let restore = match step.action {
             Action::Restore => {
-                runs::create(
-                    connection,
-                    &manifest(connection, args, &step.choice).await?,
-                    false,
-                )
-                .await?
+                let mut restore = manifest(connection, args, &step.choice).await?;
+                restore.metadata =
+                    objects::metadata(&connection.namespace, &restore_name(step.choice.pvc, earlier));
+                create_or_join(connection, &restore).await?
             }
             Action::Wait(running) => running.clone(),
             Action::Ask | Action::Declined | Action::Exists | Action::Terminating => continue,
@@ -184,6 +188,39 @@ async fn restore(
         restores.push(restore);
     }
     Ok(restores)
+}
+
+/// The first of a fixed sequence of names for the PVC's Restore that none of the `earlier` Restores has.
+fn restore_name(pvc: &str, earlier: &[Restore]) -> String {
+    let base: String = pvc.chars().take(40).collect();
+    let mut number = 0;
+    loop {
+        let hash = digest(format!("{pvc} {number}").as_bytes());
+        let name = format!("{}-{}", base.trim_end_matches(['-', '.']), &hash[..8]);
+        if earlier.iter().all(|restore| restore.name_any() != name) {
+            return name;
+        }
+        number += 1;
+    }
+}
+
+/// Creates the Restore, or returns the one that another command has created for the same PVC since the plan was made.
+async fn create_or_join(connection: &Connection, restore: &Restore) -> Result<Restore> {
+    let error = match runs::create(connection, restore, false).await {
+        Ok(created) => return Ok(created),
+        Err(error) => error,
+    };
+    let pvc = |restore: &Restore| restore.spec.target.pvc.as_ref().map(|pvc| pvc.name.clone());
+    match objects::find::<Restore>(connection, &restore.name_any()).await {
+        Ok(Some(other)) if pvc(&other) == pvc(restore) => {
+            tell!(
+                "Waiting for {}, which another command has started.",
+                runs::title(&other)
+            );
+            Ok(other)
+        }
+        Ok(_) | Err(_) => Err(error),
+    }
 }
 
 /// Waits until the Restore ends. Deletes one that needs another user, so that a repeated command can name one.

@@ -10,7 +10,10 @@ use crate::client::{MANAGER, snapshots};
 
 /// Paragraphs with the commands for the PVCs that none of the existing `policies` backs up.
 pub fn describe(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namespace: &str) -> Vec<String> {
-    let protected = BTreeSet::from_iter(policies.iter().flat_map(|policy| policy.reported_pvcs()));
+    let protected: BTreeSet<_> = policies
+        .iter()
+        .flat_map(|policy| policy.reported_pvcs())
+        .collect();
     let mut lost = BTreeMap::<&str, Vec<&str>>::new();
     for choice in choices {
         if !protected.contains(choice.pvc) && snapshots::policy(choice.snapshot).is_none() {
@@ -34,15 +37,18 @@ pub fn describe(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namespace:
              policies, or create new ones. These have the default schedule, no hooks and no restore test (--test), \
              and their retention (--keep) \
              can prune the earlier backups:{}",
-            String::from_iter(commands)
+            commands.collect::<String>()
         ));
     }
-    let takeovers = BTreeSet::from_iter(choices.iter().filter_map(|choice| takeover(choice, namespace)));
+    let takeovers: BTreeSet<_> = choices
+        .iter()
+        .filter_map(|choice| takeover(choice, namespace))
+        .collect();
     if !takeovers.is_empty() {
         paragraphs.push(format!(
             "Another cluster took these backups. If it is permanently gone, let this cluster prune them and maintain \
              the repository:{}",
-            String::from_iter(takeovers)
+            takeovers.into_iter().collect::<String>()
         ));
     }
     paragraphs

@@ -60,26 +60,29 @@ impl<'a> RecoveryPlan<'a> {
         restores: &'a [Restore],
     ) -> Self {
         let existing = |name: &str| pvcs.iter().find(|pvc| pvc.metadata.name.as_deref() == Some(name));
-        let steps = Vec::from_iter(recovery::choose(all, at).into_iter().map(|choice| {
-            let running = restores.iter().find(|restore| {
-                restore.spec.target.pvc.iter().any(|new| new.name == choice.pvc)
-                    && !restore.spec.dry_run
-                    && restore.outcome().is_none()
-                    && restore.metadata.deletion_timestamp.is_none()
-            });
-            let action = match (running, existing(choice.pvc)) {
-                (Some(restore), _) => Action::Wait(restore),
-                (None, Some(pvc)) if pvc.metadata.deletion_timestamp.is_some() => Action::Terminating,
-                (None, Some(_)) => Action::Exists,
-                (None, None) if choice.doubts.is_empty() => Action::Restore,
-                (None, None) => Action::Ask,
-            };
-            RecoveryStep { choice, action }
-        }));
+        let steps: Vec<_> = recovery::choose(all, at)
+            .into_iter()
+            .map(|choice| {
+                let running = restores.iter().find(|restore| {
+                    restore.spec.target.pvc.iter().any(|new| new.name == choice.pvc)
+                        && !restore.spec.dry_run
+                        && restore.outcome().is_none()
+                        && restore.metadata.deletion_timestamp.is_none()
+                });
+                let action = match (running, existing(choice.pvc)) {
+                    (Some(restore), _) => Action::Wait(restore),
+                    (None, Some(pvc)) if pvc.metadata.deletion_timestamp.is_some() => Action::Terminating,
+                    (None, Some(_)) => Action::Exists,
+                    (None, None) if choice.doubts.is_empty() => Action::Restore,
+                    (None, None) => Action::Ask,
+                };
+                RecoveryStep { choice, action }
+            })
+            .collect();
         let sources = all
             .iter()
             .filter_map(|s| snapshots::path(s).map(|path| snapshots::pvc(s).unwrap_or(path)));
-        let mut without_choice = BTreeSet::from_iter(sources);
+        let mut without_choice: BTreeSet<_> = sources.collect();
         without_choice
             .retain(|name| existing(name).is_none() && steps.iter().all(|step| step.choice.pvc != *name));
         Self {
@@ -123,7 +126,7 @@ impl<'a> RecoveryPlan<'a> {
             ));
         }
         if !self.without_choice.is_empty() {
-            let names = printable(&Vec::from_iter(self.without_choice.iter().copied()).join(", "));
+            let names = printable(&self.without_choice.iter().copied().collect::<Vec<_>>().join(", "));
             text.push_str(&format!(
                 "Not restored: {names}. Each backup is later than --at, is a safety or inconsistent backup, \
                  or names no PVC. To use one, run `kubectl holdfast restore snapshot/NAME --to PVC -n {namespace}`.\n"
@@ -171,19 +174,29 @@ impl RecoveryStep<'_> {
             Action::Exists => ("none (exists)".to_owned(), None),
             Action::Terminating => ("none (terminating)".to_owned(), None),
         };
-        let recorded = backup
-            .and_then(snapshots::discovered)
-            .cloned()
-            .unwrap_or_default();
+        let (capacity, recorded_class) = backup.map(recorded_volume).unwrap_or_default();
         [
             self.choice.pvc.to_owned(),
             action,
             cell(backup.map(|backup| backup.name_any())),
             cell(backup.map(|_| format!("{:.0}", self.choice.started))),
             cell(backup.and_then(snapshots::size).map(bytes)),
-            cell(recorded.capacity),
-            cell(backup.and(class).or(recorded.storage_class_name.as_deref())),
+            cell(capacity),
+            cell(backup.and(class).or(recorded_class)),
         ]
+    }
+}
+
+/// The capacity and the StorageClass of the PVC that was backed up, as the backup or a scan recorded them.
+fn recorded_volume(snapshot: &Snapshot) -> (Option<&str>, Option<&str>) {
+    let source = snapshot.status.as_ref().and_then(|status| status.source.as_ref());
+    match (
+        source.and_then(|source| source.volume.as_ref()),
+        snapshots::discovered(snapshot),
+    ) {
+        (Some(volume), _) => (volume.capacity.as_deref(), volume.storage_class_name.as_deref()),
+        (None, Some(listed)) => (listed.capacity.as_deref(), listed.storage_class_name.as_deref()),
+        (None, None) => (None, None),
     }
 }
 
@@ -192,6 +205,19 @@ mod tests {
     use super::*;
     use crate::fixtures::discovered;
     use serde_json::{from_value, json};
+
+    #[test]
+    fn plan_shows_the_volume_that_the_backup_or_a_scan_recorded() {
+        let volume = json!({ "capacity": "5Gi", "storageClassName": "fast" });
+        let all = [
+            discovered("listed", 1, |s| s["status"]["discovered"] = volume.clone()),
+            discovered("taken", 1, |s| s["status"]["source"]["volume"] = volume.clone()),
+        ];
+        let plan = RecoveryPlan::new(&all, None, &[], &[]);
+        for index in [0, 1] {
+            assert_eq!(plan.steps[index].row(None)[5..], ["5Gi", "fast"]);
+        }
+    }
 
     #[test]
     fn only_missing_pvcs_without_doubt_are_restored_unasked() {
@@ -205,7 +231,7 @@ mod tests {
         let restores = [Restore::new("r", from_value(spec).unwrap())];
         let plan = RecoveryPlan::new(&all, "2025-12-05T00:00:00Z".parse().ok(), &pvcs, &restores);
         assert_eq!(
-            Vec::from_iter(plan.steps.iter().map(|step| step.action)),
+            plan.steps.iter().map(|step| step.action).collect::<Vec<_>>(),
             [
                 Action::Wait(&restores[0]),
                 Action::Ask,

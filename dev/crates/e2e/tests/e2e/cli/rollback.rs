@@ -8,6 +8,7 @@ use holdfast_api::names;
 use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, shell, suffix};
 use holdfast_e2e::{Lab, eventually, objects, restores};
 use serde_json::{Value, json};
+use tokio::process::Child;
 
 use super::{User, plugin};
 
@@ -99,7 +100,48 @@ impl App {
             .map(drop)
     }
 
-    /// Increases whenever the Deployment is scaled.
+    /// The objects that `kubectl get` finds with these arguments, as `kind/name`.
+    async fn find(&self, arguments: &str) -> Result<Vec<String>> {
+        let found = self.kubectl(&format!("get {arguments} -o name")).await?;
+        Ok(found.lines().map(str::to_owned).collect())
+    }
+
+    /// Starts the plugin, and returns once `kubectl get` finds an object. Dropping the result kills the plugin.
+    async fn run_until(&self, line: &str, object: &str) -> Result<Child> {
+        let words: Vec<_> = line.split(' ').collect();
+        let mut command = self.tenant.command(&words);
+        let child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        eventually(object, || async {
+            ensure!(!self.find(object).await?.is_empty(), "there is none");
+            Ok(())
+        })
+        .await?;
+        Ok(child)
+    }
+
+    /// Starts the application by hand, runs a script in it, and stops it again.
+    async fn run_by_hand(&self, script: &str) -> Result<()> {
+        self.kubectl("scale deployment/app --replicas=1").await?;
+        self.exec(script).await?;
+        self.kubectl("scale deployment/app --replicas=0").await.map(drop)
+    }
+
+    /// Runs the command in the line of a rollback's output that starts with `advice`.
+    async fn undo(&self, output: &str, advice: &str) -> Result<()> {
+        let line = output.lines().find(|line| line.starts_with(advice));
+        let (_, command) = line
+            .and_then(|line| line.rsplit_once(": "))
+            .context(output.to_owned())?;
+        self.shell(&format!("{command} --no-safety-backup --yes --timeout 10m"))
+            .await
+            .map(drop)
+    }
+
+    /// Increases whenever the Deployment is scaled or annotated.
     async fn generation(&self) -> Result<u32> {
         Ok(self
             .kubectl("get deployment/app -o jsonpath={.metadata.generation}")
@@ -247,10 +289,9 @@ async fn volumes_of_a_policy_return_to_one_run_with_one_stop_and_one_undo() -> R
     let before = app.generation().await?;
     let output = app.tenant.expect(ROLL_BACK, 0, "To undo").await?;
     assert_eq!(app.exec("cat a/n b/n").await?, "1\n1\n");
-    assert_eq!(app.generation().await?, before + 2);
-    let (_, undo) = output.trim().rsplit_once(": ").context("no undo")?;
-    app.shell(&format!("{undo} --no-safety-backup --yes --timeout 10m"))
-        .await?;
+    // The stop, the record of the first write, and the start.
+    assert_eq!(app.generation().await?, before + 3);
+    app.undo(&output, "To undo").await?;
     assert_eq!(app.exec("cat a/n b/n").await?, "2\n2\n");
     app.scenario.end().await
 }
@@ -278,7 +319,7 @@ async fn restore_of_a_sub_path_file_names_the_pod_to_restart() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs cluster"]
-async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_resume_after_ctrl_c() -> Result<()> {
+async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_c() -> Result<()> {
     let app = App::new("interrupted", &["wiki"]).await?;
     app.exec("echo old > wiki/page").await?;
     app.back_up().await?;
@@ -312,5 +353,138 @@ async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_resume_after_ctrl_
     app.shell(&format!("{} --yes --timeout 10m", remedy(&message)?))
         .await?;
     assert_eq!(app.exec("cat wiki/*").await?, "old\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn file_written_after_an_interrupted_rollback_is_in_the_next_safety_backup() -> Result<()> {
+    let app = App::new("own-safety", &["wiki"]).await?;
+    app.exec("echo 1 > wiki/page").await?;
+    app.back_up().await?;
+    let oldest = app.find("kopiasnap").await?.remove(0);
+    let (_, oldest) = oldest.split_once('/').context("no name")?;
+    app.exec("echo 2 > wiki/page").await?;
+    app.back_up().await?;
+    let safety_backups = format!("kopiasnap -l {}", names::ROLLBACK);
+    drop(app.run_until(ROLL_BACK, &safety_backups).await?);
+    app.kubectl(&format!(
+        "wait {safety_backups} --for=condition=Ready --timeout=5m"
+    ))
+    .await?;
+    app.run_by_hand("echo precious > wiki/new").await?;
+
+    let line = format!("rollback snapshot/{oldest} --yes --timeout 10m");
+    let output = app.tenant.expect(&line, 0, "To undo").await?;
+    assert_eq!(app.exec("cat wiki/*").await?, "1\n");
+    app.undo(&output, "To undo").await?;
+    assert_eq!(app.exec("cat wiki/*").await?, "precious\n2\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn repeated_rollback_restores_again_although_the_killed_ones_restore_has_finished() -> Result<()> {
+    let app = App::new("repeated", &["wiki"]).await?;
+    app.exec("echo old > wiki/page").await?;
+    app.back_up().await?;
+    app.exec("echo first > wiki/page").await?;
+    let restores = format!("kopiarestore -l {}", names::ROLLBACK);
+    drop(app.run_until(ROLL_BACK, &restores).await?);
+    app.kubectl(&format!("wait {restores} --for=condition=Ready --timeout=5m"))
+        .await?;
+    app.run_by_hand("echo second > wiki/page").await?;
+
+    let output = app.tenant.expect(ROLL_BACK, 0, "was rolled back").await?;
+    assert_eq!(app.exec("cat wiki/page").await?, "old\n");
+    app.undo(&output, "To return").await?;
+    assert_eq!(app.exec("cat wiki/page").await?, "first\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn rollback_cancels_a_dead_ones_restore_and_marks_its_backup_of_the_half_restored_volume() -> Result<()>
+{
+    let app = App::new("half-restored", &["wiki"]).await?;
+    app.exec("echo old > wiki/page").await?;
+    app.back_up().await?;
+    // What a killed rollback leaves if a user then starts the application: a marker, and a Restore that waits.
+    app.exec("echo new > wiki/page && touch wiki/.holdfast-restore-x")
+        .await?;
+    let spec = json!({
+        "source": { "fromPolicy": { "name": "app" } },
+        "target": { "pvcRef": { "name": "wiki" } },
+        "options": { "enableFileDeletion": true },
+    });
+    app.apply(names::API_VERSION, "Restore", spec).await?;
+    app.kubectl(&format!("label kopiarestore/app {}=dead", names::ROLLBACK))
+        .await?;
+
+    let output = app
+        .tenant
+        .expect(ROLL_BACK, 0, "back to the partly restored files")
+        .await?;
+    assert_eq!(app.exec("ls -A wiki && cat wiki/page").await?, "page\nold\n");
+    assert!(app.kubectl("get kopiarestore/app").await.is_err());
+    app.tenant
+        .expect("snapshots", 0, "SafetyBackup,Incomplete")
+        .await?;
+    app.undo(&output, "To undo").await?;
+    assert_eq!(app.exec("cat wiki/page").await?, "new\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn second_rollback_is_refused_and_second_recovery_waits() -> Result<()> {
+    let app = App::new("at-once", &["wiki"]).await?;
+    app.exec("echo old > wiki/page").await?;
+    app.back_up().await?;
+    app.exec("echo new > wiki/page").await?;
+    let first = app.run_until(ROLL_BACK, "leases").await?;
+    app.tenant.expect(ROLL_BACK, 1, "another rollback of").await?;
+    let first = first.wait_with_output().await?;
+    assert!(first.status.success(), "{first:?}");
+    assert_eq!(app.exec("cat wiki/page").await?, "old\n");
+    assert!(app.find("leases").await?.is_empty());
+
+    app.kubectl("delete deployment/app pvc/wiki --timeout=5m").await?;
+    let recover = || app.tenant.expect("restore --all --yes --timeout 10m", 0, "");
+    tokio::try_join!(recover(), recover())?;
+    app.deploy().await?;
+    assert_eq!(app.exec("cat wiki/page").await?, "old\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn check_of_a_killed_plugin_is_removed() -> Result<()> {
+    let app = App::new("killed-check", &["wiki"]).await?;
+    app.exec("echo old > wiki/page").await?;
+    app.back_up().await?;
+    drop(app.run_until(ROLL_BACK, "kopiarestore").await?);
+    let check = app.find("kopiarestore").await?.concat();
+    assert!(check.contains("/check-"), "{check}");
+    app.kubectl(&format!("wait {check} --for=delete --timeout=5m"))
+        .await?;
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, kopia"]
+async fn rollback_that_would_lose_a_file_excluded_by_kopiaignore_is_refused_before_the_stop() -> Result<()> {
+    let app = App::new("ignore-file", &["wiki"]).await?;
+    app.exec("mkdir wiki/a && echo x.dat > wiki/a/.kopiaignore && touch wiki/a/x.dat")
+        .await?;
+    app.back_up().await?;
+    let refusal = app.refused(ROLL_BACK).await?;
+    assert!(
+        refusal.contains("could delete a/x.dat") && refusal.contains("Remove that rule. To"),
+        "{refusal}"
+    );
+    app.tenant
+        .expect(&format!("{ROLL_BACK} --no-safety-backup"), 0, "was rolled back")
+        .await?;
     app.scenario.end().await
 }

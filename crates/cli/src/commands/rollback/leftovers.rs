@@ -1,0 +1,111 @@
+//! Finds what earlier rollbacks have left behind. The lock shows that none of them is still running.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{Restore, Snapshot, names};
+use kube::{Resource, ResourceExt as _};
+
+use crate::client::connect::Connection;
+use crate::client::runs::Run as _;
+use crate::client::text::printable;
+use crate::client::workload::Workload;
+use crate::client::{objects, snapshots};
+use crate::terminal::restore_check::may_have_written;
+
+/// The unfinished work of earlier rollbacks of the same workloads or PVCs.
+pub struct Leftovers {
+    pub restores: Vec<Restore>,
+    /// The names of the safety backups that are still to be taken.
+    pub safety_backups: Vec<String>,
+    /// The PVCs that may be partly restored, and on which no user has started the workload since.
+    pub written: BTreeSet<String>,
+    /// The safety backup from before the first write.
+    pub first_safety_backup: Option<Snapshot>,
+}
+
+impl Leftovers {
+    /// # Errors
+    /// If a PVC other than `pvcs` may be partly restored, because the workloads would start on it.
+    pub async fn find(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<Self> {
+        let namespace = Some(connection.namespace.as_str());
+        let is_affected = |pvc: &str| pvcs.contains(&pvc) || workloads.iter().any(|one| one.uses(pvc));
+
+        let mut restores = objects::list::<Restore>(connection, namespace, Some(names::ROLLBACK)).await?;
+        restores.retain(|restore| restore.outcome().is_none() && target(restore).is_some_and(is_affected));
+        let started: Vec<_> = restores
+            .iter()
+            .filter(|restore| may_have_written(restore))
+            .collect();
+        let mut written: BTreeSet<String> = started
+            .iter()
+            .copied()
+            .filter_map(target)
+            .map(str::to_owned)
+            .collect();
+        for workload in workloads.iter().filter(|workload| workload.replicas == 0) {
+            let recorded = workload.rollback.iter().flat_map(|state| &state.written);
+            written.extend(recorded.filter(|pvc| is_affected(pvc)).cloned());
+        }
+        let state = workloads.iter().find_map(|workload| workload.rollback.as_ref());
+        if let Some(pvc) = written.iter().find(|pvc| !pvcs.contains(&pvc.as_str())) {
+            let command = state.map(|state| state.run.command(&connection.namespace));
+            bail!(
+                "an unfinished rollback may have left PVC {} partly restored, so the workload must not start. Nothing \
+                 was changed. Finish that rollback first:\n    {}",
+                printable(pvc),
+                command.unwrap_or_else(|| format!(
+                    "kubectl holdfast rollback POLICY -n {}",
+                    connection.namespace
+                ))
+            );
+        }
+
+        let all = objects::list::<Snapshot>(connection, namespace, Some(names::ROLLBACK)).await?;
+        let is_unfinished = |snapshot: &&Snapshot| {
+            // Without a phase, the Snapshot may be an earlier one that has lost its status and still has data.
+            let phase = snapshot.status.as_ref().and_then(|status| status.phase);
+            matches!(phase, Some(SnapshotPhase::Pending | SnapshotPhase::Running))
+                && snapshot.outcome().is_none()
+                && match snapshots::pvc(snapshot) {
+                    Some(pvc) => is_affected(pvc),
+                    None => state.is_some_and(|state| run_of(*snapshot) == Some(&state.run.id)),
+                }
+        };
+        let safety_backups = all
+            .iter()
+            .filter(is_unfinished)
+            .map(|one| one.name_any())
+            .collect();
+        let first = workloads
+            .iter()
+            .find_map(|workload| workload.rollback.as_ref()?.first_safety_backup.as_ref());
+        let first_safety_backup = all.into_iter().find(|snapshot| {
+            let is_first = match first {
+                Some(name) => snapshot.name_any() == *name,
+                // A PVC without a workload has no record.
+                None => started.iter().any(|restore| run_of(*restore) == run_of(snapshot)),
+            };
+            is_first
+                && !snapshots::is_incomplete(snapshot)
+                && snapshots::is_restore_point(snapshot)
+                && snapshots::pvc(snapshot).is_some_and(is_affected)
+        });
+        Ok(Self {
+            restores,
+            safety_backups,
+            written,
+            first_safety_backup,
+        })
+    }
+}
+
+fn run_of(object: &impl Resource) -> Option<&String> {
+    object.labels().get(names::ROLLBACK)
+}
+
+/// The existing PVC that the Restore writes to.
+pub fn target(restore: &Restore) -> Option<&str> {
+    Some(&restore.spec.target.pvc_ref.as_ref()?.name)
+}
