@@ -7,6 +7,7 @@
 
 pub use holdfast_cache as cache;
 pub mod backup;
+mod browse;
 pub mod catalog;
 pub mod context;
 pub mod controllers;
@@ -20,7 +21,8 @@ pub mod purge;
 pub mod recycle_bin;
 pub mod repository;
 pub mod repository_state;
-pub mod restore;
+mod restore;
+mod restore_test;
 pub mod retention;
 pub mod schedule;
 pub mod server;

@@ -3,4 +3,4 @@
 pub mod watch;
 mod worker;
 
-pub use worker::{reconcile_snapshot, start};
+pub use worker::{reconcile_restore, reconcile_snapshot, start};

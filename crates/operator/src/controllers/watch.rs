@@ -55,7 +55,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
     tasks.service("VolumeSnapshot watch", watch);
     tasks.service(
         "restore test watch",
-        crate::restore::watch_test_jobs(Arc::clone(ctx)),
+        crate::restore_test::watch_test_jobs(Arc::clone(ctx)),
     );
     tasks
 }

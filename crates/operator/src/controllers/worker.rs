@@ -6,7 +6,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
 use crate::periodic::{maintenance, replication};
-use crate::{backup, deletion, purge, repository, restore, retention, schedule};
+use crate::{backup, browse, deletion, purge, repository, restore, restore_test, retention, schedule};
 use holdfast_api::events;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
@@ -56,7 +56,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
             schedules: SnapshotSchedule, Schedule => schedule::reconcile;
             snapshots: Snapshot, Snapshot => reconcile_snapshot;
             replications: Replication, Replication => replication::reconcile;
-            restores: Restore, Restore => restore::reconcile;
+            restores: Restore, Restore => reconcile_restore;
             maintenances: Maintenance, Maintenance => maintenance::reconcile;
             deletions: DeletionQueue, DeletionQueue => deletion::reconcile;
         }
@@ -196,6 +196,27 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
             Box::pin(crate::catalog::delete_if_orphaned(ctx, &view)).await?;
             Ok(Next::Settled)
         }
+    }
+}
+
+/// Reconciles a Restore as a browse session, as a restore test, or as a plain restore.
+pub async fn reconcile_restore(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
+    let object = ctx.cache.restore(key);
+    ctx.metrics.restore_phase(key, object.as_deref());
+    let Some(object) = object else {
+        return Ok(Next::Settled);
+    };
+    // Garbage collection cancels a deleted Restore, by deleting its Jobs and its unfinished PVCs.
+    if object.metadata.deletion_timestamp.is_some() || !ctx.cache.is_synced() {
+        return Ok(Next::Settled);
+    }
+    let object = restore::record_uid(ctx, object).await?;
+    if let Some(session) = &object.spec.target.browse {
+        Box::pin(browse::reconcile(ctx, Arc::clone(&object), session)).await
+    } else if object.is_test() {
+        Box::pin(restore_test::reconcile(ctx, object)).await
+    } else {
+        Box::pin(restore::reconcile(ctx, object)).await
     }
 }
 

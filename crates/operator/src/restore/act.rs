@@ -1,47 +1,44 @@
-//! Carries out one step for a Restore: updates the status, and creates PVCs and Jobs.
+//! Carries out one step for a Restore.
 
-use super::decide::RestoreStep;
-use super::observe::RestoreFacts;
+use super::cleanup::{self, delete_job, delete_jobs, release_job};
+use super::facts::RestoreFacts;
 use super::pvcs::Pvc;
-use super::{checks, credentials, exclusive, finish, job, new_pvc, placement, prime, report, session, user};
-use crate::cache::keys::ObjectKey;
-use crate::cache::views::{JobView, RepositoryView};
+use super::stage::Stage;
+use super::step::{PROGRESS_INTERVAL, RestoreStep};
+use super::target::prime::{self, Rebind};
+use super::target::{Target, new_pvc};
+use super::{finish, job, start, status};
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
-use crate::jobs::{self, Mover, MoverJob, Owner, StartError, Workloads};
-use holdfast_api::restore::{
-    PvcIdentity, RecordedUser, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
-};
-use holdfast_api::snapshot::Timing;
-use holdfast_api::{conditions, names};
+use crate::jobs::{self, MoverJob, Owner, StartError};
+use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
-use holdfast_protocol::work::Operation;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
-use kube::api::PropagationPolicy;
 use kube::runtime::events::EventType;
-use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the progress of a running Job is copied to the status.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-
+/// Carries out `step`, and returns when to reconcile again. Returns a conflict if the Restore has changed since it was read.
 pub async fn apply(
     ctx: &Context,
     facts: &RestoreFacts,
     step: RestoreStep,
     now: Timestamp,
 ) -> Result<Next, Error> {
+    tracing::debug!(restore = %facts.key(), stage = variant(&facts.stage()), step = variant(&step), "chose a step");
+    let target = Target::of(&facts.restore);
     match step {
         RestoreStep::Idle(delay) => {
-            finish::expire_jobs(ctx, facts).await?;
+            if facts.stage() == Stage::Finished {
+                cleanup::expire_jobs(ctx, facts).await?;
+            }
             Ok(delay.map_or(Next::Settled, Next::from))
         }
         RestoreStep::Wait(reason, message, delay) => {
-            credentials::while_waiting(ctx, facts).await?;
-            report_blocked(ctx, facts, reason, &message, now).await?;
+            cleanup::sync_credentials_while_waiting(ctx, facts).await?;
+            status::report_wait(ctx, facts, reason, &message, now).await?;
             Ok(delay.into())
         }
         RestoreStep::Fail(reason, message) | RestoreStep::Finish(reason, message) => {
@@ -54,110 +51,98 @@ pub async fn apply(
             Ok(Next::After(Duration::from_secs(2)))
         }
         RestoreStep::Restart => restart(ctx, facts, now).await,
-        RestoreStep::Select(resolved) => record_resolved(ctx, facts, *resolved, now).await,
-        RestoreStep::StartQuery(query, repository) => {
-            let operation = session::operation(ctx, &facts.view, &repository, query.wanted);
-            start(ctx, facts, &repository, operation, None, now).await
+        RestoreStep::StartLookup(query, repository) => {
+            start::lookup(ctx, facts, *query, &repository, now).await
         }
-        RestoreStep::StartRestore(repository, target) => {
-            let item = job::item(&facts.view, facts.resolved().ok_or(Error::Conflict)?);
-            let operation = Operation::Restore { item };
-            start(ctx, facts, &repository, operation, Some(target), now).await
+        RestoreStep::Select(snapshot) => select(ctx, facts, *snapshot, now).await,
+        RestoreStep::StartWriting(snapshot, repository) => {
+            let result = Box::pin(start::writing(ctx, facts, &snapshot, &repository, now)).await;
+            start::report_if_blocked(ctx, facts, result, now).await
         }
-        RestoreStep::CreatePvc => create_pvc(ctx, facts, Box::pin(new_pvc::create(ctx, facts)), now).await,
-        RestoreStep::CreatePrime => create_pvc(ctx, facts, Box::pin(prime::create(ctx, facts)), now).await,
+        RestoreStep::Monitor(job) => monitor(ctx, facts, &job, now).await,
+        RestoreStep::Retry(reason, cause, at) => retry(ctx, facts, reason, &cause, at, now, |_| {}).await,
+        RestoreStep::RetryAfterCrash(crashes, cause) => {
+            let count = |status: &mut RestoreStatus| status.crashes = Some(crashes);
+            retry(
+                ctx,
+                facts,
+                RestoreReason::JobInterrupted,
+                &cause,
+                None,
+                now,
+                count,
+            )
+            .await
+        }
+        RestoreStep::CreatePrime => {
+            let create = async { prime::create(ctx, facts, &target.admitted_pvc(ctx, facts).await?).await };
+            create_pvc(ctx, facts, Box::pin(create), now).await
+        }
+        RestoreStep::CreatePvc => create_pvc(ctx, facts, Box::pin(target.create_pvc(ctx, facts)), now).await,
         RestoreStep::DeleteReservation => {
             new_pvc::delete_reservation(ctx, facts).await?;
             Ok(Next::After(Duration::from_secs(1)))
         }
-        RestoreStep::Running(job) => monitor(ctx, facts, &job, now).await,
-        RestoreStep::Retry(reason, cause, next) => retry(ctx, facts, reason, &cause, next, now).await,
         RestoreStep::Written(written) => finish::written(ctx, facts, &written, now).await,
         RestoreStep::Salvaged(cause) => finish::salvaged(ctx, facts, cause, now).await,
-        RestoreStep::Rebind(volume, pvc) => prime::rebind(ctx, facts, &volume, &pvc, now).await,
+        RestoreStep::Rebind(volume, pvc) => match prime::rebind(ctx, facts, &volume, &pvc, now).await? {
+            Rebind::Pending(next) => Ok(next),
+            Rebind::Failed(reason, cause) => {
+                finish::end(
+                    ctx,
+                    facts,
+                    reason,
+                    &format!("{cause} {}", target.how_to_retry()),
+                    now,
+                )
+                .await
+            }
+        },
     }
 }
 
-/// Releases the credentials and progress entry of the current Job.
-pub(super) async fn cleanup(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
-    credentials::delete(ctx, facts).await?;
-    ctx.results.progress().forget(&job::progress_id(&facts.view));
-    Ok(())
-}
-
-async fn report_blocked(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    reason: RestoreReason,
-    message: &str,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    report::write(ctx, facts, |s| report::set_phase(s, facts, reason, message, now)).await?;
-    let status = facts.view.status.as_ref();
-    let previous = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
-    if matches!(
-        reason,
-        RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted | Reason::RestoreNeedsRoot)
-    ) && previous.is_none_or(|c| c.reason != reason.reason())
-    {
-        ctx.events
-            .warn(&facts.view, reason.reason(), message, "AnnotateNamespace")
-            .await;
-    }
-    Ok(Next::After(Duration::from_secs(10)))
+/// The name of an enum's variant, without the objects that it holds.
+fn variant(value: &impl std::fmt::Debug) -> String {
+    format!("{value:?}")
+        .chars()
+        .take_while(char::is_ascii_alphanumeric)
+        .collect()
 }
 
 async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
-    cleanup(ctx, facts).await?;
-    delete_jobs(ctx, &Owner::of(&*facts.view).jobs(ctx)).await?;
+    release_job(ctx, facts).await?;
+    delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
     let message = "Ready to populate a PVC whose spec.dataSourceRef names this Restore.";
-    report::write(ctx, facts, |status| {
-        reset_status(status, facts);
-        report::set_phase(status, facts, RestoreReason::WaitingForClaim, message, now);
+    status::update(ctx, facts, |status| {
+        status::reset(status, facts);
+        status::set_phase(status, facts, RestoreReason::WaitingForClaim, message, now);
     })
     .await?;
     Ok(Next::Settled)
 }
 
 async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
-    cleanup(ctx, facts).await?;
-    report::write(ctx, facts, |status| {
-        let target = status.target.take().filter(|_| facts.populates());
-        reset_status(status, facts);
+    release_job(ctx, facts).await?;
+    status::update(ctx, facts, |status| {
+        let target = status.target.take();
+        status::reset(status, facts);
         status.target = target.map(|target| TargetStatus {
             pvc_prime: None,
             ..target
         });
         let message = "The spec changed, so the restore starts over.";
-        report::set_phase(status, facts, RestoreReason::Resolving, message, now);
+        status::set_phase(status, facts, RestoreReason::Resolving, message, now);
     })
     .await?;
     Ok(Next::Settled)
 }
 
-/// Clears the progress but keeps the conditions, the test results and the PVCs already attempted in this generation.
-pub(super) fn reset_status(status: &mut RestoreStatus, facts: &RestoreFacts) {
-    let conditions = std::mem::take(&mut status.conditions);
-    let mut ended = std::mem::take(&mut status.finished_pvc_uids);
-    if facts.is_edited() {
-        ended.clear();
-    }
-    *status = RestoreStatus {
-        conditions,
-        finished_pvc_uids: ended,
-        source_kind: status.source_kind.take(),
-        test: status.test.take(),
-        ..RestoreStatus::default()
-    };
-}
-
 /// Starts populating a PVC. The snapshot is selected again for each PVC.
 async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
-    cleanup(ctx, facts).await?;
-    let before = facts.populating_uid().is_some() && !facts.view.is_test();
+    release_job(ctx, facts).await?;
     let message = format!("Populating PVC {}.", pvc.name);
-    report::write(ctx, facts, |status| {
-        reset_status(status, facts);
+    status::update(ctx, facts, |status| {
+        status::reset(status, facts);
         status.target = Some(TargetStatus {
             pvc_ref: Some(PvcIdentity {
                 name: pvc.name.clone(),
@@ -166,17 +151,17 @@ async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -
             source_pvc: pvc.source_pvc().map(str::to_owned),
             ..TargetStatus::default()
         });
-        report::set_phase(status, facts, RestoreReason::Resolving, &message, now);
+        status::set_phase(status, facts, RestoreReason::Resolving, &message, now);
     })
     .await?;
-    if before {
+    if facts.populating_uid().is_some() && !facts.is_background {
         let note = format!(
             "PVC {} is new or was re-created, so the restore runs again.",
             pvc.name
         );
         ctx.events
             .publish(
-                &facts.view,
+                &facts.restore,
                 EventType::Normal,
                 Reason::ClaimRecreated,
                 &note,
@@ -187,32 +172,31 @@ async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -
     Ok(Next::Settled)
 }
 
-async fn record_resolved(
+/// Records the snapshot, which ends the stage `Selecting`.
+async fn select(
     ctx: &Context,
     facts: &RestoreFacts,
-    resolved: ResolvedRestore,
+    snapshot: ResolvedRestore,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    cleanup(ctx, facts).await?;
-    let message = match &resolved.kopia_snapshot_id {
+    release_job(ctx, facts).await?;
+    let message = match &snapshot.kopia_snapshot_id {
         Some(id) => format!("Selected snapshot {id}."),
         None => "No snapshot was found, so the target stays unchanged.".to_owned(),
     };
-    report::write(ctx, facts, |status| {
-        status.resolved = Some(resolved);
+    status::update(ctx, facts, |status| {
+        status.resolved = Some(snapshot);
         status.job = None;
         status.attempts = None;
         status.next_attempt_at = None;
-        if !facts.populates() && !facts.browses() {
-            status.target = Some(TargetStatus {
-                pvc_ref: Some(PvcIdentity {
-                    name: job::target(&facts.view),
-                    uid: None,
-                }),
-                ..TargetStatus::default()
-            });
+        if let Some(name) = Target::of(&facts.restore).pvc_name(facts) {
+            let pvc = PvcIdentity {
+                name: name.to_owned(),
+                uid: None,
+            };
+            status.target.get_or_insert_default().pvc_ref.get_or_insert(pvc);
         }
-        report::set_phase(status, facts, RestoreReason::Restoring, &message, now);
+        status::set_phase(status, facts, RestoreReason::Restoring, &message, now);
     })
     .await?;
     if let Some(job) = &facts.job {
@@ -221,173 +205,42 @@ async fn record_resolved(
     Ok(Next::Settled)
 }
 
-/// Records the Job in one reconcile and creates it in the next, so that a crash never leaves an unrecorded Job.
-async fn start(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    repository: &RepositoryView,
-    operation: Operation,
-    target: Option<String>,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
-    let workloads = Workloads::of(&ctx.client, &ObjectKey::of(&*facts.view).namespace);
-    if target.is_some() && facts.targets_block_volume() {
-        jobs::volumes::block::write_device(&mut mover, facts.rebinds());
-    }
-    let prepared = Box::pin(async {
-        let user = user::apply(ctx, facts, &workloads, &mut mover).await?;
-        prepare_target(ctx, facts, &workloads, &mut mover)
-            .await
-            .map(|()| user)
-    })
-    .await;
-    let user = match prepared {
-        Ok(user) => user,
-        Err(StartError::Blocked(blocked)) => {
-            return report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await;
-        }
-        Err(StartError::Failed(error)) => return Err(error),
-    };
-    if target.is_some() && checks::skips_target(facts, &workloads).await? {
-        if report::write(ctx, facts, |status| status.user = user).await? {
-            return Ok(Next::Settled);
-        }
-        let reason = RestoreReason::RestoreSucceeded;
-        return finish::end(ctx, facts, reason, checks::TARGET_SKIPPED, now).await;
-    }
-    let key = mover.key();
-    let status = facts.view.status.clone().unwrap_or_default();
-    if status.job.is_none_or(|job| job.name != key.name) {
-        report::write(ctx, facts, |s| set_started(s, facts, &mover, target, user, now)).await?;
-        return Ok(Next::Settled);
-    }
-    let id = job::progress_id(&facts.view);
-    ctx.results.progress().expect(&id, &key.namespace);
-    match jobs::start(ctx, mover).await {
-        Ok(_) => Ok(Next::After(PROGRESS_INTERVAL)),
-        Err(StartError::Blocked(blocked)) => {
-            report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await
-        }
-        Err(StartError::Failed(error)) => Err(error),
-    }
-}
-
-/// Checks that the Job may write to the target PVC now, and sets the Job's node affinity and tolerations.
-async fn prepare_target(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    workloads: &Workloads,
-    mover: &mut Mover,
-) -> Result<(), StartError> {
-    if mover.target.is_none() {
-        return Ok(());
-    }
-    if let Some(snapshot) = exclusive::pvc(&facts.view).and_then(|pvc| running_backup(ctx, facts, pvc)) {
-        let message = format!(
-            "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
-        );
-        return Err(jobs::blocked(Reason::WaitingForBackup, message));
-    }
-    if let Some(other) = exclusive::restore_ahead(ctx, facts) {
-        let message = format!("Waiting for Restore {other} to finish writing to the target PVC.");
-        return Err(jobs::blocked(Reason::WaitingForRestore, message));
-    }
-    let pvc = new_pvc::admitted(ctx, facts).await?;
-    if facts.populates() {
-        colocation::inherit_tolerations(workloads, mover, pvc.source_pvc().unwrap_or(&pvc.name))
-            .await
-            .map_err(Error::from)?;
-    } else if facts.rebinds() {
-        placement::apply(ctx, &facts.view, workloads, mover, &pvc).await?;
-    } else {
-        colocation::colocate(&ctx.client, workloads, mover, &pvc.name)
-            .await
-            .map_err(Error::from)?;
-    }
-    Ok(())
-}
-
-/// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy.
-fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String> {
-    let namespace = ObjectKey::of(&*facts.view).namespace;
-    let running = ctx.cache.jobs(|job| {
-        job.metadata.namespace.as_ref() == Some(&namespace)
-            && job.label(names::OP_LABEL) == Some(names::OP_BACKUP)
-            && !job.is_terminal()
-    });
-    running.iter().find_map(|job| {
-        let name = job.annotation(names::JOB_OWNER)?;
-        let snapshot = ctx.cache.snapshot(&ObjectKey::new(&namespace, name))?;
-        let is_reading = snapshot.snapshot_id().is_none() && !jobs::Source::is_staged(&snapshot);
-        (is_reading && snapshot.recorded_pvc() == Some(pvc)).then(|| name.to_owned())
-    })
-}
-
-fn set_started(
-    status: &mut RestoreStatus,
-    facts: &RestoreFacts,
-    mover: &Mover,
-    target: Option<String>,
-    user: Option<RecordedUser>,
-    now: Timestamp,
-) {
-    let key = mover.key();
-    status.job = Some(mover.status());
-    status.next_attempt_at = None;
-    let Some(pvc) = target else {
-        let message = match facts.view.spec.target.browse {
-            Some(_) => format!("Job {key} runs the browse session."),
-            None => format!("Job {key} is searching the repository for the snapshot."),
-        };
-        return report::set_phase(status, facts, RestoreReason::Resolving, &message, now);
-    };
-    status.timing.insert(Timing::default()).start_time = Some(now);
-    if facts.rebinds() {
-        status.target.get_or_insert_default().pvc_prime = Some(facts.prime());
-    }
-    let named = status.target.as_ref().and_then(|target| target.pvc_ref.as_ref());
-    let pvc = named.map_or(&pvc, |named| &named.name);
-    let uid = user.as_ref().and_then(|user| user.uid).unwrap_or_default();
-    status.user = user;
-    let action = if facts.view.spec.dry_run {
-        "checking"
-    } else {
-        "restoring to"
-    };
-    let message = format!("Job {key} is {action} PVC {pvc} as user {uid}.");
-    report::set_phase(status, facts, RestoreReason::Restoring, &message, now);
-}
-
+/// Keeps an unfinished Job's credentials current, and reports its progress or why its pod has not started.
 async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let repository = facts.repository_key().and_then(|key| ctx.cache.repository(&key));
-    let state = jobs::monitor(ctx, job, repository.as_deref(), facts.view.spec.mover.as_ref()).await?;
-    let has_moved = job.is_slow_to_start(now)
-        && colocation::is_misplaced(&ctx.client, &job.job, &job::target(&facts.view)).await?;
+    let state = jobs::monitor(ctx, job, repository.as_deref(), facts.restore.spec.mover.as_ref()).await?;
+    let has_moved = match Target::of(&facts.restore).pvc_name(facts) {
+        Some(pvc) if job.is_slow_to_start(now) => {
+            colocation::is_misplaced(&ctx.client, &job.job, pvc).await?
+        }
+        Some(_) | None => false,
+    };
     if has_moved {
         tracing::info!(job = %job.job.key(), "the target volume moved to another node; re-creating the Job");
-        delete_job(ctx, facts).await?;
+        delete_job(ctx, &job.job).await?;
     }
     if has_moved || state == jobs::Progress::Replaced {
-        report::write(ctx, facts, |status| status.progress = None).await?;
-        return Ok(Next::After(PROGRESS_INTERVAL));
+        // The pod never started, so creating the Job again repeats nothing.
+        status::update(ctx, facts, |status| status.job_uid = None).await?;
+        return Ok(PROGRESS_INTERVAL.into());
     }
-    let revoked = credentials::sync(ctx, facts, &job.job).await?;
-    let id = job::progress_id(&facts.view);
+    let revoked = cleanup::sync_credentials(ctx, facts, &job.job).await?;
+    let id = job::progress_id(facts);
     ctx.results.progress().expect(&id, &job.job.key().namespace);
-    let reason = match (state, job.job.label(names::OP_LABEL)) {
-        (jobs::Progress::Blocked(blocked), _) => blocked.reason.into(),
-        _ if job.is_slow_to_start(now) => Reason::PodNotStarted.into(),
-        (_, Some(names::OP_RESTORE)) => RestoreReason::Restoring,
-        (_, _) => RestoreReason::Resolving,
+    let writes = facts.stage() != Stage::Selecting;
+    let reason = if let jobs::Progress::Blocked(blocked) = state {
+        blocked.reason.into()
+    } else if job.is_slow_to_start(now) {
+        Reason::PodNotStarted.into()
+    } else if writes {
+        RestoreReason::Restoring
+    } else {
+        RestoreReason::Resolving
     };
-    let slow = job.output.outcome().is_err() && job.is_past_startup(now);
-    report::write(ctx, facts, |status| {
-        // Records that the Job existed, in case it is deleted before its result is read.
-        if job.job.label(names::OP_LABEL) == Some(names::OP_RESTORE)
-            && job.job.metadata.deletion_timestamp.is_none()
-        {
-            status.progress.get_or_insert_default();
+    let is_slow = job.output.outcome().is_err() && job.is_past_startup(now);
+    status::update(ctx, facts, |status| {
+        if writes && job.job.metadata.deletion_timestamp.is_none() {
+            status.job_uid = Some(job.job.uid().to_owned());
         }
         if let Some(progress) = ctx.results.progress().of(&id) {
             status.progress = Some(RestoreProgress {
@@ -396,77 +249,59 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
                 files_restored: 0,
             });
         }
-        if let Some(message) = slow.then(|| job.progress_message()).or(revoked) {
-            report::set_phase(status, facts, reason, &message, now);
+        if let Some(message) = is_slow.then(|| job.progress_message()).or(revoked) {
+            status::set_phase(status, facts, reason, &message, now);
         }
     })
     .await?;
-    Ok(Next::After(PROGRESS_INTERVAL))
+    Ok(PROGRESS_INTERVAL.into())
 }
 
-/// Schedules another attempt and deletes the Job.
+/// Ends the current attempt, and schedules the next one for `at` or after a backoff. Deletes the Job, unless it owns
+/// the prime PVC. `change` makes further changes to the status.
 async fn retry(
     ctx: &Context,
     facts: &RestoreFacts,
     reason: RestoreReason,
     cause: &str,
-    next: Option<Timestamp>,
+    at: Option<Timestamp>,
     now: Timestamp,
+    change: impl FnOnce(&mut RestoreStatus),
 ) -> Result<Next, Error> {
-    cleanup(ctx, facts).await?;
-    let attempts = facts
-        .view
-        .status
-        .as_ref()
-        .and_then(|s| s.attempts)
-        .unwrap_or(0)
-        .saturating_add(1);
-    let (next, message) = match next {
-        Some(next) => (next, cause.to_owned()),
-        None => {
-            let next = backoff::REPOSITORY.next(attempts, now);
-            (next, format!("{cause} Retrying at {next}."))
-        }
+    release_job(ctx, facts).await?;
+    let job = facts.job.as_ref().map(|job| &*job.job);
+    let keeps_job = job.is_some_and(|job| prime::is_owned_by(facts, job));
+    if let Some(job) = job
+        && keeps_job
+    {
+        jobs::stop(ctx, job).await?;
+    }
+    let attempts = facts.status().attempts.unwrap_or(0).saturating_add(1);
+    let backoff = if facts.stage().is_under_way() {
+        backoff::RESTORE
+    } else {
+        backoff::REPOSITORY
     };
-    report::write(ctx, facts, |status| {
-        end_attempt(status);
+    let next = at.unwrap_or_else(|| backoff.next(attempts, now));
+    let message = match at {
+        Some(_) => cause.to_owned(),
+        None => format!("{}. Retrying at {next}.", cause.trim_end_matches('.')),
+    };
+    status::update(ctx, facts, |status| {
+        status.attempts = Some(attempts);
         status.next_attempt_at = Some(next);
-        report::set_phase(status, facts, reason, &message, now);
+        status.job = None;
+        status.job_uid = None;
+        change(status);
+        status::set_phase(status, facts, reason, &message, now);
     })
     .await?;
-    delete_job(ctx, facts).await?;
+    if let Some(job) = job
+        && !keeps_job
+    {
+        delete_job(ctx, job).await?;
+    }
     Ok(next.duration_since(now).into())
-}
-
-/// Gives the next Job and its prime PVC new names.
-fn end_attempt(status: &mut RestoreStatus) {
-    status.attempts = Some(status.attempts.unwrap_or(0).saturating_add(1));
-    status.progress = None;
-    status.job = None;
-    status.failure = None;
-    if let Some(timing) = &mut status.timing {
-        timing.end_time = None;
-    }
-    if let Some(target) = &mut status.target {
-        target.pvc_prime = None;
-        target.volume = None;
-    }
-}
-
-/// Deletes the current Job and the prime PVC that it owns.
-pub(super) async fn delete_job(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
-    match &facts.job {
-        Some(job) => delete_jobs(ctx, &[Arc::clone(&job.job)]).await,
-        None => Ok(()),
-    }
-}
-
-/// Deletes Jobs in the foreground, so that each stays visible as long as its pod can still write.
-pub(super) async fn delete_jobs(ctx: &Context, jobs: &[Arc<JobView>]) -> Result<(), Error> {
-    for job in jobs {
-        jobs::delete(ctx, job, PropagationPolicy::Foreground).await?;
-    }
-    Ok(())
 }
 
 /// Runs `create` and reports a rejection. The PVC watch requeues the Restore when the PVC appears and when it is bound.
@@ -476,16 +311,28 @@ async fn create_pvc(
     create: impl Future<Output = Result<(), StartError>>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    credentials::while_waiting(ctx, facts).await?;
+    cleanup::sync_credentials_while_waiting(ctx, facts).await?;
     match create.await {
-        Ok(()) => Ok(Next::After(PROGRESS_INTERVAL)),
-        // No ResourceQuota covers the volume of a central Job until the tenant's PVC exists.
+        // No ResourceQuota covers the volume of a central Job until the tenant's PVC exists, so the volume is given up.
         Err(StartError::Blocked(blocked)) if facts.central.is_some() && facts.target_pvc().is_none() => {
-            retry(ctx, facts, blocked.reason.into(), &blocked.message, None, now).await
+            let reason = blocked.reason.into();
+            let next = retry(ctx, facts, reason, &blocked.message, None, now, forget_volume).await?;
+            delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
+            Ok(next)
         }
-        Err(StartError::Blocked(blocked)) => {
-            report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await
-        }
-        Err(StartError::Failed(error)) => Err(error),
+        result => start::report_if_blocked(ctx, facts, result.map(|()| PROGRESS_INTERVAL.into()), now).await,
+    }
+}
+
+/// Makes the next attempt start on a new prime PVC.
+fn forget_volume(status: &mut RestoreStatus) {
+    status.progress = None;
+    status.failure = None;
+    if let Some(timing) = &mut status.timing {
+        timing.end_time = None;
+    }
+    if let Some(target) = &mut status.target {
+        target.pvc_prime = None;
+        target.volume = None;
     }
 }

@@ -1,106 +1,63 @@
 //! Completes a Restore: records its statistics and reports the result.
 
-use super::act::{cleanup, delete_job, delete_jobs};
-use super::decide::Written;
-use super::observe::{RestoreFacts, Target};
-use super::{new_pvc, report};
+use super::cleanup::{delete_job, delete_jobs, release_job};
+use super::facts::RestoreFacts;
+use super::step::Written;
+use super::target::{Target, new_pvc};
+use super::{status, write};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Owner};
 use crate::metrics::BackupResult;
-use holdfast_api::restore::{NotRestored, RestorePhase, RestoreProgress, RestoreStatus};
+use holdfast_api::restore::{NotRestored, RestoreProgress, RestoreStatus};
 use holdfast_api::snapshot::RunFailure;
 use holdfast_core::restore::{ReasonClass, RestoreReason};
+use holdfast_core::units;
 use holdfast_protocol::restore::Unrestored;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 
-/// Records the statistics of the finished restore Job.
+/// Records the statistics of the finished restore Job. This ends the Restore, unless a volume has to be handed over.
 pub async fn written(
     ctx: &Context,
     facts: &RestoreFacts,
     written: &Written,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    // The Job may stay as the owner of the prime PVC, but no longer needs credentials.
-    cleanup(ctx, facts).await?;
-    if written.failed.is_some() {
-        new_pvc::delete_reservation(ctx, facts).await?;
-    }
-    let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-    report::write(ctx, facts, |status| {
-        status.progress = Some(RestoreProgress {
-            bytes_restored: signed(written.bytes),
-            bytes_total: Some(signed(written.bytes)),
-            files_restored: signed(written.files),
-        });
-        status.not_restored = written.not_set.as_ref().map(not_restored);
-        let mut timing = status.timing.clone().unwrap_or_default();
-        timing.end_time = Some(now);
-        let start = timing.start_time.unwrap_or(now);
-        timing.duration_seconds = Some(now.duration_since(start).as_secs());
-        status.timing = Some(timing);
-        match &written.failed {
-            Some(cause) => {
-                status.failure = Some(RunFailure {
-                    class: RestoreReason::MetadataNotRestored.reason().to_string(),
-                    message: cause.clone(),
-                });
-                mark_attempted(status, facts);
-                report::set_phase(status, facts, RestoreReason::MetadataNotRestored, cause, now);
-            }
-            None => {
-                let message = "The data is restored. Waiting for the volume to be bound.";
-                report::set_phase(status, facts, RestoreReason::WaitingForVolume, message, now);
-            }
-        }
-    })
-    .await?;
+    let mut after = facts.status().clone();
+    set_statistics(&mut after, written, now);
     if let Some(cause) = &written.failed {
-        publish_result(ctx, facts, RestoreReason::MetadataNotRestored, cause, now).await;
+        return end_with(ctx, facts, after, RestoreReason::MetadataNotRestored, cause, now).await;
     }
-    // The Job owns the prime PVC, so it must not expire before the volume is rebound.
-    if let Some(job) = facts.job.as_ref().filter(|_| !facts.rebinds()) {
-        jobs::set_ttl(ctx, &job.job).await?;
+    if !Target::of(&facts.restore).uses_prime() {
+        let message = summary(facts, &after);
+        return end_with(ctx, facts, after, RestoreReason::RestoreSucceeded, &message, now).await;
     }
+    // The Job gets no TTL, because it may own the prime PVC.
+    release_job(ctx, facts).await?;
+    let message = "The data is restored. Waiting for the volume to be bound.";
+    status::set_phase(&mut after, facts, RestoreReason::WaitingForVolume, message, now);
+    status::update(ctx, facts, |status| *status = after).await?;
     Ok(Next::Settled)
 }
 
-/// Records why files are missing. The Restore fails only after its new PVC has received the other files.
-pub async fn salvaged(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    cause: String,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    cleanup(ctx, facts).await?;
-    report::write(ctx, facts, |status| {
-        status.timing.get_or_insert_default().end_time = Some(now);
-        status.failure = Some(RunFailure {
-            class: RestoreReason::RestoreFailed.reason().to_string(),
-            message: cause,
-        });
-    })
-    .await?;
-    Ok(Next::Settled)
+fn set_statistics(status: &mut RestoreStatus, written: &Written, now: Timestamp) {
+    status.progress = Some(RestoreProgress {
+        bytes_restored: signed(written.bytes),
+        bytes_total: Some(signed(written.bytes)),
+        files_restored: signed(written.files),
+    });
+    status.not_restored = written.not_set.as_ref().map(not_restored);
+    let timing = status.timing.get_or_insert_default();
+    timing.end_time = Some(now);
+    timing.duration_seconds = Some(now.duration_since(timing.start_time.unwrap_or(now)).as_secs());
 }
 
-/// Marks the PVC as attempted for this generation, and drops entries of deleted PVCs.
-pub(super) fn mark_attempted(status: &mut RestoreStatus, facts: &RestoreFacts) {
-    let (Target::Populate(populate), Some(uid)) = (&facts.target, facts.populating_uid()) else {
-        return;
-    };
-    if facts.is_edited() {
-        status.finished_pvc_uids.clear();
-    }
-    status
-        .finished_pvc_uids
-        .retain(|ended| ended != uid && populate.find(ended).is_some());
-    status.finished_pvc_uids.push(uid.to_owned());
+fn signed(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
 }
 
 fn not_restored(not_set: &Unrestored) -> NotRestored {
-    let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     NotRestored {
         owners: signed(not_set.owners),
         modes: signed(not_set.modes),
@@ -111,6 +68,25 @@ fn not_restored(not_set: &Unrestored) -> NotRestored {
     }
 }
 
+/// Records why files are missing. The Restore fails only after its new PVC has received the other files.
+pub async fn salvaged(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    cause: String,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    release_job(ctx, facts).await?;
+    status::update(ctx, facts, |status| {
+        status.timing.get_or_insert_default().end_time = Some(now);
+        status.failure = Some(RunFailure {
+            class: RestoreReason::RestoreFailed.reason().to_string(),
+            message: cause,
+        });
+    })
+    .await?;
+    Ok(Next::Settled)
+}
+
 /// Records the final phase and cleans up the Jobs.
 pub async fn end(
     ctx: &Context,
@@ -119,58 +95,46 @@ pub async fn end(
     message: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let failed = reason.class() == ReasonClass::Failed;
-    cleanup(ctx, facts).await?;
-    if failed {
-        new_pvc::delete_reservation(ctx, facts).await?;
-    }
-    let written = report::write(ctx, facts, |status| {
-        status.failure = failed.then(|| RunFailure {
-            class: reason.reason().to_string(),
-            message: message.to_owned(),
-        });
-        status.target_unchanged = failed && super::checks::is_target_unchanged(facts);
-        status.next_attempt_at = None;
-        mark_attempted(status, facts);
-        if !failed
-            && facts.rebinds()
-            && let Some(target) = &mut status.target
-        {
-            target.pvc_prime = None;
-        }
-        report::set_phase(status, facts, reason, message, now);
-    })
-    .await?;
-    if written {
-        publish_result(ctx, facts, reason, message, now).await;
-    }
-    let unfinished = facts.job.as_ref().is_some_and(|job| !job.is_finished());
-    if facts.rebinds() && !failed {
-        // This also garbage-collects the prime PVC.
-        delete_jobs(ctx, &Owner::of(&*facts.view).jobs(ctx)).await?;
-    } else if unfinished {
-        // Stop the Job from retrying. If this fails, the next reconcile deletes it.
-        delete_job(ctx, facts).await?;
-    } else if let Some(job) = &facts.job {
-        jobs::set_ttl(ctx, &job.job).await?;
-    }
-    Ok(Next::Settled)
+    end_with(ctx, facts, facts.status().clone(), reason, message, now).await
 }
 
-/// Gives a TTL to the Jobs that an interrupted [`end`] left behind.
-pub async fn expire_jobs(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
-    if !matches!(
-        facts.phase(),
-        Some(RestorePhase::Completed | RestorePhase::Failed)
-    ) {
-        return Ok(());
+/// Like [`end`], and also writes the changes that `after` has.
+async fn end_with(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    mut after: RestoreStatus,
+    reason: RestoreReason,
+    message: &str,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let failed = reason.class() == ReasonClass::Failed;
+    release_job(ctx, facts).await?;
+    if failed {
+        new_pvc::delete_reservation(ctx, facts).await?;
+    } else if let Some(target) = &mut after.target {
+        target.pvc_prime = None;
     }
-    for job in Owner::of(&*facts.view).jobs(ctx) {
-        if job.spec.ttl_seconds_after_finished.is_none() && job.metadata.deletion_timestamp.is_none() {
-            jobs::set_ttl(ctx, &job).await?;
+    after.failure = failed.then(|| RunFailure {
+        class: reason.reason().to_string(),
+        message: message.to_owned(),
+    });
+    after.target_unchanged = failed && write::is_target_unchanged(facts);
+    after.next_attempt_at = None;
+    status::mark_attempted(&mut after, facts);
+    status::set_phase(&mut after, facts, reason, message, now);
+    if status::update(ctx, facts, |status| *status = after).await? {
+        publish_result(ctx, facts, reason, message, now).await;
+    }
+    // If the operator stops here, the next reconcile deletes or expires the Jobs.
+    match &facts.job {
+        _ if !failed && Target::of(&facts.restore).uses_prime() => {
+            delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
         }
+        Some(job) if job.is_finished() => jobs::set_ttl(ctx, &job.job).await?,
+        Some(job) => delete_job(ctx, &job.job).await?,
+        None => {}
     }
-    Ok(())
+    Ok(Next::Settled)
 }
 
 async fn publish_result(
@@ -180,8 +144,8 @@ async fn publish_result(
     message: &str,
     now: Timestamp,
 ) {
-    // Neither looking inside a backup nor a dry run counts as a restore.
-    if facts.browses() || facts.view.spec.dry_run {
+    // Only a Restore that is meant to write counts in events and metrics.
+    if !Target::of(&facts.restore).has_volume() || facts.restore.spec.dry_run {
         return;
     }
     let failed = reason.class() == ReasonClass::Failed;
@@ -191,13 +155,60 @@ async fn publish_result(
         (EventType::Normal, "Restore", BackupResult::Succeeded)
     };
     let start = facts
-        .view
-        .status
+        .status()
+        .timing
         .as_ref()
-        .and_then(|s| s.timing.as_ref()?.start_time);
+        .and_then(|timing| timing.start_time);
     let took = start.map_or(0.0, |start| now.duration_since(start).as_secs_f64());
     ctx.metrics.restored(result, took);
     ctx.events
-        .publish(&facts.view, kind, reason.reason(), message, action)
+        .publish(&facts.restore, kind, reason.reason(), message, action)
         .await;
+}
+
+/// The message of a Restore that has succeeded with this status.
+#[must_use]
+pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
+    let progress = status.progress.clone().unwrap_or_default();
+    let restored = if facts.targets_block_volume() {
+        "the block volume".to_owned()
+    } else {
+        units::count(progress.files_restored, "file")
+    };
+    let larger = status
+        .resolved
+        .as_ref()
+        .and_then(|resolved| resolved.larger_snapshot_time);
+    let shrank = larger.map_or_else(String::new, |time| {
+        format!(" The snapshot of {time} is more than ten times as large. Check that no data is missing.")
+    });
+    let caveat = metadata_caveat(facts, status.not_restored.as_ref());
+    format!(
+        "Restored {restored} ({}).{shrank}{caveat}",
+        units::bytes(progress.bytes_restored)
+    )
+}
+
+fn metadata_caveat(facts: &RestoreFacts, missing: Option<&NotRestored>) -> String {
+    let subject = match missing.map(|n| n.owners + n.modes + n.times + n.xattrs + n.special_files) {
+        None => {
+            return " Owners, modes and times were not verified. Unless skipExisting is set, see the Job's log.".into();
+        }
+        Some(0) => return String::new(),
+        Some(1) => "1 file attribute or special file was".to_owned(),
+        Some(count) => format!("{count} file attributes or special files were"),
+    };
+    if facts
+        .restore
+        .spec
+        .options
+        .iter()
+        .any(|options| options.skip_existing == Some(true))
+    {
+        format!(
+            " At least {subject} not restored (see status.notRestored); skipExisting prevents a full check."
+        )
+    } else {
+        format!(" {subject} not restored; see status.notRestored.")
+    }
 }

@@ -1,78 +1,76 @@
-//! Reconciles Restores: selects a snapshot, then runs a Job that writes its files to a PVC.
+//! Reconciles Restores: selects a snapshot, then runs a Job that writes its files to a PVC
+//! (`docs/design/backups.md#restores`).
 //!
-//! - The snapshot is recorded in the status before any data is written, so a retry restores the same one.
+//! A reconcile gathers the facts in `observe`, chooses one step in `decide`, and carries it out in `act`. Start with
+//! [`Stage`]. `select` and `write` choose the steps of their stages, and `target` has everything that differs between a
+//! new PVC, an existing PVC and a volume populator.
+//!
+//! - The snapshot is recorded in the status before any data is written, so every attempt restores the same one.
 //! - Restore Jobs only read the repository and never wait for deletions or backup quota.
-//! - A finished Restore never runs again, except as a volume populator, where it runs once per PVC.
+//! - A Restore runs once, even if the object is re-created. A volume populator runs once for each PVC.
 //! - A new PVC is bound only when its data is complete, and then outlives the Restore.
-//! - A Restore that runs a browse session is deleted when the session ends.
 //! - A whole existing volume is restored only while no other pod uses it.
+//! - An interrupted restore continues on the same volume, provided that it has the volume to itself.
 
 mod abandoned_check;
 mod act;
-mod central;
-mod checks;
-mod credentials;
+mod cleanup;
 mod decide;
-mod exclusive;
+mod facts;
 mod finish;
-mod hand_over;
 mod job;
-mod new_pvc;
 mod observe;
-mod placement;
-mod populator;
-mod prime;
 mod pvcs;
-mod report;
-mod session;
-mod source;
-mod test_run;
+mod select;
+mod stage;
+mod start;
+mod status;
+mod step;
+mod target;
 #[cfg(test)]
 mod tests;
-mod user;
+mod write;
 
-use crate::cache::keys::ObjectKey;
+// Browse sessions and restore tests run the same loop, and replace some of its steps.
+pub(crate) use act::apply;
+pub(crate) use cleanup::release_job;
+pub(crate) use decide::decide;
+pub(crate) use facts::{Query, RestoreFacts};
+pub(crate) use job::mover;
+pub(crate) use observe::observe;
+pub(crate) use pvcs::Pvc;
+pub(crate) use select::access::ownership_error;
+pub(crate) use stage::Stage;
+pub(crate) use start::lookup_job as start_lookup_job;
+pub(crate) use status::update as update_status;
+pub(crate) use step::RestoreStep;
+
 use crate::context::{Context, Error};
 use holdfast_api::one_time::Start;
 use holdfast_api::{Restore, names};
 use holdfast_runtime::queue::Next;
 use serde_json::json;
 use std::sync::Arc;
+use target::Target;
 
-pub use test_run::watch_test_jobs;
-
-/// Reconciles one Restore.
-pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let view = ctx.cache.restore(key);
-    ctx.metrics.restore_phase(key, view.as_deref());
-    let Some(view) = view else {
-        return Ok(Next::Settled);
-    };
-    if view.metadata.deletion_timestamp.is_some() || !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
-    }
+/// Advances a Restore by one step. Call [`record_uid`] first.
+pub(crate) async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Error> {
     let now = ctx.clock.now();
-    let expiry = abandoned_check::expires_at(&view);
+    let expiry = abandoned_check::expires_at(&restore);
     if expiry.is_some_and(|time| time <= now) {
-        ctx.writer.delete_unchanged(&*view).await?;
+        ctx.writer.delete_unchanged(&*restore).await?;
         return Ok(Next::Settled);
     }
-    let view = record_uid(ctx, view).await?;
-    let facts = observe::facts(ctx, view).await?;
-    if let Some(next) = session::supervise(ctx, &facts, now).await? {
-        return Ok(next);
-    }
-    if facts.view.is_test() && facts.spec_errors.is_empty() {
-        return Box::pin(test_run::reconcile(ctx, facts, now)).await;
-    }
-    let step = decide::decide(&facts, now);
-    let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;
+    let facts = Box::pin(observe(ctx, restore)).await?;
+    let step = decide(&facts, now);
+    let next = Box::pin(apply(ctx, &facts, step, now)).await?;
     Ok(expiry.map_or(next, |time| next.sooner(time.duration_since(now).into())))
 }
 
-/// Records the UID of a one-time Restore before it first acts, so that a copy of the object can be recognized.
-async fn record_uid(ctx: &Context, restore: Arc<Restore>) -> Result<Arc<Restore>, Error> {
-    if restore.spec.target.populator.is_some() || Start::of(&restore.metadata) != Start::NotRecorded {
+/// Records the UID of a one-time Restore before it first acts, so that a copy of the object can be recognized
+/// (`docs/design/backups.md#one-time-objects`). Returns the updated object.
+pub(crate) async fn record_uid(ctx: &Context, restore: Arc<Restore>) -> Result<Arc<Restore>, Error> {
+    if Target::of(&restore).repeats() || Start::of(&restore.metadata) != Start::NotRecorded {
         return Ok(restore);
     }
     let uid = restore.metadata.uid.as_deref().unwrap_or_default();

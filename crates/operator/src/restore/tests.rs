@@ -1,10 +1,12 @@
 //! Tests the choice of the next step for a Restore.
 
-use super::decide::{RestoreStep, decide, done_message};
-use super::job;
-use super::observe::{Populate, RestoreFacts, Target};
+use super::decide::decide;
+use super::facts::{Query, RestoreFacts, Source};
 use super::pvcs::{self, Pvc};
-use super::source::{Query, Source};
+use super::stage::Stage;
+use super::step::RestoreStep;
+use super::write::request;
+use super::{finish, job, status};
 use crate::jobs::{MoverJob, Output};
 
 use crate::cache::keys::RepositoryKey;
@@ -88,19 +90,17 @@ fn query() -> Source {
 
 fn facts(spec: Value, status: Value) -> RestoreFacts {
     RestoreFacts {
-        view: view(spec, status),
+        // The specs of these tests are valid only as far as the decision reads them.
         spec_errors: Vec::new(),
-        target: Target::Existing(Some(pvc("c", "cu", Some("pv")))),
+        named_pvc: Some(pvc("c", "cu", Some("pv"))),
         source: Some(query()),
         repository: Some(Ok(repository("id"))),
-        owning_namespace: None,
-        job: None,
-        leftovers: Vec::new(),
-        stored_repository: None,
-        central: None,
-        prime_pvc: None,
-        conflicting_pod: None,
+        ..RestoreFacts::new(view(spec, status))
     }
+}
+
+fn summary(facts: &RestoreFacts) -> String {
+    finish::summary(facts, facts.status())
 }
 
 fn ended(result: OperationResult, error: Option<FailureClass>) -> MoverJob {
@@ -150,6 +150,24 @@ fn failed(step: RestoreStep) -> RestoreReason {
 }
 
 #[test]
+fn stage_follows_from_the_status() {
+    let mut status = resolved_status();
+    let stage = |status: &Value| format!("{:?}", Stage::of(&view(json!({}), status.clone())));
+    assert_eq!(stage(&json!(null)), "Selecting");
+    for (field, value, expected) in [
+        ("phase", json!("Pending"), "Preparing"),
+        ("timing", json!({ "startTime": at(1) }), "Interrupted"),
+        ("job", json!({ "name": "j" }), "Writing"),
+        ("timing", json!({ "endTime": at(2) }), "HandingOver"),
+        ("resolved", json!({ "resolution": "NoSnapshot" }), "LeavingEmpty"),
+        ("phase", json!("Failed"), "Finished"),
+    ] {
+        status[field] = value;
+        assert!(stage(&status).starts_with(expected), "{status}");
+    }
+}
+
+#[test]
 fn finished_restore_never_runs_again() {
     for phase in ["Completed", "Failed", "ofANewerRelease"] {
         let facts = facts(json!({}), json!({ "phase": phase }));
@@ -163,7 +181,7 @@ fn finished_restore_never_runs_again() {
 #[test]
 fn snapshot_is_recorded_before_data_is_written() {
     let fresh = facts(json!({}), json!(null));
-    assert!(matches!(decide(&fresh, at(1)), RestoreStep::StartQuery(..)));
+    assert!(matches!(decide(&fresh, at(1)), RestoreStep::StartLookup(..)));
     let mut found = fresh.clone();
     found.job = Some(ended(
         OperationResult::Restore(RestoreResult::Resolved {
@@ -204,13 +222,13 @@ fn snapshot_is_recorded_before_data_is_written() {
         (Some("s"), Some("id"), Some(7))
     );
     let resolved_status = facts(json!({}), resolved_status());
-    let RestoreStep::StartRestore(_, target) = decide(&resolved_status, at(3)) else {
-        panic!("expected a restore Job");
-    };
-    assert_eq!(target, "c");
+    assert!(matches!(
+        decide(&resolved_status, at(3)),
+        RestoreStep::StartWriting(..)
+    ));
     assert_ne!(
-        job::name(&fresh.view),
-        job::name(&resolved_status.view),
+        job::name(&fresh),
+        job::name(&resolved_status),
         "a Job for each stage"
     );
 }
@@ -301,7 +319,7 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
             holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
             "true".to_owned(),
         );
-        Arc::make_mut(&mut facts.view).metadata.annotations = Some([annotation].into());
+        Arc::make_mut(&mut facts.restore).metadata.annotations = Some([annotation].into());
         assert!(matches!(decide(&facts, at(0)), RestoreStep::Select(_)));
     }
 }
@@ -337,13 +355,10 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
     let RestoreStep::Select(resolved) = step(once, 1) else {
         panic!("expected a resolved snapshot");
     };
-    let message = done_message(&facts(json!({}), json!({ "resolved": resolved })));
+    let message = summary(&facts(json!({}), json!({ "resolved": resolved })));
     assert!(message.contains("ten times as large"), "{message}");
 
-    let populate = Populate {
-        unbound: vec![pvc("app", "1", None)],
-        ..Populate::default()
-    };
+    let populate = vec![pvc("app", "1", None)];
     let mut populator = populating(
         json!({ "target": { "pvcRef": { "name": "app", "uid": "1" } } }),
         populate,
@@ -356,7 +371,7 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
         holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
         "true".to_owned(),
     );
-    Arc::make_mut(&mut populator.view).metadata.annotations = Some([annotation].into());
+    Arc::make_mut(&mut populator.restore).metadata.annotations = Some([annotation].into());
     assert!(matches!(step(populator, 0), RestoreStep::Select(_)));
 }
 
@@ -459,7 +474,7 @@ fn message_distinguishes_unrestored_from_unverified_metadata() {
     let message_for = |not_restored: Value| {
         let mut status = resolved_status();
         status["notRestored"] = not_restored;
-        done_message(&facts(json!({}), status))
+        summary(&facts(json!({}), status))
     };
     let none = json!({ "owners": 0, "modes": 0, "times": 0, "xattrs": 0, "specialFiles": 0 });
     assert!(message_for(none.clone()).ends_with("B)."));
@@ -476,30 +491,28 @@ fn retry_waits_for_the_next_attempt_time() {
     status["nextAttemptAt"] = json!(at(100).to_string());
     let facts = facts(json!({}), status);
     assert!(matches!(decide(&facts, at(50)), RestoreStep::Idle(Some(_))));
-    assert!(matches!(decide(&facts, at(100)), RestoreStep::StartRestore(..)));
-    assert!(
-        job::name(&facts.view).ends_with("-2"),
-        "each attempt has its own Job"
-    );
+    assert!(matches!(decide(&facts, at(100)), RestoreStep::StartWriting(..)));
+    assert!(job::name(&facts).ends_with("-2"), "each attempt has its own Job");
 }
 
 #[test]
 fn existing_pvc_is_not_mistaken_for_a_created_one() {
     let spec = json!({ "target": { "pvc": { "name": "c" } } });
     let mut facts = facts(spec, resolved_status());
-    facts.target = Target::New(None);
-    assert!(matches!(decide(&facts, at(3)), RestoreStep::StartRestore(_, pvc) if pvc == "holdfast-prime-u"));
-    facts.target = Target::New(Some(pvc("c", "cu", None)));
+    facts.named_pvc = None;
+    assert!(matches!(decide(&facts, at(3)), RestoreStep::StartWriting(..)));
+    assert_eq!(job::prime_name(&facts), "holdfast-prime-u");
+    facts.named_pvc = Some(pvc("c", "cu", None));
     assert_eq!(failed(decide(&facts, at(3))), RestoreReason::TargetExists);
     let mut own = pvc("c", "cu", None);
     own.created_by = Some("u".into());
-    facts.target = Target::New(Some(own));
-    assert!(matches!(decide(&facts, at(3)), RestoreStep::StartRestore(..)));
+    facts.named_pvc = Some(own);
+    assert!(matches!(decide(&facts, at(3)), RestoreStep::StartWriting(..)));
 }
 
-fn populating(status: Value, populate: Populate) -> RestoreFacts {
+fn populating(status: Value, claims: Vec<Pvc>) -> RestoreFacts {
     let mut facts = facts(json!({ "target": { "populator": {} } }), status);
-    facts.target = Target::Populate(populate);
+    (facts.named_pvc, facts.claims) = (None, claims);
     facts
 }
 
@@ -511,10 +524,7 @@ fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
             lacks_source,
             ..pvc("a", "1", None)
         };
-        let populate = Populate {
-            unbound: vec![blocked, pvc("b", "2", None)],
-            ..Populate::default()
-        };
+        let populate = vec![blocked, pvc("b", "2", None)];
         let begins = |status: &Value| matches!(decide(&populating(status.clone(), populate.clone()), at(9)), RestoreStep::Begin(pvc) if pvc.uid == "2");
         let mut waiting = resolved_status();
         waiting["target"] = json!({ "pvcRef": { "name": "a", "uid": "1" } });
@@ -522,7 +532,7 @@ fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
             assert!(begins(status), "{status}");
         }
         let mut facts = populating(waiting, populate.clone());
-        Arc::make_mut(&mut facts.view)
+        Arc::make_mut(&mut facts.restore)
             .status
             .as_mut()
             .unwrap()
@@ -536,10 +546,7 @@ fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
 
 #[test]
 fn populator_reports_a_pvc_that_was_bound_empty_before_it_looked() {
-    let populate = Populate {
-        bound: vec![pvc("app", "2", Some("pvc-2"))],
-        ..Populate::default()
-    };
+    let populate = vec![pvc("app", "2", Some("pvc-2"))];
     let step = |status| decide(&populating(status, populate.clone()), at(9));
     let status =
         |phase, uid| json!({ "phase": phase, "target": { "pvcRef": { "name": "app", "uid": uid } } });
@@ -554,21 +561,15 @@ fn populator_reports_a_pvc_that_was_bound_empty_before_it_looked() {
 
 #[test]
 fn each_pvc_is_populated_once() {
-    let none = populating(json!(null), Populate::default());
+    let none = populating(json!(null), Vec::new());
     assert!(matches!(decide(&none, at(1)), RestoreStep::AwaitPvc));
-    let bound = Populate {
-        bound: vec![pvc("app", "1", Some("pv"))],
-        ..Populate::default()
-    };
+    let bound = vec![pvc("app", "1", Some("pv"))];
     let before = populating(json!(null), bound.clone());
     assert!(matches!(
         decide(&before, at(1)),
         RestoreStep::Finish(RestoreReason::TargetAlreadyBound, _)
     ));
-    let requesting = Populate {
-        unbound: vec![pvc("app", "1", None)],
-        ..Populate::default()
-    };
+    let requesting = vec![pvc("app", "1", None)];
     let first = populating(json!(null), requesting.clone());
     assert!(matches!(decide(&first, at(1)), RestoreStep::Begin(pvc) if pvc.uid == "1"));
     let done = json!({ "phase": "Completed", "observedGeneration": 1, "target": { "pvcRef": { "name": "app", "uid": "1" } } });
@@ -580,10 +581,7 @@ fn each_pvc_is_populated_once() {
         decide(&populating(done.clone(), requesting), at(9)),
         RestoreStep::Idle(None)
     ));
-    let again = Populate {
-        unbound: vec![pvc("app", "2", None)],
-        ..Populate::default()
-    };
+    let again = vec![pvc("app", "2", None)];
     assert!(matches!(decide(&populating(done, again), at(9)), RestoreStep::Begin(pvc) if pvc.uid == "2"));
 }
 
@@ -596,12 +594,7 @@ fn volume_is_rebound_unless_the_pvc_was_bound_elsewhere() {
         if written {
             status["timing"] = json!({ "startTime": at(1).to_string(), "endTime": at(2).to_string() });
         }
-        let bound = pvc.volume.is_some();
-        let populate = Populate {
-            unbound: if bound { vec![] } else { vec![pvc.clone()] },
-            bound: if bound { vec![pvc] } else { vec![] },
-        };
-        let mut facts = populating(status, populate);
+        let mut facts = populating(status, vec![pvc]);
         facts.prime_pvc = prime;
         decide(&facts, at(9))
     };
@@ -625,9 +618,10 @@ fn volume_is_rebound_unless_the_pvc_was_bound_elsewhere() {
 
 #[test]
 fn overwriting_and_deleting_are_opt_in() {
-    let options =
-        |value: Value| job::write_options(Some(&serde_json::from_value::<RestoreOptions>(value).unwrap()));
-    for write in [job::write_options(None), options(json!({}))] {
+    let options = |value: Value| {
+        request::write_options(Some(&serde_json::from_value::<RestoreOptions>(value).unwrap()))
+    };
+    for write in [request::write_options(None), options(json!({}))] {
         assert_eq!((write.existing, write.delete_extra), (Existing::Reject, false));
         assert!(write.owners && write.sparse && !write.strict_metadata);
     }
@@ -672,9 +666,9 @@ fn repository_pvc_is_rejected_as_target() {
     );
 }
 
-fn running_job(name: &str, state: Value) -> Arc<JobView> {
+fn running_job(name: &str) -> Arc<JobView> {
     let metadata = json!({ "name": name, "namespace": "a", "uid": "ju" });
-    Arc::new(serde_json::from_value(json!({ "metadata": metadata, "status": state })).unwrap())
+    Arc::new(serde_json::from_value(json!({ "metadata": metadata, "status": { "active": 1 } })).unwrap())
 }
 
 #[test]
@@ -682,24 +676,21 @@ fn spec_change_discards_progress() {
     let mut status = resolved_status();
     status["observedGeneration"] = json!(1);
     let same = facts(json!({}), status.clone());
-    assert!(matches!(decide(&same, at(3)), RestoreStep::StartRestore(..)));
+    assert!(matches!(decide(&same, at(3)), RestoreStep::StartWriting(..)));
     let edit = |facts: &RestoreFacts| {
-        let mut view = Restore::clone(&facts.view);
+        let mut view = Restore::clone(&facts.restore);
         view.metadata.generation = Some(2);
         RestoreFacts {
-            view: Arc::new(view),
+            restore: Arc::new(view),
             ..facts.clone()
         }
     };
     let mut edited = edit(&same);
-    assert_ne!(job::name(&same.view), job::name(&edited.view));
-    assert_ne!(job::prime(&same.view), job::prime(&edited.view));
-    let active = running_job(&job::name(&same.view), json!({ "active": 1 }));
-    assert!(!job::is_left_over(&active, Some(&job::current(&same.view))));
-    assert!(job::is_left_over(&active, Some(&job::current(&edited.view))));
-    edited.leftovers = vec![active];
+    assert_ne!(job::name(&same), job::name(&edited));
+    assert_ne!(job::prime_name(&same), job::prime_name(&edited));
+    edited.obsolete_jobs = vec![running_job(&job::name(&same))];
     assert!(matches!(decide(&edited, at(3)), RestoreStep::DeleteJobs(jobs) if jobs.len() == 1));
-    edited.leftovers.clear();
+    edited.obsolete_jobs.clear();
     assert!(matches!(decide(&edited, at(3)), RestoreStep::Restart));
     status["timing"] = json!({ "endTime": at(2).to_string() });
     status["job"] = json!({ "name": "did-it" });
@@ -708,7 +699,7 @@ fn spec_change_discards_progress() {
         decide(&written, at(3)),
         RestoreStep::Finish(RestoreReason::RestoreSucceeded, _)
     ));
-    assert_eq!(job::current(&written.view), "did-it");
+    assert_eq!(job::name(&written), "did-it");
 }
 
 #[test]
@@ -717,7 +708,7 @@ fn partial_restore_is_not_resumed_from_another_snapshot() {
         let mut status = resolved_status();
         status["resolved"]["kopiaSnapshotID"] = json!(id);
         let facts = facts(json!({}), status);
-        job::item(&facts.view, facts.resolved().unwrap()).uid
+        request::item(&facts, facts.resolved().unwrap()).uid
     };
     assert_eq!(resume_id("s"), resume_id("s"));
     assert_ne!(resume_id("s"), resume_id("t"));
@@ -726,23 +717,13 @@ fn partial_restore_is_not_resumed_from_another_snapshot() {
 #[test]
 fn running_job_of_a_finished_restore_is_deleted() {
     let mut ended = facts(json!({}), json!({ "phase": "Failed" }));
-    let job = running_job("j", json!({ "active": 1 }));
-    assert!(job::is_left_over(&job, None));
-    let done = json!({ "conditions": [{ "type": "Failed", "status": "True" }] });
-    assert!(
-        !job::is_left_over(&running_job("j", done), None),
-        "its log is kept"
-    );
-    ended.leftovers = vec![job];
+    ended.obsolete_jobs = vec![running_job("j")];
     assert!(matches!(decide(&ended, at(9)), RestoreStep::DeleteJobs(_)));
 }
 
 #[test]
 fn each_pvc_is_attempted_once_per_generation() {
-    let both = Populate {
-        unbound: vec![pvc("one", "1", None), pvc("two", "2", None)],
-        ..Populate::default()
-    };
+    let both = vec![pvc("one", "1", None), pvc("two", "2", None)];
     let status = |phase: &str, populating_uid: &str, ended: &[&str]| {
         json!({
             "phase": phase, "observedGeneration": 1, "finishedPvcUids": ended,
@@ -751,31 +732,31 @@ fn each_pvc_is_attempted_once_per_generation() {
     };
     let first = populating(status("Restoring", "1", &[]), both.clone());
     let mut after = holdfast_api::restore::RestoreStatus::default();
-    super::finish::mark_attempted(&mut after, &first);
+    status::mark_attempted(&mut after, &first);
     assert_eq!(after.finished_pvc_uids, ["1"]);
     let failed = populating(status("Failed", "1", &["1"]), both.clone());
     assert!(matches!(decide(&failed, at(9)), RestoreStep::Begin(pvc) if pvc.uid == "2"));
-    super::act::reset_status(&mut after, &failed);
+    status::reset(&mut after, &failed);
     assert_eq!(after.finished_pvc_uids, ["1"], "the first PVC stays recorded");
     let second = populating(status("Restoring", "2", &["1"]), both.clone());
-    super::finish::mark_attempted(&mut after, &second);
+    status::mark_attempted(&mut after, &second);
     assert_eq!(after.finished_pvc_uids, ["1", "2"]);
     let mut all = populating(status("Failed", "2", &["1", "2"]), both.clone());
     assert!(
         matches!(decide(&all, at(9)), RestoreStep::Idle(None)),
         "all PVCs were attempted"
     );
-    let mut view = Restore::clone(&all.view);
+    let mut view = Restore::clone(&all.restore);
     view.metadata.generation = Some(2);
-    all.view = Arc::new(view);
+    all.restore = Arc::new(view);
     assert!(matches!(decide(&all, at(9)), RestoreStep::Begin(pvc) if pvc.uid == "1"));
-    super::act::reset_status(&mut after, &all);
+    status::reset(&mut after, &all);
     assert!(
         after.finished_pvc_uids.is_empty(),
         "a spec change retries all PVCs"
     );
     after.finished_pvc_uids = vec!["gone".into(), "1".into()];
-    super::finish::mark_attempted(&mut after, &second);
+    status::mark_attempted(&mut after, &second);
     assert_eq!(after.finished_pvc_uids, ["1", "2"], "deleted PVCs are dropped");
 }
 
@@ -787,13 +768,7 @@ fn success_requires_the_restored_volume() {
         status["timing"] = json!({ "endTime": at(2).to_string() });
         status["target"] =
             json!({ "pvcRef": { "name": "app", "uid": "1" }, "pvcPrime": "p", "volume": volume });
-        let pvc = pvc("app", "1", bound);
-        let mut populate = Populate::default();
-        match bound {
-            Some(_) => populate.bound.push(pvc),
-            None => populate.unbound.push(pvc),
-        }
-        let mut facts = populating(status, populate);
+        let mut facts = populating(status, vec![pvc("app", "1", bound)]);
         facts.prime_pvc = prime;
         decide(&facts, at(9))
     };
@@ -841,7 +816,7 @@ fn snapshot_ownership_is_checked_again_before_writing() {
         facts.owning_namespace = Some(hostname.to_owned());
         let step = decide(&facts, at(3));
         if allowed {
-            assert!(matches!(step, RestoreStep::StartRestore(..)), "{step:?}");
+            assert!(matches!(step, RestoreStep::StartWriting(..)), "{step:?}");
         } else {
             assert_eq!(failed(step), RestoreReason::IdentityNotAllowed);
         }

@@ -9,8 +9,9 @@ use holdfast_api::names;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::catalog::apply_listing;
+use holdfast_operator::controllers::reconcile_restore;
+use holdfast_operator::repository;
 use holdfast_operator::repository_state::scan::ScanRequest;
-use holdfast_operator::{repository, restore};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -180,7 +181,7 @@ async fn phases_and_repository_size_are_exported_while_the_objects_exist() {
     };
     let key = ObjectKey::new("backup", "back");
     repository::reconcile(&fixture.ctx, &nas).await.unwrap();
-    restore::reconcile(&fixture.ctx, &key).await.unwrap();
+    reconcile_restore(&fixture.ctx, &key).await.unwrap();
     for series in [
         r#"kopiur_resource_phase{kind="Restore",namespace="backup",name="back",phase="Failed"} 1"#,
         r#"kopiur_resource_phase{kind="Repository",namespace="backup",name="nas",phase="Ready"} 1"#,
@@ -191,7 +192,7 @@ async fn phases_and_repository_size_are_exported_while_the_objects_exist() {
     fixture.server.remove(&back);
     fixture.server.remove(&repository_path());
     repository::reconcile(&fixture.ctx, &nas).await.unwrap();
-    restore::reconcile(&fixture.ctx, &key).await.unwrap();
+    reconcile_restore(&fixture.ctx, &key).await.unwrap();
     let text = fixture.ctx.metrics.runtime.text();
     assert!(
         !text.contains("kopiur_resource_phase{") && !text.contains("kopiur_repo_size_bytes{"),

@@ -8,8 +8,8 @@ use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::jobs::pod_fields::merge;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::controllers::reconcile_snapshot;
-use holdfast_operator::{repository as repositories, restore};
+use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
+use holdfast_operator::repository as repositories;
 use serde_json::{Value, json};
 
 const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1";
@@ -242,7 +242,7 @@ async fn populator_restores_as_root_with_projected_credentials() {
     let reconcile_restore = async || {
         for _ in 0..6 {
             let key = ObjectKey::new("apps", "wiki");
-            restore::reconcile(&fixture.ctx, &key).await.expect("reconcile");
+            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
         }
     };
     reconcile_restore().await;

@@ -153,9 +153,12 @@ pub(super) async fn occupied_slots(ctx: &Context, mover: &Mover) -> Result<usize
     let jobs: Vec<JobView> = read::list(&ctx.api(&key.namespace), &params).await?;
     let is_done =
         |job: &JobView| job.state() == JobState::Succeeded && job.spec.ttl_seconds_after_finished.is_some();
+    // The first Job of an interrupted restore stays, because it owns the volume on which the next one continues.
+    let is_same_restore =
+        |job: &JobView| mover.profile.label == names::OP_RESTORE && mover.owner.owns_central(ctx, job);
     Ok(jobs
         .iter()
-        .filter(|job| job.key() != key && !is_done(job))
+        .filter(|job| job.key() != key && !is_done(job) && !is_same_restore(job))
         .count())
 }
 

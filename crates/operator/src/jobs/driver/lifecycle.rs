@@ -245,6 +245,14 @@ pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
     patch(ctx, job, change).await
 }
 
+/// Ends the pod of a Job that only the operator considers finished, for example because a sidecar still runs. The Job stays.
+pub async fn stop(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    if !stuck::ended_early(job) {
+        return Ok(());
+    }
+    patch(ctx, job, json!({ "spec": { "activeDeadlineSeconds": 1 } })).await
+}
+
 /// Sets `ttlSecondsAfterFinished`, so that the log stays available for a while. Record the result first.
 pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
     let configured = job

@@ -79,7 +79,8 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     }
 }
 
-fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
+/// How the mover container ended, if it has.
+pub(super) fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     let mover = containers.iter().find(|c| c.name == "mover")?;
     mover.state.as_ref()?.terminated.as_ref()

@@ -125,7 +125,7 @@ impl Groups {
         let (own, own_policy) = configured(&mover.settings);
         let (of_repository, repository_policy) = configured(&mover.repository.mover_defaults());
         let of_repository = of_repository.unwrap_or(MOVER_UID);
-        // Root needs no group, and `restore::user` has chosen the groups of a Job with a target.
+        // Root needs no group, and `restore::write::user` has chosen the groups of a Job with a target.
         let restores = mover.target.is_some();
         let fs_group = own.or((!mover.privileged && !restores).then_some(MOVER_UID));
         let mut groups = Self {

@@ -1,6 +1,6 @@
 //! Determines the security contexts of a Job that accesses a repository. Later layers win: hardened defaults, the
 //! repository's `moverDefaults`, the user and groups inherited from a workload, and the object's own `spec.mover`.
-//! `restore::user` completes the result for a restore.
+//! `restore::write::user` completes the result for a restore.
 
 use super::application;
 use crate::cache::Cache;
@@ -186,7 +186,7 @@ pub async fn restore_settings(workloads: &Workloads, restore: &Restore) -> Resul
             .as_ref()
             .and_then(|status| status.resolved.as_ref());
         let is_recorded = resolved.is_some_and(|resolved| resolved.backup_user.is_some());
-        // An empty context leaves the choice to `restore::user`.
+        // An empty context leaves the choice to `restore::write::user`.
         let user = backup_user(restore).map(from_recorded);
         (is_recorded.then(|| user.unwrap_or_default()), NOT_RECORDED)
     } else {

@@ -5,8 +5,8 @@ use crate::fixture::job_spec;
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::reconcile_snapshot;
-use holdfast_operator::{restore, retention};
+use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
+use holdfast_operator::retention;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -393,7 +393,7 @@ async fn restore_works_after_cluster_suffix_is_removed() {
         );
         let key = ObjectKey::new("backup", "back");
         for _ in 0..3 {
-            restore::reconcile(&fixture.ctx, &key).await.expect("reconcile");
+            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
         }
         let back = fixture.server.get(&restores).unwrap();
         let (_, reason, message) = fixture.condition(&back, "Ready");

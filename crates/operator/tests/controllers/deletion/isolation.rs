@@ -2,7 +2,8 @@
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
-use holdfast_operator::{deletion, restore};
+use holdfast_operator::controllers::reconcile_restore;
+use holdfast_operator::deletion;
 use serde_json::{Value, json};
 
 /// Creates an active delete Job for another repository.
@@ -59,7 +60,7 @@ async fn blocked_deletions_do_not_block_restore() {
         );
         for _ in 0..3 {
             let key = ObjectKey::new("backup", "back");
-            restore::reconcile(&fixture.ctx, &key).await.expect("reconcile");
+            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
         }
         let back = fixture.server.get(&path).unwrap();
         let job = back["status"]["job"]["name"].as_str();

@@ -8,10 +8,9 @@ use crate::jobs::pod_fields::{merge, policy_path, restore_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
 use holdfast_operator::jobs::backup::abandoned;
 use holdfast_operator::jobs::central::gc;
-use holdfast_operator::restore;
 use holdfast_protocol::outcome::{OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::work::{MoverJobSpec, Operation};
@@ -106,7 +105,7 @@ fn scenario(number: usize) -> (Fixture, String, &'static str) {
 async fn reconcile(fixture: &Fixture) -> bool {
     let ctx = &fixture.ctx;
     let snapshot = Box::pin(reconcile_snapshot(ctx, &ObjectKey::new("backup", "a"))).await;
-    let restore = Box::pin(restore::reconcile(ctx, &ObjectKey::new("backup", "back"))).await;
+    let restore = Box::pin(reconcile_restore(ctx, &ObjectKey::new("backup", "back"))).await;
     Box::pin(gc::collect(ctx)).await.is_ok() && snapshot.is_ok() && restore.is_ok()
 }
 
@@ -604,6 +603,34 @@ async fn job_and_volume_are_given_up_if_the_quota_is_used_after_the_check() {
     let restore = fixture.server.get(&restore_path()).unwrap();
     fixture.assert_cause(&restore, "Ready", "WaitingForVolume", "Cannot create PVC copy");
     assert_clean(&fixture, "quota");
+}
+
+#[tokio::test]
+async fn evicted_restore_continues_on_its_volume_in_the_only_slot() {
+    let mut fixture = restoring(new_pvc());
+    fixture.ctx.settings.central_jobs_per_namespace = 1;
+    let (job, _) = start(&fixture, names::OP_RESTORE).await;
+    let (volume, _) = fixture
+        .server
+        .under(VOLUMES)
+        .into_iter()
+        .find(|(path, _)| path.contains("/pvc-"))
+        .unwrap();
+    fixture.server.edit(&job, |job| {
+        job["status"] = json!({ "conditions": [{ "type": "Failed", "status": "True" }] });
+    });
+    run(&fixture, 3).await;
+    crate::periodic::advance_clock(&mut fixture, 1);
+    run(&fixture, ROUNDS).await;
+    assert_eq!(
+        fixture.server.get(&restore_path()).unwrap()["status"]["phase"],
+        "Completed"
+    );
+    assert_eq!(
+        fixture.server.get(&volume).unwrap()["spec"]["claimRef"]["name"],
+        "copy"
+    );
+    assert_clean(&fixture, "eviction");
 }
 
 #[tokio::test]

@@ -3,9 +3,8 @@
 use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
 use holdfast_operator::periodic::maintenance;
-use holdfast_operator::restore;
 use serde_json::{Value, json};
 
 /// Every mover setting, with non-default values.
@@ -133,7 +132,7 @@ impl Fixture {
     pub async fn reconcile_restore(&self) {
         for _ in 0..4 {
             let key = ObjectKey::new("backup", "back");
-            restore::reconcile(&self.ctx, &key).await.expect("reconcile");
+            reconcile_restore(&self.ctx, &key).await.expect("reconcile");
         }
     }
 

@@ -5,8 +5,7 @@ use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::reconcile_snapshot;
-use holdfast_operator::restore;
+use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -558,7 +557,7 @@ pub fn restoring(fixture: &Fixture) -> String {
 pub async fn restores(fixture: &Fixture) {
     for _ in 0..3 {
         let key = ObjectKey::new("backup", "back");
-        restore::reconcile(&fixture.ctx, &key).await.expect("reconcile");
+        reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
     }
 }
 

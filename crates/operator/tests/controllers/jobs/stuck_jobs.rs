@@ -2,9 +2,9 @@
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
 use holdfast_operator::periodic::maintenance;
-use holdfast_operator::{repository, restore};
+use holdfast_operator::repository;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ async fn start(kind: &str, spec: Value) -> (Fixture, String) {
 async fn reconcile(fixture: &Fixture, kind: &str) -> Value {
     let key = |name| ObjectKey::new("backup", name);
     reconcile_snapshot(&fixture.ctx, &key("a")).await.unwrap();
-    restore::reconcile(&fixture.ctx, &key("back")).await.unwrap();
+    reconcile_restore(&fixture.ctx, &key("back")).await.unwrap();
     maintenance::reconcile(&fixture.ctx, &key("care")).await.unwrap();
     fixture
         .server
@@ -260,10 +260,13 @@ async fn delete_result_is_recorded_while_a_sidecar_runs() {
 }
 
 #[tokio::test]
-async fn destructive_restore_gets_one_pod_unless_retries_are_requested() {
+async fn restore_that_overwrites_or_resumes_gets_one_pod_unless_retries_are_requested() {
     let overwrite = json!({ "overwriteFiles": true });
+    let path = json!({ "paths": ["a"] });
     for (spec, retries, on_eviction) in [
-        (json!({}), 2, "Ignore"),
+        (json!({ "selection": path }), 2, "Ignore"),
+        (json!({ "selection": path, "options": overwrite }), 0, "Count"),
+        (json!({}), 0, "Count"),
         (json!({ "options": overwrite }), 0, "Count"),
         (json!({ "options": { "enableFileDeletion": true } }), 0, "Count"),
         (
@@ -343,9 +346,10 @@ async fn rejected_connection_job_is_replaced_and_not_reported_as_slow() {
 }
 
 #[tokio::test]
-async fn deleted_job_of_a_destructive_restore_is_not_recreated() {
+async fn deleted_job_that_overwrites_files_in_use_is_not_recreated() {
     for overwrite in [false, true] {
-        let (fixture, job) = start(KINDS[1], json!({ "options": { "overwriteFiles": overwrite } })).await;
+        let spec = json!({ "selection": { "paths": ["a"] }, "options": { "overwriteFiles": overwrite } });
+        let (fixture, job) = start(KINDS[1], spec).await;
         // A Job that never had a pod is still replaced.
         reject_pods(&fixture, &job, 30);
         set_limits(&fixture);

@@ -6,9 +6,9 @@ use holdfast_api::names::{self, QUOTA_COUNT, QUOTA_SIZE};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::catalog::apply_listing;
+use holdfast_operator::controllers::reconcile_restore;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_operator::repository_state::usage;
-use holdfast_operator::restore;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_quota::QuotaContext;
 use holdfast_quota::admission::QuotaSource;
@@ -428,7 +428,7 @@ async fn restore_starts_above_the_limit() {
             "spec": { "source": { "fromPolicy": { "name": "p" } }, "target": { "pvcRef": { "name": "data" } } },
         }));
     for _ in 0..3 {
-        restore::reconcile(ctx, &ObjectKey::new("backup", "back"))
+        reconcile_restore(ctx, &ObjectKey::new("backup", "back"))
             .await
             .unwrap();
     }

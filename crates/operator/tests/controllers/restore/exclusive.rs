@@ -49,7 +49,8 @@ async fn restore_waits_for_another_that_writes_to_its_pvc() {
     let restore = || fixture.server.get(&restore_path()).unwrap();
     let mut other = restore();
     other["metadata"] = json!({ "name": "back-2", "namespace": "backup", "uid": "other" });
-    other["status"] = json!({ "job": { "name": "j" }, "timing": { "startTime": "2026-01-01T00:00:00Z" } });
+    other["status"] =
+        json!({ "resolved": {}, "job": { "name": "j" }, "timing": { "startTime": "2026-01-01T00:00:00Z" } });
     let path = format!("{}-2", restore_path());
     fixture.server.put(&path, other);
     fixture.resolve_snapshot().await;

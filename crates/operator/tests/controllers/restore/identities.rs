@@ -3,7 +3,7 @@
 use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, snapshot_path};
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::restore;
+use holdfast_operator::controllers::reconcile_restore;
 use serde_json::{Value, json};
 
 fn policy_path() -> String {
@@ -34,7 +34,7 @@ impl Fixture {
     pub async fn resolve_restore(&self) -> (String, String, bool) {
         let key = ObjectKey::new("backup", "back");
         for _ in 0..3 {
-            restore::reconcile(&self.ctx, &key).await.expect("reconcile");
+            reconcile_restore(&self.ctx, &key).await.expect("reconcile");
         }
         let back = self.server.get(&restore_path()).unwrap();
         let (_, reason, message) = self.condition(&back, "Ready");
@@ -144,7 +144,7 @@ async fn browse_session_has_one_job_and_is_deleted_when_it_ends() {
                 fixture.server.set_created(&restore_path(), hour_ago);
             }
         }
-        restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back"))
+        reconcile_restore(&fixture.ctx, &ObjectKey::new("backup", "back"))
             .await
             .unwrap();
         assert_eq!(fixture.server.get(&restore_path()), None, "{cause}");
@@ -284,7 +284,7 @@ async fn other_namespaces_backup_is_restored_only_while_that_namespace_consents(
             "source": { "username": "p", "hostname": hostname, "path": "/pvc/data" },
         } } } } });
         fixture.end(&path, &result.to_string(), true);
-        restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back"))
+        reconcile_restore(&fixture.ctx, &ObjectKey::new("backup", "back"))
             .await
             .unwrap();
         consent(&fixture, "");

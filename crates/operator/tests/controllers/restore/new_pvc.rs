@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 const TARGET: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/new";
-/// The prime PVC of the first attempt.
 pub const PRIME: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/holdfast-prime-r-uid";
 
 /// Binds the prime PVC to a new volume, and returns the target PVC that the operator then creates.
@@ -55,7 +54,7 @@ fn keeps_job(fixture: &Fixture) -> bool {
     job.is_some_and(|job| job["metadata"]["deletionTimestamp"].is_null())
 }
 
-fn restoring(pvc: &str, spec: Value) -> Fixture {
+pub fn restoring(pvc: &str, spec: Value) -> Fixture {
     let fixture = Fixture::new(10);
     fixture.restore_of(spec);
     let target = json!({ "pvc": { "name": pvc, "storageClassName": "local" } });

@@ -4,7 +4,7 @@ use crate::fixture::Fixture;
 use holdfast_api::names;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::cache::{Change, Dirty, Observed};
-use holdfast_operator::restore;
+use holdfast_operator::controllers::reconcile_restore;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use serde_json::json;
@@ -27,7 +27,7 @@ async fn create_pvc(fixture: &Fixture, name: &str, restore: Option<&str>, phase:
     );
     for dirty in fixture.ctx.cache.apply(Change::Set(event), Timestamp::now()) {
         if let Dirty::Restore(key) = dirty {
-            restore::reconcile(&fixture.ctx, &key).await.unwrap();
+            reconcile_restore(&fixture.ctx, &key).await.unwrap();
         }
     }
 }
@@ -45,7 +45,7 @@ async fn finished_populator_makes_no_requests_until_a_pvc_names_it() {
     let status = || fixture.server.get(RESTORE).unwrap()["status"].take();
     create_pvc(&fixture, "first", Some("back"), "Bound").await;
     assert_eq!(status()["phase"], "Completed");
-    let next = restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
+    let next = reconcile_restore(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
     assert_eq!(next.unwrap(), Next::Settled, "no timer requeues the Restore");
 
     let lists = fixture.server.reads(PVCS);
@@ -66,7 +66,7 @@ async fn unclaimed_populator_is_ready_and_does_not_poll() {
     fixture
         .server
         .edit(RESTORE, |r| r["spec"]["target"] = json!({ "populator": {} }));
-    let next = restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
+    let next = reconcile_restore(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
     assert_eq!(next.unwrap(), Next::Settled);
     let restore = fixture.server.get(RESTORE).unwrap();
     let conditions = restore["status"]["conditions"].as_array().unwrap().iter();

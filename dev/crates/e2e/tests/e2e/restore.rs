@@ -1,6 +1,7 @@
 //! Tests restoring into existing, new and populated PVCs, into a new namespace, and while deletions are held.
 
 pub mod application;
+mod interrupted;
 mod pvcs;
 mod sub_paths;
 mod table;

@@ -1,6 +1,7 @@
 //! Checks the dependency rules between the modules of the operator and of the kubectl plugin.
 //!
 //! - Imports go one way: `controllers`, the features, `jobs`, `repository_state`. No feature imports another.
+//! - The modules of `restore` do not import each other in circles.
 //! - The backup code uses only `snapshot_quota` from `holdfast-quota`, which does not depend on the backup cache.
 //! - Only `holdfast-runtime` builds write requests, so that every write passes its leadership check.
 //! - The kubectl plugin does not depend on the operator crate. Its imports go one way: `console`, `commands`,
@@ -30,6 +31,7 @@ const LAYERS: &[&str] = &[
 const FEATURE: &str = "feature";
 const FEATURES: &[&str] = &[
     "backup",
+    "browse",
     "catalog",
     "deletion",
     "periodic",
@@ -38,9 +40,40 @@ const FEATURES: &[&str] = &[
     "recycle_bin",
     "repository",
     "restore",
+    "restore_test",
     "retention",
     "schedule",
     "server",
+];
+/// The modules of `restore`, lowest first. Each may import those before it.
+const RESTORE_LAYERS: &[&str] = &[
+    "abandoned_check",
+    "stage",
+    "pvcs",
+    "facts",
+    "step",
+    "job",
+    "status",
+    "cleanup",
+    "target::existing_pvc",
+    "target::new_pvc",
+    "target::placement",
+    "target::prime",
+    "target::populator",
+    "target",
+    "select::access",
+    "select::approval",
+    "select::source",
+    "select",
+    "write::request",
+    "write::user",
+    "write",
+    "observe",
+    "finish",
+    "decide",
+    "start",
+    "act",
+    "tests",
 ];
 /// Imports from a higher layer, mostly for the fields of aggregate types.
 const EXCEPTIONS: &[(&str, &str)] = &[
@@ -57,6 +90,9 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("recycle_bin", "purge::BatchJob"),
     // The repository controller runs the scans and passes their listings to the catalog.
     ("repository", "catalog"),
+    // Browse sessions and restore tests are built on a restore.
+    ("browse", "restore"),
+    ("restore_test", "restore"),
     // Quota admission predicts what retention will prune after a backup.
     ("backup", "retention::decide"),
     ("settings", "quota::settings"),
@@ -204,9 +240,19 @@ fn allowed(from: &[&str], to: &[&str]) -> bool {
     match (from, to) {
         _ if EXCEPTIONS.iter().any(excepted) => true,
         (["lib" | "main"] | ["quota", ..], _) | (_, ["quota", "snapshot_quota", ..]) => true,
+        (["restore", own @ ..], ["restore", target @ ..]) => {
+            own.is_empty() || restore_rank(target).is_some_and(|rank| Some(rank) <= restore_rank(own))
+        }
         ([own, ..], [target, ..]) => rank(target).is_some() && (own == target || rank(target) < rank(own)),
         _ => false,
     }
+}
+
+/// The position of the innermost module in [`RESTORE_LAYERS`] that contains `path`.
+fn restore_rank(path: &[&str]) -> Option<usize> {
+    RESTORE_LAYERS
+        .iter()
+        .position(|layer| path.starts_with(&layer.split("::").collect::<Vec<_>>()))
 }
 
 #[cfg(test)]
@@ -247,6 +293,9 @@ mod tests {
             ("pins/mod.rs", "use super::retention;"),
             ("pins/a.rs", "use super::super::retention::f;"),
             ("pins/a.rs", "use crate::controllers;"),
+            ("restore/act.rs", "use crate::browse;"),
+            ("restore/facts.rs", "use super::{stage, observe};"),
+            ("restore/target/prime.rs", "use super::Target;"),
             ("pins/a.rs", "use kube::api::{Api, PatchParams};"),
             ("unlisted.rs", "use holdfast_cache::Cache;"),
         ] {

@@ -65,7 +65,10 @@ pub async fn run(ctx: &Context, job: Job, with_warnings: bool) -> Result<Run, Er
         events.retain(|event| event.reason.as_deref() != Some("FailedScheduling"));
     }
     events.sort_by_key(|event| event.creation_timestamp());
-    let newest = BTreeMap::from_iter(events.into_iter().map(|event| (event.reason, event.message)));
+    let newest: BTreeMap<_, _> = events
+        .into_iter()
+        .map(|event| (event.reason, event.message))
+        .collect();
     let warnings = newest.into_values().flatten().collect();
     Ok(Run { job, pod, warnings })
 }

@@ -1,10 +1,10 @@
-//! Writes the phase and conditions of a Restore.
+//! Writes the status of a Restore.
 
-use super::observe::RestoreFacts;
-use super::{job, source};
+use super::facts::RestoreFacts;
+use super::job;
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
-use holdfast_api::conditions::{MOVER_PERMITTED, RESTORE_REFERENT_AVAILABLE};
+use holdfast_api::conditions::{self, MOVER_PERMITTED, RESTORE_REFERENT_AVAILABLE};
 use holdfast_api::diff;
 use holdfast_api::restore::{RestorePhase, RestoreStatus};
 use holdfast_core::reasons::Reason;
@@ -29,19 +29,19 @@ const MISSING_REFERENT: &[RestoreReason] = &[
 ];
 
 /// Patches the status if it changes and returns whether it did. Returns a conflict if the object is stale.
-pub async fn write(
+pub async fn update(
     ctx: &Context,
     facts: &RestoreFacts,
     change: impl FnOnce(&mut RestoreStatus),
 ) -> Result<bool, Error> {
-    let before = facts.view.status.clone().unwrap_or_default();
+    let before = facts.status();
     let mut status = before.clone();
-    status.source_kind = Some(source::kind(&facts.view).to_owned());
+    status.source_kind = Some(source_kind(facts).to_owned());
     change(&mut status);
-    let Some(patch) = diff::merge_patch(&before, &status) else {
+    let Some(patch) = diff::merge_patch(before, &status) else {
         return Ok(false);
     };
-    ctx.writer.update_status(&*facts.view, patch).await?;
+    ctx.writer.update_status(&*facts.restore, patch).await?;
     Ok(true)
 }
 
@@ -54,7 +54,8 @@ pub fn set_phase(
     now: Timestamp,
 ) {
     let restoring = matches!(reason, RestoreReason::Restoring | RestoreReason::WaitingForVolume);
-    let started = status.resolved.is_some() && status.job.is_some();
+    // Between attempts, a Restore keeps its volume. A dry run has nothing to keep.
+    let started = status.timing.is_some() && (status.job.is_some() || !facts.restore.spec.dry_run);
     let (phase, state) = match reason.class() {
         // A populator without a PVC has nothing to do, and must not fail the health checks of GitOps tools.
         ReasonClass::Waiting if reason == RestoreReason::WaitingForClaim => {
@@ -66,17 +67,16 @@ pub fn set_phase(
         ReasonClass::Done => (RestorePhase::Completed, State::Ready),
         ReasonClass::Failed => (RestorePhase::Failed, State::Stalled),
     };
-    status.observed_generation = facts.view.metadata.generation;
+    status.observed_generation = facts.restore.metadata.generation;
     status.phase = Some(phase);
-    let mut list = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
-    // The runs of a restore test report in `status.test`, and must not fail the health checks of GitOps tools.
-    if facts.view.is_test() && reason != RestoreReason::InvalidSpec {
+    let mut list = ConditionSet::new(&mut status.conditions, &facts.restore.metadata, now);
+    if facts.is_background && reason != RestoreReason::InvalidSpec {
         return list.set_state(State::Ready, reason.reason(), message);
     }
     list.set_state(state, reason.reason(), message);
     if reason == RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted) {
         list.set(MOVER_PERMITTED, false, reason.reason(), message);
-    } else if !job::is_privileged(&facts.view) {
+    } else if !job::is_privileged(&facts.restore) {
         list.clear(MOVER_PERMITTED);
     } else if status.job.is_some() {
         privileged::set_permitted(&mut list);
@@ -89,4 +89,72 @@ pub fn set_phase(
         let message = "All referenced objects exist.";
         list.set(RESTORE_REFERENT_AVAILABLE, true, Reason::AsExpected, message);
     }
+}
+
+/// The field of `spec.source` that is set.
+fn source_kind(facts: &RestoreFacts) -> &'static str {
+    let source = &facts.restore.spec.source;
+    if source.snapshot_ref.is_some() {
+        "snapshotRef"
+    } else if source.from_policy.is_some() {
+        "fromPolicy"
+    } else {
+        "identity"
+    }
+}
+
+/// Returns to the stage `Selecting`. Keeps what outlasts one PVC, including the PVCs already attempted in this generation.
+pub fn reset(status: &mut RestoreStatus, facts: &RestoreFacts) {
+    let conditions = std::mem::take(&mut status.conditions);
+    let mut ended = std::mem::take(&mut status.finished_pvc_uids);
+    if facts.is_edited() {
+        ended.clear();
+    }
+    *status = RestoreStatus {
+        conditions,
+        finished_pvc_uids: ended,
+        source_kind: status.source_kind.take(),
+        test: status.test.take(),
+        ..RestoreStatus::default()
+    };
+}
+
+/// Marks the populated PVC as attempted for this generation, and drops the entries of deleted PVCs.
+pub fn mark_attempted(status: &mut RestoreStatus, facts: &RestoreFacts) {
+    let Some(uid) = facts.populating_uid() else {
+        return;
+    };
+    if facts.is_edited() {
+        status.finished_pvc_uids.clear();
+    }
+    let exists = |uid: &str| facts.claims.iter().any(|pvc| pvc.uid == uid);
+    status
+        .finished_pvc_uids
+        .retain(|other| other != uid && exists(other));
+    status.finished_pvc_uids.push(uid.to_owned());
+}
+
+/// Reports why the Restore waits.
+pub async fn report_wait(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    reason: RestoreReason,
+    message: &str,
+    now: Timestamp,
+) -> Result<(), Error> {
+    update(ctx, facts, |status| {
+        set_phase(status, facts, reason, message, now)
+    })
+    .await?;
+    let previous = conditions::get(&facts.status().conditions, conditions::READY);
+    let needs_consent = matches!(
+        reason,
+        RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted | Reason::RestoreNeedsRoot)
+    );
+    if needs_consent && previous.is_none_or(|c| c.reason != reason.reason()) {
+        ctx.events
+            .warn(&facts.restore, reason.reason(), message, "AnnotateNamespace")
+            .await;
+    }
+    Ok(())
 }

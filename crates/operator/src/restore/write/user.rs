@@ -4,15 +4,16 @@
 //! IDs from pods, snapshot tags and the status are untrusted. They never give the Job group 0, and lead to user 0 only if
 //! the namespace allows root movers.
 
-use super::observe::{RestoreFacts, source_pvc};
-use super::{job, source};
+use super::request::write_options;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
 use crate::jobs::pod::security::{groups_of, non_root, restore_settings};
 use crate::jobs::{MOVER_UID, Mover, StartError, Workloads, blocked};
+use crate::restore::facts::RestoreFacts;
+use crate::restore::target::Target;
 use holdfast_api::mover::{MoverDefaults, MoverSpec};
-use holdfast_api::restore::{RecordedUser, RestoreSpec};
+use holdfast_api::restore::{RecordedUser, ResolvedRestore, RestoreSpec};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{FileAccess, Users};
 use holdfast_protocol::restore::Existing;
@@ -22,6 +23,8 @@ use std::collections::BTreeSet;
 /// What is known about the users of a restore. An unknown user has no IDs.
 struct Inputs<'a> {
     spec: &'a RestoreSpec,
+    /// Whether the volume is provisioned for this restore.
+    is_new_volume: bool,
     /// `spec.mover` with `inheritSecurityContextFrom` resolved.
     own: MoverSpec,
     /// The repository's `moverDefaults`.
@@ -35,26 +38,31 @@ struct Inputs<'a> {
     owners: &'a [RecordedUser],
 }
 
-/// Sets the user and groups of a Job that has a target, and returns the value of `status.user`.
+/// Sets the user and groups of a restore Job, and returns the value of `status.user`.
 ///
 /// # Errors
 /// Blocks if the Job needs privileges that its namespace does not allow, or if there is no user to inherit.
 pub async fn apply(
     ctx: &Context,
     facts: &RestoreFacts,
+    snapshot: &ResolvedRestore,
     workloads: &Workloads,
     mover: &mut Mover,
-) -> Result<Option<RecordedUser>, StartError> {
-    if mover.target.is_none() {
-        return Ok(None);
-    }
-    let own = restore_settings(workloads, &facts.view).await?;
+) -> Result<RecordedUser, StartError> {
+    let own = restore_settings(workloads, &facts.restore).await?;
     if own.needs_consent() {
-        let key = ObjectKey::of(&*facts.view);
-        privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
+        privileged::check(ctx, "Restore", &facts.key(), Reason::PrivilegedMoverNotPermitted).await?;
     }
     mover.apply_inherited(&own);
-    let inputs = observe(ctx, facts, workloads, own, mover.repository.mover_defaults()).await?;
+    let inputs = observe(
+        ctx,
+        facts,
+        snapshot,
+        workloads,
+        own,
+        mover.repository.mover_defaults(),
+    )
+    .await?;
     // With `skipOwners`, root would become the owner of all files.
     let mut allows_root = inputs.own.privileged_mode != Some(false) && keeps_owners(inputs.spec);
     for namespace in consenting_namespaces(facts) {
@@ -81,24 +89,19 @@ pub async fn apply(
                 inputs.named().is_none() && uid != inputs.defaults.user().unwrap_or(MOVER_UID);
         }
     }
-    Ok(Some(user))
+    Ok(user)
 }
 
 async fn observe<'a>(
     ctx: &Context,
     facts: &'a RestoreFacts,
+    resolved: &'a ResolvedRestore,
     workloads: &Workloads,
     own: MoverSpec,
     defaults: MoverDefaults,
 ) -> Result<Inputs<'a>, Error> {
-    let resolved = facts.resolved().ok_or(Error::Conflict)?;
-    // This is the PVC that the application mounts, not the temporary one.
-    let target = facts
-        .view
-        .status
-        .as_ref()
-        .and_then(|status| status.target.as_ref()?.pvc_ref.as_ref());
-    let pvc = source_pvc(&facts.view).unwrap_or(target.map_or("", |pvc| &pvc.name));
+    let target = Target::of(&facts.restore);
+    let pvc = facts.source_pvc().or(target.pvc_name(facts)).unwrap_or_default();
     let workload = workloads.usual_user(pvc).await?.unwrap_or_default();
     let current_access = workloads.file_access(pvc).await?;
     let recorded_access = resolved.application_access.as_deref().and_then(FileAccess::parse);
@@ -108,7 +111,8 @@ async fn observe<'a>(
         None => recorded_access.or(current_access),
     };
     Ok(Inputs {
-        spec: &facts.view.spec,
+        spec: &facts.restore.spec,
+        is_new_volume: target.uses_prime(),
         backup: resolved
             .backup_user
             .clone()
@@ -118,7 +122,7 @@ async fn observe<'a>(
         workload,
         recorded: resolved.application_user.clone().unwrap_or_default(),
         access,
-        owners: if keeps_owners(&facts.view.spec) {
+        owners: if keeps_owners(&facts.restore.spec) {
             &resolved.owners
         } else {
             &[]
@@ -128,10 +132,10 @@ async fn observe<'a>(
 
 /// The user that the policy or the repository sets for backups. Another tool's snapshot records none.
 fn configured_backup_user(ctx: &Context, facts: &RestoreFacts, defaults: &MoverDefaults) -> RecordedUser {
-    let from = facts.view.spec.source.from_policy.as_ref();
+    let from = facts.restore.spec.source.from_policy.as_ref();
     let policy = from.and_then(|from| {
         ctx.cache
-            .policy(&ObjectKey::new(source::namespace(&facts.view), &from.name))
+            .policy(&ObjectKey::new(facts.source_namespace(), &from.name))
     });
     let mover = policy
         .and_then(|policy| policy.spec.mover.clone())
@@ -146,7 +150,7 @@ fn configured_backup_user(ctx: &Context, facts: &RestoreFacts, defaults: &MoverD
 }
 
 fn keeps_owners(spec: &RestoreSpec) -> bool {
-    job::write_options(spec.options.as_ref()).owners
+    write_options(spec.options.as_ref()).owners
 }
 
 fn fs_group(settings: &MoverDefaults) -> Option<i64> {
@@ -186,7 +190,7 @@ impl Inputs<'_> {
         let gid = group.or(self.defaults.group()).unwrap_or(MOVER_UID);
         let pod_fs_group = if self.spec.dry_run {
             None
-        } else if self.spec.target.pvc_ref.is_some() {
+        } else if !self.is_new_volume {
             self.fs_group_for_data(uid)
         } else if uid == 0 {
             fs_group(&self.own.own).or(fs_group(&self.defaults))
@@ -224,21 +228,26 @@ impl Inputs<'_> {
     /// The kubelet applies an `fsGroup` to every file, so an existing PVC gets only the one that the Restore sets. A
     /// restore that requires an empty volume also takes that of the PVC's workload, which may not have mounted it yet.
     fn fs_group_for_data(&self, uid: i64) -> Option<i64> {
-        let existing = job::write_options(self.spec.options.as_ref()).existing;
+        let existing = write_options(self.spec.options.as_ref()).existing;
         let fills = existing == Existing::Reject && self.spec.selection.is_none();
         let explicit = self.spec.mover.as_ref().and_then(|mover| fs_group(&mover.own));
-        explicit.or(non_root(self.workload.fs_group).filter(|_| fills && uid != 0))
+        if fills && uid != 0 {
+            explicit.or(non_root(self.workload.fs_group))
+        } else {
+            explicit
+        }
     }
 }
 
 /// The namespaces that must allow the Job to run as root: the Restore's, and the operator's if the Job runs there.
 fn consenting_namespaces(facts: &RestoreFacts) -> Vec<&str> {
-    let all = facts.view.metadata.namespace.iter().chain(&facts.central);
+    let all = facts.restore.metadata.namespace.iter().chain(&facts.central);
     all.map(String::as_str).collect()
 }
 
 fn needs_root_message(facts: &RestoreFacts, users: &Users) -> String {
-    let owners = Vec::from_iter(BTreeSet::from_iter(&users.owners).into_iter().map(i64::to_string));
+    let owners: BTreeSet<_> = users.owners.iter().collect();
+    let owners: Vec<_> = owners.into_iter().map(i64::to_string).collect();
     let owners = if owners.is_empty() {
         "unknown".to_owned()
     } else {
@@ -257,23 +266,15 @@ fn needs_root_message(facts: &RestoreFacts, users: &Users) -> String {
 /// What to do if the Job's user may not write to the target.
 #[must_use]
 pub fn denied_remedy(facts: &RestoreFacts) -> String {
-    if facts
-        .view
-        .status
-        .as_ref()
-        .and_then(|status| status.user.as_ref()?.uid)
-        == Some(0)
-    {
+    if facts.status().user.iter().any(|user| user.uid == Some(0)) {
         return "The storage restricts root, as NFS does with root_squash. Restore as the owner with --user \
             (spec.mover.securityContext.runAsUser)."
             .to_owned();
     }
-    let alternative = match facts.view.spec.target.pvc_ref {
-        Some(_) => {
-            " Without root, restore into a new PVC, or set spec.mover.podSecurityContext.fsGroup if this \
-            PVC is empty."
-        }
-        None => "",
+    let alternative = if Target::of(&facts.restore).uses_prime() {
+        ""
+    } else {
+        " Without root, restore into a new PVC, or set spec.mover.podSecurityContext.fsGroup if this PVC is empty."
     };
     format!(
         "To restore as root, have an administrator run `{}`, and add --privileged (spec.mover.privilegedMode).{alternative}",

@@ -1,8 +1,7 @@
 //! Decides whether a run of a restore test has passed or failed. Performs no I/O.
 
 use super::observe::Run;
-use crate::restore::observe::{RestoreFacts, Target};
-use crate::restore::pvcs::Pvc;
+use crate::restore::{Pvc, RestoreFacts, Stage};
 use holdfast_api::conditions;
 use holdfast_api::restore::{Resolution, RestorePhase};
 use holdfast_api::restore_test::{TestResult, TestStatus};
@@ -31,7 +30,7 @@ enum Verdict {
 
 /// Returns `status.test` with the state or result of `run`. The PVCs in `facts` must be only those of the run.
 pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatus {
-    let mut status = facts.view.test_status();
+    let mut status = facts.restore.test_status();
     let since = status.waiting_since.take().unwrap_or(now);
     status.message = None;
     let failure = match verdict(facts, run) {
@@ -58,7 +57,7 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
         job_uid: run.job.uid().unwrap_or_default(),
         end_time: now,
         duration_seconds: now.duration_since(start.unwrap_or(now)).as_secs(),
-        output: output.filter(|_| failure.is_some()),
+        output: if failure.is_some() { output } else { None },
         failure,
     };
     if result.failure.is_none() {
@@ -88,9 +87,9 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
                 cause.map_or_else(String::new, |cause| format!(" ({cause})"))
             ));
         }
-        return match bound_pvcs(facts) {
-            [] => Verdict::Failed("The test's pod had no restored volume.".into()),
-            _ => Verdict::Passed,
+        return match bound_pvcs(facts).next() {
+            None => Verdict::Failed("The test's pod had no restored volume.".into()),
+            Some(_) => Verdict::Passed,
         };
     }
     if let Some(failed) = stopped(run) {
@@ -161,17 +160,14 @@ fn command_state(run: &Run) -> Option<&ContainerState> {
         .as_ref()
 }
 
-fn bound_pvcs(facts: &RestoreFacts) -> &[Pvc] {
-    match &facts.target {
-        Target::Populate(populate) => &populate.bound,
-        Target::New(_) | Target::Existing(_) | Target::Unread => &[],
-    }
+fn bound_pvcs(facts: &RestoreFacts) -> impl Iterator<Item = &Pvc> {
+    facts.claims.iter().filter(|pvc| pvc.volume.is_some())
 }
 
 /// Explains why one of the run's volumes does not get its backup. The first failure ends the run, so every PVC that
 /// the populator finished earlier has its data.
 fn restore_failure(facts: &RestoreFacts) -> Option<String> {
-    let status = facts.view.status.clone().unwrap_or_default();
+    let status = facts.status();
     let describe = |pvc: &Pvc, cause: &str| {
         Some(format!(
             "The backup of PVC {} was not restored. {cause}",
@@ -179,7 +175,7 @@ fn restore_failure(facts: &RestoreFacts) -> Option<String> {
         ))
     };
     if let Some(pvc) = facts.target_pvc() {
-        if facts.phase() == Some(RestorePhase::Failed) {
+        if status.phase == Some(RestorePhase::Failed) {
             return describe(
                 pvc,
                 status.failure.as_ref().map_or("", |failure| &failure.message),
@@ -192,10 +188,11 @@ fn restore_failure(facts: &RestoreFacts) -> Option<String> {
             return describe(pvc, "No backup was found.");
         }
     }
-    let is_populated =
-        |pvc: &Pvc| status.finished_pvc_uids.contains(&pvc.uid) || pvc.volume.as_deref() == facts.volume();
+    let is_populated = |pvc: &Pvc| {
+        status.finished_pvc_uids.contains(&pvc.uid) || pvc.volume.as_deref() == facts.recorded_volume()
+    };
     describe(
-        bound_pvcs(facts).iter().find(|pvc| !is_populated(pvc))?,
+        bound_pvcs(facts).find(|pvc| !is_populated(pvc))?,
         "The storage ignored dataSourceRef and bound another volume. In the test's CronJob, set a storageClassName \
          that supports volume populators, or remove the test with `protect --no-test`.",
     )
@@ -205,8 +202,8 @@ fn restore_failure(facts: &RestoreFacts) -> Option<String> {
 fn restore_progress(facts: &RestoreFacts) -> Option<Verdict> {
     let pvc = facts
         .target_pvc()
-        .filter(|pvc| !facts.has_ended() && !pvc.waits_for_consumer)?;
-    let status = facts.view.status.as_ref()?;
+        .filter(|pvc| facts.stage() != Stage::Finished && !pvc.waits_for_consumer)?;
+    let status = facts.status();
     let ready = conditions::get(&status.conditions, conditions::READY)?;
     let restoring = format!(
         "Restoring a copy of PVC {}.",

@@ -1,10 +1,10 @@
 //! Schedules the Job that fills `spec.target.pvc` on a node that the PVC's workload can use. With `WaitForFirstConsumer`,
 //! the Job's node decides where the volume is provisioned (`docs/design/backups.md#new-pvcs`).
 
-use super::pvcs::{self, Pvc};
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
 use crate::jobs::{Mover, Workloads, short_hash};
+use crate::restore::pvcs::{self, Pvc};
 use holdfast_api::mover::MoverAffinity;
 use holdfast_api::reference::is_name;
 use holdfast_api::{Restore, names};

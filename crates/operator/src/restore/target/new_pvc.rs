@@ -3,46 +3,75 @@
 //! The PVC starts as a *reservation*: its `volumeName` is the volume that the prime PVC still holds. It therefore takes
 //! its name and its quota, but no provisioner acts on it and no pod can mount it.
 
-use super::observe::{RestoreFacts, Target};
-use super::pvcs::Pvc;
-use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::volumes::recorded;
 use crate::jobs::{StartError, blocked};
+use crate::restore::facts::RestoreFacts;
+use crate::restore::pvcs::Pvc;
+use crate::restore::step::RestoreStep;
 use holdfast_api::names;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::pvc_size_for;
+use holdfast_core::restore::{RestoreReason, pvc_size_for};
 use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::{WriteError, ignore_gone};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::Api;
 use kube::{Resource as _, ResourceExt as _};
-use serde_json::{Value, json};
+use serde_json::json;
 
-/// The target PVC, or else the PVC that the API server would create now.
+/// Fails the Restore if an unrelated PVC has the requested name.
+pub(super) fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
+    facts
+        .named_pvc
+        .as_ref()
+        .filter(|pvc| !facts.created(pvc))
+        .map(already_exists)
+}
+
+/// Returns a step unless the PVC names the prime PVC's volume, or the prime PVC has no volume yet.
+pub(super) fn reserve(facts: &RestoreFacts) -> Option<RestoreStep> {
+    let prime = facts.prime_pvc.as_ref().filter(|prime| prime.volume.is_some())?;
+    match &facts.named_pvc {
+        None => Some(RestoreStep::CreatePvc),
+        Some(pvc) if pvc.volume != prime.volume => pvc.is_pending().then_some(RestoreStep::DeleteReservation),
+        // A tenant can replace the PVC with a look-alike that uses less quota.
+        Some(pvc) if pvc.is_pending() && pvc.storage() != prime.storage() => Some(already_exists(pvc)),
+        Some(_) => None,
+    }
+}
+
+pub(super) fn already_exists(pvc: &Pvc) -> RestoreStep {
+    let message = format!(
+        "PVC {} already exists and was not created by this Restore. To restore into an existing PVC, create a new \
+         Restore with spec.target.pvcRef.",
+        pvc.name
+    );
+    RestoreStep::Fail(RestoreReason::TargetExists, message)
+}
+
+/// The PVC as the API server would create it now.
 ///
 /// # Errors
 /// Blocks if the API server rejects the PVC, for example because of a ResourceQuota.
-pub async fn admitted(ctx: &Context, facts: &RestoreFacts) -> Result<Pvc, StartError> {
-    if let Some(pvc) = facts.target_pvc() {
-        return Ok(pvc.clone());
-    }
-    let pvc = manifest(ctx, facts).await?;
-    let api = ctx.api(&pvc.namespace().unwrap_or_default());
-    let result = ctx.writer.create_dry_run(&api, &pvc).await;
+pub(super) async fn dry_run(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<Pvc, StartError> {
+    let pvc = manifest(ctx, facts, new).await?;
+    let result = ctx.writer.create_dry_run(&ctx.api(facts.namespace()), &pvc).await;
     result
         .map(Pvc::from)
         .map_err(|error| not_created(&pvc, error, ""))
 }
 
 /// Creates the reservation. Without a prime PVC there is no data to wait for, and the PVC is an ordinary one.
-pub async fn create(ctx: &Context, facts: &RestoreFacts) -> Result<(), StartError> {
-    let mut pvc = manifest(ctx, facts).await?;
+pub(super) async fn create(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<(), StartError> {
+    let mut pvc = manifest(ctx, facts, new).await?;
     if let Some(prime) = &facts.prime_pvc {
         pvc.spec
             .insert(prime.storage())
@@ -54,7 +83,7 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts) -> Result<(), StartErro
             pvc.annotations_mut()
                 .insert(names::STORAGE_PROVISIONER.into(), driver.clone());
         }
-        pvc.owner_references_mut().extend(facts.view.owner_ref(&()));
+        pvc.owner_references_mut().extend(facts.restore.owner_ref(&()));
     }
     let advice = if facts.prime_pvc.is_some() && facts.central.is_none() {
         quota_remedy(facts)
@@ -71,8 +100,7 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts) -> Result<(), StartErro
 /// What to do if a ResourceQuota has room for the prime PVC, but not also for the target PVC.
 fn quota_remedy(facts: &RestoreFacts) -> String {
     // A new volume may be writable only with the fsGroup, which an existing PVC does not get by default.
-    let status = facts.view.status.as_ref();
-    let group = status.and_then(|status| status.user.as_ref()?.fs_group);
+    let group = facts.status().user.as_ref().and_then(|user| user.fs_group);
     let setting = group.map(|group| format!(" and spec.mover.podSecurityContext.fsGroup: {group}"));
     format!(
         " A ResourceQuota also counts the temporary PVC until the restore ends. Raise the quota. Alternatively, delete \
@@ -82,7 +110,7 @@ fn quota_remedy(facts: &RestoreFacts) -> String {
 }
 
 /// Blocks the Restore if the API server refused to create `pvc`.
-pub fn not_created(pvc: &PersistentVolumeClaim, error: WriteError, advice: &str) -> StartError {
+pub(super) fn not_created(pvc: &PersistentVolumeClaim, error: WriteError, advice: &str) -> StartError {
     let name = pvc.name_any();
     let message = if matches!(error, WriteError::Conflict) {
         format!("Waiting for the previous PVC {name} to be deleted. Delete the pods that still use it.")
@@ -96,9 +124,7 @@ pub fn not_created(pvc: &PersistentVolumeClaim, error: WriteError, advice: &str)
 }
 
 fn reservation(facts: &RestoreFacts) -> Option<&PersistentVolumeClaim> {
-    let Target::New(Some(pvc)) = &facts.target else {
-        return None;
-    };
+    let pvc = facts.named_pvc.as_ref()?;
     (facts.created(pvc) && pvc.is_pending()).then_some(&*pvc.object)
 }
 
@@ -112,12 +138,12 @@ pub async fn delete_reservation(ctx: &Context, facts: &RestoreFacts) -> Result<(
 
 /// Makes the reservation, if any, outlive the Restore. The operator also stops managing its fields, which would
 /// conflict with a later server-side apply.
-pub async fn disown(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
+pub(super) async fn disown(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
     let Some(pvc) = reservation(facts) else {
         return Ok(());
     };
     let mut owners = pvc.owner_references().to_vec();
-    owners.retain(|owner| Some(&owner.uid) != facts.view.metadata.uid.as_ref());
+    owners.retain(|owner| Some(&owner.uid) != facts.restore.metadata.uid.as_ref());
     // If no entry were left, the first apply would assign all fields to the manager `before-first-apply`.
     let kept =
         json!({ "f:metadata": { "f:annotations": { format!("f:{}", names::CREATED_BY_RESTORE): {} } } });
@@ -132,7 +158,7 @@ pub async fn disown(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
 
 /// Annotates a reservation that has received its volume. Without an update of the PVC, Kubernetes would bind it only at
 /// its next resync, up to 15 seconds later.
-pub async fn mark_restored(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<(), Error> {
+pub(super) async fn mark_restored(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<(), Error> {
     if let Some(pvc) = reservation(facts).filter(|pvc| !pvc.annotations().contains_key(names::RESTORED_AT)) {
         let patch = json!({ "metadata": { "annotations": { names::RESTORED_AT: now } } });
         ctx.writer.update(pvc, patch).await?;
@@ -140,15 +166,14 @@ pub async fn mark_restored(ctx: &Context, facts: &RestoreFacts, now: Timestamp) 
     Ok(())
 }
 
-async fn manifest(ctx: &Context, facts: &RestoreFacts) -> Result<PersistentVolumeClaim, Error> {
-    let new = facts.view.spec.target.pvc.as_ref().ok_or(Error::Conflict)?;
+async fn manifest(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<PersistentVolumeClaim, Error> {
     let volume = facts.resolved().and_then(|resolved| resolved.volume.as_ref());
     let mut pvc = PersistentVolumeClaim {
-        metadata: recorded::metadata(volume, &ObjectKey::of(&*facts.view).namespace, &new.name),
-        spec: serde_json::from_value(spec(ctx, new, facts.resolved()).await?)?,
+        metadata: recorded::metadata(volume, facts.namespace(), &new.name),
+        spec: Some(spec(ctx, new, facts.resolved()).await?),
         status: None,
     };
-    let uid = facts.view.uid().unwrap_or_default();
+    let uid = facts.restore.uid().unwrap_or_default();
     pvc.annotations_mut()
         .insert(names::CREATED_BY_RESTORE.into(), uid);
     Ok(pvc)
@@ -156,7 +181,11 @@ async fn manifest(ctx: &Context, facts: &RestoreFacts) -> Result<PersistentVolum
 
 /// The spec of `spec.target.pvc`. Unset fields come from the PVC that was backed up, if its StorageClass provisions
 /// volumes in this cluster. The size and modes of a static volume say little about a new one.
-async fn spec(ctx: &Context, new: &NewPvc, resolved: Option<&ResolvedRestore>) -> Result<Value, Error> {
+async fn spec(
+    ctx: &Context,
+    new: &NewPvc,
+    resolved: Option<&ResolvedRestore>,
+) -> Result<PersistentVolumeClaimSpec, Error> {
     let NewPvc {
         storage_class_name,
         capacity,
@@ -178,7 +207,7 @@ async fn spec(ctx: &Context, new: &NewPvc, resolved: Option<&ResolvedRestore>) -
     };
     if found.is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner") {
         recorded = RecordedVolume {
-            volume_mode: recorded.volume_mode.filter(|_| is_block),
+            volume_mode: is_block.then(|| "Block".to_owned()),
             ..RecordedVolume::default()
         };
     }
@@ -190,11 +219,11 @@ async fn spec(ctx: &Context, new: &NewPvc, resolved: Option<&ResolvedRestore>) -
         .iter()
         .any(|mode| mode.starts_with("ReadWrite"));
     let modes = if !access_modes.is_empty() {
-        json!(access_modes)
+        access_modes.clone()
     } else if is_writable && class == recorded.storage_class_name.as_ref() {
-        json!(recorded.access_modes)
+        recorded.access_modes.clone()
     } else {
-        json!(["ReadWriteOnce"])
+        vec!["ReadWriteOnce".to_owned()]
     };
     let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
     // Some provisioners do not enforce the size.
@@ -206,10 +235,14 @@ async fn spec(ctx: &Context, new: &NewPvc, resolved: Option<&ResolvedRestore>) -
         bytes if is_block && bytes > 0 => format!("{}Mi", bytes.div_ceil(1 << 20)),
         bytes => pvc_size_for(bytes).to_string(),
     });
-    Ok(json!({
-        "storageClassName": class,
-        "accessModes": modes,
-        "volumeMode": recorded.volume_mode,
-        "resources": { "requests": { "storage": size } },
-    }))
+    Ok(PersistentVolumeClaimSpec {
+        storage_class_name: class.cloned(),
+        access_modes: Some(modes),
+        volume_mode: recorded.volume_mode,
+        resources: Some(VolumeResourceRequirements {
+            requests: Some([("storage".to_owned(), Quantity(size))].into()),
+            limits: None,
+        }),
+        ..PersistentVolumeClaimSpec::default()
+    })
 }

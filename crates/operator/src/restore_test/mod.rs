@@ -4,11 +4,9 @@
 mod observe;
 mod verdict;
 
-use super::decide::{RestoreStep, decide};
-use super::observe::{RestoreFacts, Target};
-use super::pvcs::Pvc;
-use super::{act, report};
 use crate::context::{Context, Error};
+use crate::restore::{self, Pvc, RestoreFacts, RestoreStep};
+use holdfast_api::Restore;
 use holdfast_api::restore_test::{TestResult, TestStatus};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
@@ -16,6 +14,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt as _;
 use kube::api::PropagationPolicy;
 use observe::Run;
+use std::sync::Arc;
 
 pub use observe::watch_test_jobs;
 
@@ -27,9 +26,15 @@ const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(45);
 const PASSED_JOB_TTL: SignedDuration = SignedDuration::from_secs(5);
 
 /// Reconciles the Restore of a restore test, which serves one Job at a time.
-pub async fn reconcile(ctx: &Context, mut facts: RestoreFacts, now: Timestamp) -> Result<Next, Error> {
-    let before = facts.view.test_status();
-    let mut job = observe::oldest_job(ctx, &facts.view).await?;
+pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Error> {
+    let now = ctx.clock.now();
+    let mut facts = Box::pin(restore::observe(ctx, restore)).await?;
+    if !facts.spec_errors.is_empty() {
+        return Box::pin(restore::apply(ctx, &facts, restore::decide(&facts, now), now)).await;
+    }
+    facts.is_background = true;
+    let before = facts.restore.test_status();
+    let mut job = observe::oldest_job(ctx, &facts.restore).await?;
     let mut next = Next::Settled;
     if let Some(result) = &before.last_run
         && let Some(ended) = job.take_if(|job| job.metadata.uid.as_ref() == Some(&result.job_uid))
@@ -50,15 +55,17 @@ pub async fn reconcile(ctx: &Context, mut facts: RestoreFacts, now: Timestamp) -
         let run = observe::run(ctx, job, is_slow).await?;
         ignore_other_pvcs(&mut facts, &run);
         after = verdict::next_status(&facts, &run, now);
-        step = decide(&facts, now);
+        step = restore::decide(&facts, now);
         next = POD_POLL_INTERVAL.into();
     }
     if after != before {
         // The write requeues the Restore.
-        report::write(ctx, &facts, |status| status.test = Some(Box::new(after))).await?;
+        restore::update_status(ctx, &facts, |status| status.test = Some(Box::new(after))).await?;
         return Ok(next);
     }
-    Ok(Box::pin(act::apply(ctx, &facts, step, now)).await?.sooner(next))
+    Ok(Box::pin(restore::apply(ctx, &facts, step, now))
+        .await?
+        .sooner(next))
 }
 
 /// Hides the PVCs of earlier and queued runs from the populator.
@@ -70,10 +77,7 @@ fn ignore_other_pvcs(facts: &mut RestoreFacts, run: &Run) {
             .iter()
             .any(|owner| Some(&owner.uid) == pod)
     };
-    if let Target::Populate(populate) = &mut facts.target {
-        populate.unbound.retain(is_own);
-        populate.bound.retain(is_own);
-    }
+    facts.claims.retain(is_own);
 }
 
 /// Deletes a Job whose result is recorded. Garbage collection then deletes its pod and PVCs.

@@ -1,0 +1,115 @@
+//! Checks that a snapshot belongs to the Restore's namespace, or to one that allows the restore
+//! (`docs/design/backups.md#access-to-snapshots`).
+
+use crate::cache::Cache;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::identity;
+use crate::restore::facts::RestoreFacts;
+use holdfast_api::names;
+use holdfast_api::reference::{is_name, name_or_placeholder};
+use holdfast_core::identity::SourceIdentity;
+use holdfast_core::restore::may_restore;
+use holdfast_runtime::read::find;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::Api;
+use kube::core::PartialObjectMeta;
+
+/// Explains why the Restore may not read the backups of its source's namespace. The annotation is read uncached, so
+/// that a withdrawn consent stops the next Job.
+pub async fn missing_consent(ctx: &Context, facts: &RestoreFacts) -> Result<Option<String>, Error> {
+    let from = facts.source_namespace();
+    let to = facts.namespace();
+    if from == to {
+        return Ok(None);
+    }
+    let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
+    // The name is untrusted and becomes part of a request path.
+    let found = match ctx.cache.namespace_view(from) {
+        Some(_) => find(&api, from).await?,
+        None => None,
+    };
+    let annotation = names::ALLOW_RESTORES_TO;
+    let allowed = found
+        .and_then(|found| found.metadata.annotations?.remove(annotation))
+        .unwrap_or_default();
+    Ok((!allowed.split(',').any(|name| name.trim() == to)).then(|| {
+        // `--overwrite` replaces the list, so the command repeats the other namespaces.
+        let others = allowed
+            .split(',')
+            .map(str::trim)
+            .filter(|name| is_name(name));
+        let from = name_or_placeholder(from);
+        let list = others.chain([to]).collect::<Vec<_>>().join(",");
+        format!(
+            "Namespace {from} does not allow restores into namespace {to}. Have an administrator annotate it (in Git, \
+             if GitOps manages it): kubectl annotate namespace {from} {annotation}={list} --overwrite"
+        )
+    }))
+}
+
+/// Whether the operator recorded this identity in the repository, as opposed to a user supplying it.
+#[must_use]
+pub fn is_recorded(
+    cache: &Cache,
+    facts: &RestoreFacts,
+    view: &RepositoryView,
+    named: &SourceIdentity,
+) -> bool {
+    let source = &facts.restore.spec.source;
+    match (&source.snapshot_ref, &source.from_policy) {
+        (Some(_), _) => true,
+        (None, Some(policy)) => {
+            let key = ObjectKey::new(facts.source_namespace(), &policy.name);
+            identity::is_in_use(cache, &key, view, named)
+        }
+        (None, None) => false,
+    }
+}
+
+/// The namespace that owns the snapshots with this identity.
+#[must_use]
+pub fn owning_namespace(
+    cache: &Cache,
+    view: &RepositoryView,
+    named: &SourceIdentity,
+    recorded: bool,
+) -> String {
+    let by_hostname = if recorded {
+        identity::recorded_namespace_of(view, &named.hostname)
+    } else {
+        identity::namespace_of(view, &named.hostname)
+    };
+    identity::assigned_namespace(cache, view, named).unwrap_or_else(|| by_hostname.to_owned())
+}
+
+/// Explains why `namespace` may not restore the snapshots with this identity. `recorded` is the result of [`is_recorded`].
+#[must_use]
+pub fn ownership_error(
+    cache: &Cache,
+    view: &RepositoryView,
+    named: &SourceIdentity,
+    namespace: &str,
+    recorded: bool,
+) -> Option<String> {
+    let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
+    let hostname = &named.hostname;
+    let owning_namespace = &owning_namespace(cache, view, named, recorded);
+    (!may_restore(cluster_scoped, owning_namespace, namespace)).then(|| {
+        // Namespace names cannot contain a dot.
+        if owning_namespace.contains('.') {
+            format!(
+                "Cannot determine which namespace owns the snapshots of hostname {hostname}: the part after \
+                 the dot differs from the ClusterRepository's spec.identityDefaults.cluster. If this cluster \
+                 took the snapshot, create a new Restore with source.snapshotRef or source.fromPolicy. \
+                 Otherwise ask an administrator to set that field to the value it had when the snapshot was taken."
+            )
+        } else {
+            format!(
+                "Snapshots with hostname {hostname} in a ClusterRepository belong to namespace \
+             {owning_namespace}, not {namespace}. Create the Restore in that namespace."
+            )
+        }
+    })
+}

@@ -1,0 +1,220 @@
+//! Chooses the steps of the stage `Selecting`: finds the snapshot, with a lookup Job if necessary, and applies
+//! `spec.policy` if there is none.
+
+pub mod access;
+mod approval;
+pub mod source;
+
+use super::facts::{Query, RestoreFacts, Source};
+use super::job;
+use super::step::{POLL_INTERVAL, RestoreStep};
+use super::target::Target;
+use crate::cache::keys;
+use crate::jobs::MoverJob;
+use crate::jobs::volumes::recorded;
+use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
+use holdfast_api::shared::{Identity, duration};
+use holdfast_core::restore::{Missing, OnMissing, RestoreReason, missing};
+use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
+use jiff::Timestamp;
+
+/// Returns the next step of a Restore that has no snapshot yet. Performs no I/O.
+#[must_use]
+pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
+    if let Some(delay) = facts.remaining_backoff(now)
+        && !approval::ends_wait(facts)
+    {
+        return RestoreStep::Idle(Some(delay.min(POLL_INTERVAL)));
+    }
+    match facts.source.clone() {
+        None => RestoreStep::Idle(Some(POLL_INTERVAL)),
+        Some(Source::Pending(reason, message)) => RestoreStep::Wait(reason, message, POLL_INTERVAL),
+        Some(Source::Rejected(reason, message)) => RestoreStep::Fail(reason, message),
+        Some(Source::Missing(problem)) => no_snapshot(facts, &problem, 0, &[], now),
+        Some(Source::Known(snapshot)) => RestoreStep::Select(snapshot),
+        Some(Source::Query(query)) => match &facts.job {
+            None => {
+                RestoreStep::with_repository(facts, |repository| RestoreStep::StartLookup(query, repository))
+            }
+            Some(job) if job.is_finished() => after_lookup(facts, &query, job, now),
+            Some(job) => RestoreStep::Monitor(Box::new(job.clone())),
+        },
+    }
+}
+
+fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timestamp) -> RestoreStep {
+    let result = job::result(job).map(|(result, _)| result);
+    if result == Some(RestoreResult::OnlyBinned) {
+        if approval::allows_empty(facts) {
+            let problem = "All snapshots of the source are in the recycle bin";
+            return no_snapshot(facts, problem, 0, &[], now);
+        }
+        return RestoreStep::Retry(
+            RestoreReason::OnlyBinned,
+            approval::only_binned_message(facts),
+            None,
+        );
+    }
+    let Some(RestoreResult::Resolved {
+        found,
+        of_identity,
+        oldest,
+        paths,
+        others,
+    }) = result
+    else {
+        return RestoreStep::after_failure(job);
+    };
+    match (query.known.clone(), found) {
+        (Some(known), Some(found)) => {
+            return RestoreStep::Select(known.with_source(recorded::source(&found)).into());
+        }
+        // The snapshot's ID may have changed, and the restore Job then finds it by its start time.
+        (Some(known), None) => return RestoreStep::Select(known),
+        (None, Some(found)) => {
+            let snapshot = resolved(&found, query, job, now);
+            return reject_empty_snapshot(facts, &snapshot)
+                .unwrap_or_else(|| RestoreStep::Select(snapshot.into()));
+        }
+        (None, None) => {}
+    }
+    if !paths.is_empty() {
+        let paths = paths.join(", ");
+        let message = format!(
+            "The source identity (username and hostname) has snapshots of several paths: {paths}. Create a \
+             new Restore that sets spec.source.identity.sourcePath."
+        );
+        return RestoreStep::Fail(RestoreReason::AmbiguousIdentity, message);
+    }
+    let user = &query.wanted.username;
+    let host = &query.wanted.hostname;
+    let path = query.wanted.path.as_deref().unwrap_or("any path");
+    let problem = match oldest {
+        // The time keeps its fraction, so that it selects the snapshot as `asOf`.
+        Some(time) => format!("No snapshot of {path} is that old: the oldest started at {time}"),
+        None => {
+            format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches")
+        }
+    };
+    no_snapshot(facts, &problem, of_identity, &others, now)
+}
+
+/// Converts the snapshot that a Job found into `status.resolved`.
+fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timestamp) -> ResolvedRestore {
+    let snapshot = ResolvedRestore {
+        kopia_snapshot_id: Some(found.snapshot_id.clone()),
+        repository: query.repository.as_ref().map(keys::reference_to),
+        unique_id: job
+            .output
+            .outcome()
+            .ok()
+            .and_then(|outcome| outcome.unique_id.clone()),
+        identity: Some(Identity {
+            username: found.source.username.clone(),
+            hostname: found.source.hostname.clone(),
+            source_path: found.source.path.clone(),
+        }),
+        start_time: Some(found.start_time),
+        size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
+        larger_snapshot_time: found.larger_snapshot_time,
+        pinned_at: now,
+        ..ResolvedRestore::default()
+    };
+    snapshot.with_source(recorded::source(found))
+}
+
+/// An empty newest snapshot after ones with data is probably of a volume that was waiting for its restore.
+fn reject_empty_snapshot(facts: &RestoreFacts, found: &ResolvedRestore) -> Option<RestoreStep> {
+    if found.size_bytes != Some(0) || approval::allows_empty(facts) {
+        return None;
+    }
+    let time = found.larger_snapshot_time?;
+    let problem = format!(
+        "The newest snapshot is empty, but the snapshot of {time} has data. Nothing was written. To restore \
+         that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."
+    );
+    if !Target::of(&facts.restore).repeats() {
+        return Some(RestoreStep::Fail(RestoreReason::SnapshotMissing, problem));
+    }
+    let message = format!(
+        "{problem} To proceed without data, run: {}",
+        approval::command(facts)
+    );
+    Some(RestoreStep::Retry(RestoreReason::EmptySnapshot, message, None))
+}
+
+/// Applies `spec.policy` when none of the source's `own` snapshots matches. `others` are sources that may be the same volume.
+fn no_snapshot(
+    facts: &RestoreFacts,
+    problem: &str,
+    own: u64,
+    others: &[String],
+    now: Timestamp,
+) -> RestoreStep {
+    let has_data = (own > 0 || !others.is_empty()) && !approval::allows_empty(facts);
+    let suffix = match others {
+        [] => String::new(),
+        _ => format!("; snapshots exist for {}", others.join(", ")),
+    };
+    let problem = format!("{problem}{suffix}");
+    let policy = facts.restore.spec.policy.clone().unwrap_or_default();
+    let from_policy = facts.restore.spec.source.from_policy.is_some();
+    let on = match policy.on_missing_snapshot {
+        Some(OnMissingSnapshot::Fail | OnMissingSnapshot::Unknown) => OnMissing::Fail,
+        Some(OnMissingSnapshot::Continue) => OnMissing::Continue,
+        None if from_policy => OnMissing::Continue,
+        None => OnMissing::Fail,
+    };
+    let wait = policy
+        .wait_timeout
+        .as_deref()
+        .and_then(duration)
+        .unwrap_or_default();
+    let since = Target::of(&facts.restore).requested_at(facts);
+    match missing(on, since, wait, now, has_data) {
+        Missing::RetryUntil(until) => {
+            let message = format!("{problem}. Retrying until {until}.");
+            let pause = POLL_INTERVAL.min(until.duration_since(now));
+            if facts.job.is_some() {
+                let next = now.checked_add(pause).unwrap_or(until);
+                RestoreStep::Retry(RestoreReason::SnapshotNotFound, message, Some(next))
+            } else {
+                RestoreStep::Wait(RestoreReason::SnapshotNotFound, message, pause)
+            }
+        }
+        Missing::Fail => {
+            let remedy = if own > 0 {
+                "List them with `kubectl holdfast snapshots`, and choose one by its time or name."
+            } else if policy.on_missing_snapshot.is_some() {
+                "Take a backup first."
+            } else {
+                "Create a new Restore once a snapshot exists, or with spec.policy.onMissingSnapshot: Continue to \
+                 proceed without data."
+            };
+            RestoreStep::Fail(RestoreReason::SnapshotMissing, format!("{problem}. {remedy}"))
+        }
+        Missing::HasData => prevent_empty_volume(facts, &problem, own),
+        Missing::Continue => RestoreStep::Select(Box::new(ResolvedRestore {
+            resolution: Resolution::NoSnapshot,
+            pinned_at: now,
+            ..ResolvedRestore::default()
+        })),
+    }
+}
+
+fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, own: u64) -> RestoreStep {
+    if own > 0 {
+        let message = format!(
+            "{problem}. The Restore does not proceed with an empty volume while the source has snapshots. \
+             Correct offset, asOf or snapshotID in spec.source."
+        );
+        return RestoreStep::Fail(RestoreReason::SnapshotMissing, message);
+    }
+    let message = format!(
+        "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
+         volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef. To proceed without \
+         data, run: {}",
+        approval::command(facts)
+    );
+    RestoreStep::Retry(RestoreReason::OtherIdentity, message, None)
+}

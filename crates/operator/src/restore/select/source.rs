@@ -1,0 +1,383 @@
+//! Resolves a Restore's `spec.source` to a specific snapshot, or to a query for a lookup Job.
+
+use super::{access, approval};
+use crate::cache::keys::{self, ObjectKey, RepositoryKey};
+use crate::cache::views::SnapshotView;
+use crate::cache::{Cache, ResolvedTo};
+use crate::context::{Context, Error};
+use crate::identity;
+use crate::repository_state::binned;
+use crate::restore::facts::{Query, RestoreFacts, Source};
+use crate::restore::target::Target;
+use crate::targets;
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::restore::{FromIdentity, FromPolicy, RecordedSource, ResolvedRestore};
+use holdfast_api::shared::{Identity, LocalRef};
+use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
+use holdfast_core::identity::SourceIdentity;
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::RestoreReason;
+use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
+use holdfast_protocol::work;
+use holdfast_runtime::read::find;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The newest binned snapshots that a query excludes, so that it fits the job spec.
+const MAX_BINNED: usize = 4_000;
+/// The same limit for failed Snapshots.
+const MAX_FAILED: usize = 500;
+
+/// Finds out what `spec.source` refers to. The target's PVCs must have been observed.
+pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<Source, Error> {
+    if let Some(message) = access::missing_consent(ctx, facts).await? {
+        return Ok(Source::Pending(Reason::RestoreNotAllowed.into(), message));
+    }
+    let source = &facts.restore.spec.source;
+    Ok(
+        match (&source.snapshot_ref, &source.from_policy, &source.identity) {
+            (Some(snapshot), _, _) => from_snapshot(ctx, facts, &snapshot.name).await?,
+            (None, Some(policy), _) => from_policy(ctx, facts, policy),
+            (None, None, Some(identity)) => from_identity(ctx, facts, identity),
+            (None, None, None) => {
+                let message = "spec.source needs exactly one of snapshotRef, fromPolicy, identity";
+                Source::Rejected(RestoreReason::InvalidSpec, message.into())
+            }
+        },
+    )
+}
+
+async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Result<Source, Error> {
+    let key = ObjectKey::new(facts.source_namespace(), name);
+    let Some(view) = ctx.cache.snapshot(&key) else {
+        return Ok(Source::Missing(format!("Snapshot {key} does not exist")));
+    };
+    let Some(id) = view.snapshot_id() else {
+        return Ok(match view.phase() {
+            Some(SnapshotPhase::Pending | SnapshotPhase::Running) | None => Source::Pending(
+                RestoreReason::SnapshotNotReady,
+                format!("Waiting for Snapshot {key} to complete."),
+            ),
+            Some(_) => Source::Missing(format!("Snapshot {key} has no data in a repository")),
+        });
+    };
+    let ResolvedTo::Repository(repository) = ctx.cache.resolve(&view) else {
+        let message = format!("The repository of Snapshot {key} does not exist. Create it.");
+        return Ok(Source::Pending(
+            RestoreReason::Blocked(Reason::RepositoryNotFound),
+            message,
+        ));
+    };
+    let identity = identity(&view);
+    let repository_view = ctx.cache.repository(&repository);
+    if let (
+        Some(Identity {
+            username, hostname, ..
+        }),
+        Some(repository_view),
+    ) = (identity.clone(), &repository_view)
+    {
+        let named = SourceIdentity { username, hostname };
+        if let Some(message) =
+            access::ownership_error(&ctx.cache, repository_view, &named, &key.namespace, true)
+        {
+            return Ok(Source::Rejected(RestoreReason::IdentityNotAllowed, message));
+        }
+    }
+    if let Some(named) = named_repository(facts).filter(|named| *named != repository) {
+        let message = format!(
+            "spec.repository names {named}, but the Snapshot is in {repository}. Use a Restore without that field."
+        );
+        return Ok(Source::Rejected(RestoreReason::InvalidSpec, message));
+    }
+    // The cache does not hold `status.source`.
+    let full_object = find(&ctx.api::<Snapshot>(&key.namespace), name).await?;
+    let full_object = full_object.filter(|snapshot| snapshot.metadata.uid == view.metadata.uid);
+    let status = full_object
+        .and_then(|snapshot| snapshot.status)
+        .unwrap_or_default();
+    let unique_id = view
+        .recorded_unique_id()
+        .or(repository_view.as_ref().and_then(|view| view.unique_id()));
+    let snapshot = ResolvedRestore {
+        kopia_snapshot_id: Some(id.to_owned()),
+        snapshot_ref: Some(LocalRef {
+            name: name.to_owned(),
+        }),
+        repository: Some(keys::reference_to(&repository)),
+        unique_id: unique_id.map(str::to_owned),
+        identity,
+        start_time: view
+            .status
+            .as_ref()
+            .and_then(|status| status.timing.as_ref()?.start_time),
+        size_bytes: status.stats.map(|stats| stats.size_bytes),
+        pinned_at: ctx.clock.now(),
+        ..ResolvedRestore::default()
+    };
+    Ok(complete_or_look_up(facts, snapshot, status.source, repository))
+}
+
+/// Adds what the backup recorded about its source, which determines the user of the restore Job and the settings of a
+/// new PVC. A lookup Job reads it from the repository if the Snapshot's status does not have it.
+fn complete_or_look_up(
+    facts: &RestoreFacts,
+    snapshot: ResolvedRestore,
+    recorded: Option<Box<RecordedSource>>,
+    repository: RepositoryKey,
+) -> Source {
+    let spec = &facts.restore.spec;
+    let target = Target::of(&facts.restore);
+    // Without a restore Job, only a lookup shows that the repository can be read.
+    if target.always_runs_job(facts) {
+        // The recorded owners are those of the whole volume.
+        if let (Some(recorded), None) = (recorded, &spec.selection) {
+            return Source::Known(Box::new(snapshot.with_source(*recorded)));
+        }
+        let mover = spec.mover.as_ref();
+        let is_root =
+            mover.is_some_and(|m| m.requests_privileges() && m.inherit_security_context_from.is_none());
+        if is_root && !spec.dry_run && !target.copies_settings() {
+            return Source::Known(Box::new(snapshot));
+        }
+    }
+    let Some(identity) = snapshot.identity.clone() else {
+        return Source::Known(Box::new(snapshot));
+    };
+    let wanted = SnapshotQuery {
+        snapshot_id: snapshot.kopia_snapshot_id.clone(),
+        ..newest(identity.username, identity.hostname, Some(identity.source_path))
+    };
+    Source::Query(Box::new(Query {
+        repository: Some(repository),
+        wanted,
+        known: Some(Box::new(snapshot)),
+    }))
+}
+
+/// The identity of the finished snapshot, or else the one that its backup started with.
+fn identity(view: &SnapshotView) -> Option<Identity> {
+    let status = view.status.as_ref()?;
+    let recorded = status.snapshot.as_ref().and_then(|s| s.identity.clone());
+    recorded.or_else(|| status.resolved.as_ref()?.identity.clone())
+}
+
+fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> Source {
+    let FromIdentity {
+        username,
+        hostname,
+        source_path,
+        snapshot_id,
+        as_of,
+        offset,
+    } = spec.clone();
+    let wanted = SnapshotQuery {
+        snapshot_id,
+        offset,
+        as_of,
+        ..newest(username, hostname, source_path)
+    };
+    authorize(ctx, facts, named_repository(facts), wanted)
+}
+
+fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source {
+    let namespace = facts.source_namespace();
+    let FromPolicy {
+        name,
+        offset,
+        as_of,
+        source_path: _, // Read by `select_target`.
+        namespace: _,   // Read by `source_namespace`.
+    } = spec;
+    let key = ObjectKey::new(namespace, name);
+    let Some(policy) = ctx.cache.policy(&key) else {
+        let message = format!("SnapshotPolicy {key} does not exist. Create it.");
+        return Source::Pending(RestoreReason::PolicyNotFound, message);
+    };
+    let invalid = |cause| {
+        Source::Pending(
+            RestoreReason::PolicyInvalid,
+            format!("SnapshotPolicy {key}: {cause}"),
+        )
+    };
+    let errors = holdfast_api::validate::policy(&policy.spec);
+    if !errors.is_empty() {
+        return invalid(
+            errors
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join("; "),
+        );
+    }
+    let policy = match select_target(&ctx.cache, &policy, facts, spec) {
+        Ok(target) => target.reduced(),
+        Err(cause) => return invalid(cause),
+    };
+    let path = identity::path(&policy).unwrap_or_default();
+    let SourceIdentity { username, hostname } = match identity::for_restore(&ctx.cache, &key, &policy) {
+        Ok(identity) => identity,
+        Err(error) => return invalid(error.message()),
+    };
+    let repository = match &facts.restore.spec.repository {
+        Some(_) => named_repository(facts),
+        None => policy
+            .spec
+            .repository
+            .as_ref()
+            .and_then(|r| keys::resolve(r, namespace)),
+    };
+    let source = work::Source {
+        username: username.clone(),
+        hostname: hostname.clone(),
+        path: path.clone(),
+    };
+    let view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
+    let binned = view.as_ref().map_or_else(Vec::new, |view| {
+        binned::ids_of(&ctx.cache, view, namespace, source.clone())
+    });
+    // The cache shows an undelete at once, so the wait needs no Jobs. Without a volume, nothing is left empty.
+    let waits = !binned.is_empty()
+        && Target::of(&facts.restore).has_volume()
+        && !approval::allows_empty(facts)
+        && view
+            .is_some_and(|view| !binned::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned));
+    if waits {
+        return Source::Pending(RestoreReason::OnlyBinned, approval::only_binned_message(facts));
+    }
+    let binned = binned
+        .iter()
+        .take(MAX_BINNED)
+        .map(|id| work::short_id(id).to_owned());
+    let wanted = SnapshotQuery {
+        binned: binned.collect(),
+        failed: failed_ids(&ctx.cache, &key),
+        offset: *offset,
+        as_of: *as_of,
+        // If the policy was renamed, its old snapshots must prevent an empty volume.
+        others: Some(others(ctx, repository.as_ref(), &policy)),
+        ..newest(username, hostname, Some(path))
+    };
+    authorize(ctx, facts, repository, wanted)
+}
+
+/// The query for the newest snapshot of a source.
+fn newest(username: String, hostname: String, path: Option<String>) -> SnapshotQuery {
+    SnapshotQuery {
+        username,
+        hostname,
+        path,
+        snapshot_id: None,
+        offset: 0,
+        as_of: None,
+        others: None,
+        binned: Vec::new(),
+        failed: Vec::new(),
+        selection: Vec::new(),
+    }
+}
+
+/// The repository in `spec.repository`.
+fn named_repository(facts: &RestoreFacts) -> Option<RepositoryKey> {
+    keys::resolve(facts.restore.spec.repository.as_ref()?, facts.namespace())
+}
+
+/// The shortened IDs of the policy's failed Snapshots that have data, which may be inconsistent.
+fn failed_ids(cache: &Cache, policy: &ObjectKey) -> Vec<String> {
+    let all = cache.snapshots_of_policy(policy);
+    let failed = all
+        .iter()
+        .filter(|view| view.phase() == Some(SnapshotPhase::Failed));
+    let ids = failed.filter_map(|view| Some(work::short_id(view.snapshot_id()?).to_owned()));
+    ids.take(MAX_FAILED).collect()
+}
+
+/// Chooses among a policy's sources and repositories, or explains what the Restore has to specify.
+fn select_target(
+    cache: &Cache,
+    policy: &Arc<SnapshotPolicy>,
+    facts: &RestoreFacts,
+    spec: &FromPolicy,
+) -> Result<targets::Target, String> {
+    let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+    let mut all = match &spec.source_path {
+        Some(path) => {
+            let pvc = policy.spec.pvc_at(namespace, path);
+            pvc.map(|pvc| targets::of_pvc(policy, pvc)).unwrap_or_default()
+        }
+        // Also if a selector matches only one PVC: a new replica must not receive the data of the first.
+        None if policy.spec.has_several_sources() => {
+            let own = Target::of(&facts.restore).pvc_name(facts);
+            let mut pvcs = facts.source_pvc().into_iter().chain(own);
+            let pvc = pvcs.find(|pvc| targets::knows_pvc(cache, policy, pvc));
+            pvc.map(|pvc| targets::of_pvc(policy, pvc)).unwrap_or_default()
+        }
+        None => targets::of(cache, policy),
+    };
+    if all.is_empty() {
+        let paths = policy
+            .spec
+            .sources
+            .iter()
+            .filter_map(|source| source.for_pvc(namespace, "<PVC name>").path());
+        let paths: BTreeSet<_> = paths.collect();
+        let paths = paths.into_iter().collect::<Vec<_>>().join(", ");
+        return Err(format!(
+            "no source matches this Restore. Use a Restore whose spec.source.fromPolicy.sourcePath is one of: {paths}"
+        ));
+    }
+    if facts.restore.spec.repository.is_none() && all.len() > 1 {
+        return Err("it has several repositories. Use a Restore that sets spec.repository.".into());
+    }
+    let wanted = named_repository(facts);
+    // A repository that the policy does not list is taken for a replica of the first.
+    let index = all.iter().position(|target| target.repository_key() == wanted);
+    Ok(all.swap_remove(index.unwrap_or(0)))
+}
+
+/// Rejects a query for another namespace's snapshots.
+fn authorize(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    repository: Option<RepositoryKey>,
+    wanted: SnapshotQuery,
+) -> Source {
+    if let Some(view) = repository.as_ref().and_then(|key| ctx.cache.repository(key)) {
+        let named = SourceIdentity {
+            username: wanted.username.clone(),
+            hostname: wanted.hostname.clone(),
+        };
+        let recorded = access::is_recorded(&ctx.cache, facts, &view, &named);
+        if let Some(message) =
+            access::ownership_error(&ctx.cache, &view, &named, facts.source_namespace(), recorded)
+        {
+            return Source::Rejected(RestoreReason::IdentityNotAllowed, message);
+        }
+    } else if let Some(key @ RepositoryKey::ClusterRepository { .. }) = &repository {
+        // Ownership depends on the repository's spec and cannot be decided yet.
+        let message = format!("{key} does not exist. Create it.");
+        return Source::Pending(Reason::RepositoryNotFound.into(), message);
+    }
+    Source::Query(Box::new(Query {
+        repository,
+        wanted,
+        known: None,
+    }))
+}
+
+/// Limits the search for a policy's former identities to its own namespace.
+fn others(ctx: &Context, repository: Option<&RepositoryKey>, policy: &SnapshotPolicy) -> IdentityScope {
+    let view = repository.and_then(|key| ctx.cache.repository(key));
+    let defaults = view
+        .as_ref()
+        .and_then(|view| view.spec.identity_defaults.as_ref());
+    IdentityScope {
+        namespace: policy.metadata.namespace.clone(),
+        pvc: policy
+            .spec
+            .sources
+            .first()
+            .and_then(|source| Some(source.pvc.as_ref()?.name.clone())),
+        cluster: defaults.and_then(|defaults| defaults.cluster.clone()),
+    }
+}

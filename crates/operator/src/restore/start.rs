@@ -1,0 +1,149 @@
+//! Starts the Jobs of a Restore. One reconcile records a Job in the status and the next one creates it, so that a crash
+//! never leaves an unrecorded Job.
+
+use super::facts::{Query, RestoreFacts};
+use super::step::{POLL_INTERVAL, PROGRESS_INTERVAL};
+use super::target::Target;
+use super::write::{request, user};
+use super::{finish, job, status};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::{self, Mover, StartError, Workloads};
+use holdfast_api::restore::{ResolvedRestore, RestoreStatus};
+use holdfast_core::restore::RestoreReason;
+use holdfast_protocol::work::Operation;
+use holdfast_runtime::queue::Next;
+use jiff::Timestamp;
+
+const LOOKUP_DEADLINE_SECONDS: i64 = 1_800;
+
+const TARGET_SKIPPED: &str = "The snapshot exists and the restore has a user. The volume was not checked, because \
+    it does not exist yet or only one pod can use it. Nothing was written, because spec.dryRun is set.";
+
+/// Starts the Job that searches the repository.
+pub async fn lookup(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    query: Query,
+    repository: &RepositoryView,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let mut wanted = query.wanted;
+    wanted.selection = match &facts.restore.spec.selection {
+        Some(selection) => selection.paths.clone(),
+        None => vec!["/".to_owned()],
+    };
+    let mut mover = job::mover(ctx, facts, repository, Operation::Resolve { wanted });
+    mover.active_deadline_seconds = LOOKUP_DEADLINE_SECONDS;
+    let message = format!(
+        "Job {} is searching the repository for the snapshot.",
+        mover.key()
+    );
+    lookup_job(ctx, facts, mover, &message, now).await
+}
+
+/// Starts `mover` as the Job of the stage `Selecting`.
+pub async fn lookup_job(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    mover: Mover,
+    message: &str,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let record =
+        |status: &mut RestoreStatus| status::set_phase(status, facts, RestoreReason::Resolving, message, now);
+    let result = Box::pin(record_or_create(ctx, facts, mover, record)).await;
+    report_if_blocked(ctx, facts, result, now).await
+}
+
+/// Starts the Job that writes `snapshot`, or ends a dry run that cannot have one.
+pub async fn writing(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    snapshot: &ResolvedRestore,
+    repository: &RepositoryView,
+    now: Timestamp,
+) -> Result<Next, StartError> {
+    let target = Target::of(&facts.restore);
+    let mut mover = request::mover(ctx, facts, snapshot, repository);
+    let workloads = Workloads::of(&ctx.client, facts.namespace());
+    let user = Box::pin(user::apply(ctx, facts, snapshot, &workloads, &mut mover)).await?;
+    Box::pin(target.schedule(ctx, facts, &workloads, &mut mover)).await?;
+    if target.skips_job(facts, &workloads).await? {
+        if status::update(ctx, facts, |status| status.user = Some(user)).await? {
+            return Ok(Next::Settled);
+        }
+        return Ok(Box::pin(finish::end(
+            ctx,
+            facts,
+            RestoreReason::RestoreSucceeded,
+            TARGET_SKIPPED,
+            now,
+        ))
+        .await?);
+    }
+    let message = format!(
+        "Job {} is {} PVC {} as user {}.",
+        mover.key(),
+        if facts.restore.spec.dry_run {
+            "checking"
+        } else {
+            "restoring to"
+        },
+        target.pvc_name(facts).unwrap_or_default(),
+        user.uid.unwrap_or_default()
+    );
+    let record = |status: &mut RestoreStatus| {
+        // From the first start until the Restore ends, an admission policy keeps new pods off an existing volume.
+        status
+            .timing
+            .get_or_insert_default()
+            .start_time
+            .get_or_insert(now);
+        target.record_volume(facts, status.target.get_or_insert_default());
+        status.user = Some(user);
+        status::set_phase(status, facts, RestoreReason::Restoring, &message, now);
+    };
+    Box::pin(record_or_create(ctx, facts, mover, record)).await
+}
+
+/// Creates the Job if the status names it. Otherwise records it, along with the changes that `record` makes.
+async fn record_or_create(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    mover: Mover,
+    record: impl FnOnce(&mut RestoreStatus),
+) -> Result<Next, StartError> {
+    let key = mover.key();
+    if facts.status().job.as_ref().is_none_or(|job| job.name != key.name) {
+        status::update(ctx, facts, |status| {
+            status.job = Some(mover.status());
+            status.next_attempt_at = None;
+            record(status);
+        })
+        .await?;
+        return Ok(Next::Settled);
+    }
+    ctx.results
+        .progress()
+        .expect(&job::progress_id(facts), &key.namespace);
+    jobs::start(ctx, mover).await?;
+    Ok(PROGRESS_INTERVAL.into())
+}
+
+/// Turns an obstacle into a condition and a requeue.
+pub async fn report_if_blocked(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    result: Result<Next, StartError>,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    match result {
+        Ok(next) => Ok(next),
+        Err(StartError::Blocked(blocked)) => {
+            status::report_wait(ctx, facts, blocked.reason.into(), &blocked.message, now).await?;
+            Ok(POLL_INTERVAL.into())
+        }
+        Err(StartError::Failed(error)) => Err(error),
+    }
+}

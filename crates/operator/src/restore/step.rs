@@ -1,0 +1,110 @@
+//! The steps that a Restore can take.
+
+use super::facts::{Query, RestoreFacts};
+use super::pvcs::Pvc;
+use crate::cache::views::{JobView, RepositoryView};
+use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
+use holdfast_api::restore::ResolvedRestore;
+use holdfast_core::restore::RestoreReason;
+use holdfast_protocol::outcome::FailureClass;
+use holdfast_protocol::restore::Unrestored;
+use jiff::{SignedDuration, Timestamp};
+use std::sync::Arc;
+
+/// Poll interval for missing prerequisites.
+pub const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+/// How often the progress of a running Job is copied to the status.
+pub const PROGRESS_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+
+/// What one reconcile does. Each string after a reason is a message for users.
+#[derive(Debug, Clone)]
+pub enum RestoreStep {
+    /// Requeue after the delay, if any.
+    Idle(Option<SignedDuration>),
+    /// Report an obstacle and requeue.
+    Wait(RestoreReason, String, SignedDuration),
+    Fail(RestoreReason, String),
+    Finish(RestoreReason, String),
+    /// Start populating this PVC.
+    Begin(Box<Pvc>),
+    /// The populator has no PVC, or its PVC was deleted.
+    AwaitPvc,
+    /// Delete obsolete Jobs. Nothing else starts until they are gone.
+    DeleteJobs(Vec<Arc<JobView>>),
+    /// The spec changed during the restore. Discard the progress.
+    Restart,
+    /// Start the Job that searches the repository for the snapshot.
+    StartLookup(Box<Query>, Arc<RepositoryView>),
+    /// Record the selected snapshot.
+    Select(Box<ResolvedRestore>),
+    /// Start a Job that writes this snapshot.
+    StartWriting(Box<ResolvedRestore>, Arc<RepositoryView>),
+    /// Report the progress of an unfinished Job.
+    Monitor(Box<MoverJob>),
+    /// End this attempt. The next one starts at the given time, or after a backoff.
+    Retry(RestoreReason, String, Option<Timestamp>),
+    /// Like `Retry`, and record how many pods have crashed so far.
+    RetryAfterCrash(u32, String),
+    /// Create the temporary ("prime") PVC that receives the data on behalf of the target PVC.
+    CreatePrime,
+    /// Create the PVC of `spec.target.pvc`.
+    CreatePvc,
+    /// Delete that PVC, because it waits for the volume of an earlier prime PVC.
+    DeleteReservation,
+    /// Record the statistics of the finished Job.
+    Written(Box<Written>),
+    /// Hand over the files that `ignoreErrors` recovered, and then fail with this message.
+    Salvaged(String),
+    /// Rebind the named PersistentVolume from the prime PVC to this PVC.
+    Rebind(String, Box<Pvc>),
+}
+
+/// The result of a restore Job that wrote all files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Written {
+    pub files: u64,
+    pub bytes: u64,
+    /// File metadata that could not be restored, if the engine reports it.
+    pub not_set: Option<Unrestored>,
+    /// Set if the missing metadata fails the Restore.
+    pub failed: Option<String>,
+}
+
+impl RestoreStep {
+    /// Returns the step that starts a Job, or waits if the repository cannot be used.
+    pub(super) fn with_repository(
+        facts: &RestoreFacts,
+        start: impl FnOnce(Arc<RepositoryView>) -> Self,
+    ) -> Self {
+        match facts.repository.clone() {
+            Some(Ok(repository)) => start(repository),
+            Some(Err(blocked)) => Self::Wait(blocked.reason.into(), blocked.message, POLL_INTERVAL),
+            None => Self::Idle(Some(POLL_INTERVAL)),
+        }
+    }
+
+    /// Returns the step after a Job that finished without the expected result. Only a failure of the storage is retried.
+    pub(super) fn after_failure(job: &MoverJob) -> Self {
+        let failure = match job.output.outcome().map(|outcome| outcome.error.clone()) {
+            Ok(Some(failure)) => failure,
+            Ok(None) => return Self::Fail(RestoreReason::RestoreFailed, UNEXPECTED_RESULT.to_owned()),
+            Err(cause) => {
+                let message = format!("The Job failed: {cause}. The target may be partially restored.");
+                return Self::Fail(RestoreReason::RestoreFailed, message);
+            }
+        };
+        let message = failure.message;
+        match failure.class {
+            FailureClass::BackendUnreachable => Self::Retry(RestoreReason::BackendUnreachable, message, None),
+            FailureClass::CredentialsRefused => Self::Retry(RestoreReason::CredentialsRefused, message, None),
+            FailureClass::RepositoryReplaced => Self::Fail(RestoreReason::RepositoryReplaced, message),
+            FailureClass::InvalidPassword
+            | FailureClass::RepositoryNotInitialized
+            | FailureClass::RepositoryFull
+            | FailureClass::SourceUnreadable
+            | FailureClass::InvalidWork
+            | FailureClass::OperationFailed
+            | FailureClass::Unknown => Self::Fail(RestoreReason::RestoreFailed, message),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Keeps the restore of a whole existing volume from overlapping with another pod
+//! (`docs/design/backups.md#exclusive-use`).
+
+use crate::cache::keys::ObjectKey;
+use crate::context::{Context, Error};
+use crate::jobs::pod::application::phase;
+use crate::jobs::{self, Blocked};
+use crate::restore::facts::RestoreFacts;
+use crate::restore::pvcs::Pvc;
+use crate::restore::stage::Stage;
+use crate::restore::step::{POLL_INTERVAL, RestoreStep};
+use holdfast_api::workload::uses_pvc;
+use holdfast_api::{Restore, names};
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::RestoreReason;
+use holdfast_runtime::read;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use kube::api::ListParams;
+
+/// How often a waiting Restore checks the application's pods, which the operator does not watch.
+const POD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+/// Without a limit, a forgotten Restore would overwrite newer data the next time that the application restarts.
+const MAX_WAIT: SignedDuration = SignedDuration::from_hours(1);
+
+/// The PVC that the Restore needs for itself. The admission policy `holdfast-restore-targets` has the same rule.
+pub fn exclusive_pvc(restore: &Restore) -> Option<&str> {
+    let pvc = restore.spec.target.pvc_ref.as_ref()?;
+    (restore.spec.selection.is_none() && !restore.spec.dry_run).then_some(&pvc.name)
+}
+
+/// Whether a Job can mount the PVC while another pod uses it.
+pub fn can_be_shared(facts: &RestoreFacts) -> bool {
+    let spec = facts.target_pvc().and_then(|pvc| pvc.object.spec.as_ref());
+    let mut modes = spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    !facts.targets_block_volume() && modes.all(|mode| mode != "ReadWriteOncePod")
+}
+
+/// The name of another pod that has or is about to get access to that PVC, or that had access since the first attempt
+/// started. A terminating pod counts, because an application writes while it shuts down.
+pub async fn conflicting_pod(ctx: &Context, facts: &RestoreFacts) -> Result<Option<String>, Error> {
+    let Some(pvc) = exclusive_pvc(&facts.restore) else {
+        return Ok(None);
+    };
+    let start = facts
+        .status()
+        .timing
+        .as_ref()
+        .and_then(|timing| timing.start_time);
+    let ran_meanwhile = |pod: &Pod| {
+        let created = pod.creation_timestamp().map(|time| time.0);
+        facts.has_had_job() && start.is_some() && created > start
+    };
+    let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
+    let pods = read::list(&ctx.api::<Pod>(facts.namespace()), &no_movers).await?;
+    let found = pods.iter().find(|pod| {
+        let has_ended = matches!(phase(pod), "Succeeded" | "Failed");
+        (!has_ended || ran_meanwhile(pod)) && pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
+    });
+    Ok(found.map(|pod| pod.name_any()))
+}
+
+/// Waits for the PVC to exist, and for at most [`MAX_WAIT`] for a conflicting pod to stop. Once a Job may have written,
+/// such a pod fails the Restore, because another attempt would overwrite the pod's data.
+pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
+    let Some(Pvc { name: pvc, uid, .. }) = facts.target_pvc() else {
+        let message = "The PVC in spec.target.pvcRef does not exist. Create it.";
+        return Some(RestoreStep::Wait(
+            RestoreReason::TargetNotFound,
+            message.into(),
+            POLL_INTERVAL,
+        ));
+    };
+    if facts.recorded_pvc_uid().is_some_and(|recorded| recorded != uid) {
+        let message = format!(
+            "PVC {pvc} was replaced during the restore. The new PVC was not changed. To fill it, create a new Restore."
+        );
+        return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
+    }
+    let pod = facts.conflicting_pod.as_ref()?;
+    if facts.has_had_job() {
+        let message = format!(
+            "Pod {pod} started to use PVC {pvc} during the restore, so the volume may be inconsistent. Stop the pod's \
+             workload and whatever restarts it, and run `kubectl holdfast rollback`."
+        );
+        return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
+    }
+    if now.duration_since(facts.resolved()?.pinned_at) > MAX_WAIT {
+        let message = format!(
+            "Pod {pod} still used PVC {pvc} after {MAX_WAIT:#}, so the Restore stopped waiting. Run `kubectl holdfast \
+             rollback`, or stop the pod's workload and create a new Restore."
+        );
+        return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
+    }
+    let message = format!(
+        "Waiting for pod {pod} to stop using PVC {pvc}, because a volume that is restored while in use can be \
+         corrupted. Stop the pod's workload, or delete this Restore and run `kubectl holdfast rollback`."
+    );
+    Some(RestoreStep::Wait(
+        Reason::TargetInUse.into(),
+        message,
+        POD_POLL_INTERVAL,
+    ))
+}
+
+/// Blocks while a backup reads the volume or another Restore writes to it.
+pub fn check_other_jobs(ctx: &Context, facts: &RestoreFacts) -> Result<(), Blocked> {
+    let Some(pvc) = exclusive_pvc(&facts.restore) else {
+        return Ok(());
+    };
+    if let Some(snapshot) = running_backup(ctx, facts, pvc) {
+        let message = format!(
+            "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
+        );
+        return Err(Blocked::new(Reason::WaitingForBackup, message));
+    }
+    if let Some(other) = first_writer(ctx, facts, pvc).filter(|first| *first != facts.restore.name_any()) {
+        let message = format!("Waiting for Restore {other} to finish writing to the target PVC.");
+        return Err(Blocked::new(Reason::WaitingForRestore, message));
+    }
+    Ok(())
+}
+
+/// The name of the Restore whose turn it is to write to `pvc`. A Restore that has had a Job goes first, and otherwise the
+/// one with the lowest name.
+fn first_writer(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String> {
+    let all = ctx.cache.restores_in(facts.namespace());
+    let writers = all
+        .iter()
+        .filter(|restore| exclusive_pvc(restore) == Some(pvc) && Stage::of(restore).is_under_way());
+    let first = writers.min_by_key(|restore| {
+        let has_had_job = restore
+            .status
+            .iter()
+            .any(|status| status.job_uid.is_some() || status.attempts.is_some());
+        (!has_had_job, restore.name_any())
+    });
+    first.map(|restore| restore.name_any())
+}
+
+/// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy.
+fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String> {
+    let namespace = facts.namespace();
+    let running = ctx.cache.jobs(|job| {
+        job.metadata.namespace.as_deref() == Some(namespace)
+            && job.label(names::OP_LABEL) == Some(names::OP_BACKUP)
+            && !job.is_terminal()
+    });
+    running.iter().find_map(|job| {
+        let name = job.annotation(names::JOB_OWNER)?;
+        let snapshot = ctx.cache.snapshot(&ObjectKey::new(namespace, name))?;
+        let is_reading = snapshot.snapshot_id().is_none() && !jobs::Source::is_staged(&snapshot);
+        (is_reading && snapshot.recorded_pvc() == Some(pvc)).then(|| name.to_owned())
+    })
+}

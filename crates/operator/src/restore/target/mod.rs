@@ -1,0 +1,370 @@
+//! Decides everything that differs between the targets of a Restore. Other modules ask [`Target`] instead of reading
+//! `spec.target`.
+//!
+//! | | New PVC | Existing PVC | Volume populator |
+//! |---|---|---|---|
+//! | The Job writes to | a prime PVC | the PVC | a prime PVC |
+//! | The Job starts when | the PVC is admitted | no pod uses the PVC | a PVC names the Restore |
+//! | Afterwards | the volume is rebound | nothing | the volume is rebound |
+//! | The Restore runs | once | once | once for each PVC |
+
+mod existing_pvc;
+pub mod new_pvc;
+mod placement;
+mod populator;
+pub mod prime;
+
+use super::facts::RestoreFacts;
+use super::job;
+use super::pvcs::{self, Pvc};
+use super::stage::Stage;
+use super::step::RestoreStep;
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::jobs::pod::colocation;
+use crate::jobs::{Mover, StartError, Workloads, blocked};
+use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetStatus};
+use holdfast_api::{Restore, names};
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::RestoreReason;
+use jiff::Timestamp;
+
+/// Where a Restore puts the files.
+#[derive(Debug, Clone, Copy)]
+pub enum Target<'a> {
+    /// `spec.target.pvc`: the Restore creates the PVC.
+    NewPvc(&'a NewPvc),
+    /// `spec.target.pvcRef`.
+    ExistingPvc(&'a PvcRef),
+    /// `spec.target.populator`: the Restore fills each PVC whose `dataSourceRef` names it.
+    Populator,
+    /// The Restore has no volume, and only looks up its snapshot.
+    None,
+}
+
+/// Properties of the target.
+impl<'a> Target<'a> {
+    #[must_use]
+    pub fn of(restore: &'a Restore) -> Self {
+        let RestoreTarget {
+            pvc,
+            pvc_ref,
+            populator,
+            browse: _,      // Has no volume.
+            stream_exec: _, // Unsupported.
+        } = &restore.spec.target;
+        match (pvc, pvc_ref, populator) {
+            (Some(new), _, _) => Self::NewPvc(new),
+            (None, Some(existing), _) => Self::ExistingPvc(existing),
+            (None, None, Some(_)) => Self::Populator,
+            (None, None, None) => Self::None,
+        }
+    }
+
+    #[must_use]
+    pub fn has_volume(self) -> bool {
+        !matches!(self, Self::None)
+    }
+
+    /// Whether the Restore serves one PVC after another, and may be edited and re-created.
+    #[must_use]
+    pub fn repeats(self) -> bool {
+        matches!(self, Self::Populator)
+    }
+
+    /// Whether the files go to a new volume behind a prime PVC.
+    #[must_use]
+    pub fn uses_prime(self) -> bool {
+        matches!(self, Self::NewPvc(_) | Self::Populator)
+    }
+
+    /// Whether the target PVC takes its settings from the backup.
+    #[must_use]
+    pub fn copies_settings(self) -> bool {
+        matches!(self, Self::NewPvc(_))
+    }
+
+    /// Whether nothing else writes to the volume until the Restore ends, so that another attempt destroys no data.
+    #[must_use]
+    pub fn is_exclusive(self, restore: &Restore) -> bool {
+        match self {
+            Self::NewPvc(_) | Self::Populator => !restore.spec.dry_run,
+            Self::ExistingPvc(_) => existing_pvc::exclusive_pvc(restore).is_some(),
+            Self::None => false,
+        }
+    }
+
+    /// Whether the PVC is handed over with whatever can be read from a damaged snapshot.
+    #[must_use]
+    pub fn accepts_incomplete(self, restore: &Restore) -> bool {
+        let mut options = restore.spec.options.iter();
+        matches!(self, Self::NewPvc(_)) && options.any(|options| options.ignore_errors == Some(true))
+    }
+
+    /// The name of the PVC that ends up with the data. `None` for a populator that has no PVC.
+    #[must_use]
+    pub fn pvc_name(self, facts: &'a RestoreFacts) -> Option<&'a str> {
+        match self {
+            Self::NewPvc(new) => Some(&new.name),
+            Self::ExistingPvc(existing) => Some(&existing.name),
+            Self::Populator => Some(&facts.status().target.as_ref()?.pvc_ref.as_ref()?.name),
+            Self::None => None,
+        }
+    }
+
+    /// The name of the PVC that the restore Job mounts.
+    #[must_use]
+    pub fn pvc_to_write(self, facts: &RestoreFacts) -> Option<String> {
+        match self {
+            Self::NewPvc(_) | Self::Populator => Some(job::prime_name(facts)),
+            Self::ExistingPvc(existing) => Some(existing.name.clone()),
+            Self::None => None,
+        }
+    }
+
+    /// Records the PVC that the restore Job mounts, so that later attempts find the same one.
+    pub fn record_volume(self, facts: &RestoreFacts, status: &mut TargetStatus) {
+        match self {
+            Self::NewPvc(_) | Self::Populator => status.pvc_prime = Some(job::prime_name(facts)),
+            Self::ExistingPvc(existing) => {
+                status.pvc_ref = Some(PvcIdentity {
+                    name: existing.name.clone(),
+                    uid: facts.target_pvc().map(|pvc| pvc.uid.clone()),
+                });
+            }
+            Self::None => {}
+        }
+    }
+
+    /// When the data was requested, which is the start of `waitTimeout`.
+    #[must_use]
+    pub fn requested_at(self, facts: &RestoreFacts) -> Timestamp {
+        let created = facts.restore.metadata.creation_timestamp.as_ref();
+        let created = created.map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+        match (self, facts.target_pvc()) {
+            (Self::Populator, Some(pvc)) => pvc.created.max(created),
+            (Self::Populator | Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None, _) => created,
+        }
+    }
+
+    /// Tells the user how to repeat a failed restore.
+    #[must_use]
+    pub fn how_to_retry(self) -> &'static str {
+        match self {
+            Self::Populator => "Re-create the target PVC.",
+            Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None => "Create a new Restore.",
+        }
+    }
+
+    /// Whether a Job is certain to follow the selection of a snapshot. A dry run cannot mount a new PVC, or a volume
+    /// that another pod has exclusively.
+    #[must_use]
+    pub fn always_runs_job(self, facts: &RestoreFacts) -> bool {
+        let is_dry_run = facts.restore.spec.dry_run;
+        match self {
+            Self::NewPvc(_) | Self::Populator => !is_dry_run,
+            Self::ExistingPvc(_) => !is_dry_run || existing_pvc::can_be_shared(facts),
+            Self::None => false,
+        }
+    }
+
+    /// Whether `job` may keep a prime PVC, which it owns or its pod has mounted.
+    #[must_use]
+    pub fn may_hold_prime(self, facts: &RestoreFacts, job: &JobView) -> bool {
+        // Only the pod's log lists all files that are missing from a volume that was handed over incomplete.
+        let needs_log = self.accepts_incomplete(&facts.restore) && facts.recorded_volume().is_some();
+        self.uses_prime() && !needs_log && job.label(names::OP_LABEL) == Some(names::OP_RESTORE)
+    }
+}
+
+/// Decisions, in the order of the stages. A result of `None` lets the stage continue.
+impl Target<'_> {
+    /// Chooses the PVC to fill.
+    #[must_use]
+    pub fn choose_pvc(self, facts: &RestoreFacts) -> Option<RestoreStep> {
+        match self {
+            Self::Populator => populator::choose_pvc(facts),
+            Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None => None,
+        }
+    }
+
+    /// Fails a Restore whose target can never receive the data.
+    #[must_use]
+    pub fn reject(self, facts: &RestoreFacts) -> Option<RestoreStep> {
+        if let Some(repository) = &facts.stored_repository {
+            let message = format!(
+                "The target PVC stores the data of {repository}. Nothing was written. Restore to a different PVC."
+            );
+            return Some(RestoreStep::Fail(RestoreReason::TargetIsRepository, message));
+        }
+        // The other limits are those of central movers (`docs/design/central-movers.md#restores`).
+        facts.central.as_ref()?;
+        if let Self::ExistingPvc(existing) = self {
+            let message = format!(
+                "spec.target.pvcRef is not available with central movers, which cannot mount the existing PVC {}. \
+                 Nothing was written. Restore into a new PVC with spec.target.pvc, or with `kubectl holdfast restore \
+                 --to NEW-NAME`.",
+                existing.name
+            );
+            return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
+        }
+        let settings = facts.restore.spec.mover.as_ref();
+        if let Some(message) = settings.and_then(|mover| mover.central_violation()) {
+            return Some(RestoreStep::Fail(RestoreReason::InvalidSpec, message.to_owned()));
+        }
+        let message = "Central movers cannot restore block volumes (volumeMode: Block). Nothing was written. Ask an \
+            administrator to restore it through a repository without spec.execution.";
+        (facts.reads_block_volume() || facts.targets_block_volume())
+            .then(|| RestoreStep::Fail(RestoreReason::TargetUnsuitable, message.to_owned()))
+    }
+
+    /// Waits or fails if the target cannot receive the data now.
+    #[must_use]
+    pub fn check(self, facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
+        prime::check(facts, self.how_to_retry()).or_else(|| match self {
+            Self::NewPvc(_) => new_pvc::check(facts),
+            Self::ExistingPvc(_) => existing_pvc::check(facts, now),
+            Self::Populator => populator::check(facts),
+            Self::None => None,
+        })
+    }
+
+    /// Creates the PVCs of an unfinished Job. The Job owns the prime PVC and therefore has to exist first.
+    #[must_use]
+    pub fn provision(self, facts: &RestoreFacts) -> Option<RestoreStep> {
+        match self {
+            Self::NewPvc(_) | Self::Populator if facts.prime_pvc.is_none() => Some(RestoreStep::CreatePrime),
+            Self::NewPvc(_) => new_pvc::reserve(facts),
+            Self::Populator | Self::ExistingPvc(_) | Self::None => None,
+        }
+    }
+
+    /// Moves the written volume to the target PVC. `None` once that PVC is bound to it.
+    #[must_use]
+    pub fn hand_over(self, facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
+        let rebind = || prime::hand_over(facts, self.how_to_retry());
+        match self {
+            Self::NewPvc(_) => self
+                .check(facts, now)
+                .or_else(|| new_pvc::reserve(facts))
+                .or_else(rebind),
+            Self::Populator => self.check(facts, now).or_else(rebind),
+            Self::ExistingPvc(_) | Self::None => None,
+        }
+    }
+
+    /// Creates or binds the target PVC without data, and then completes the Restore.
+    #[must_use]
+    pub fn leave_empty(self, facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
+        let is_dry_run = facts.restore.spec.dry_run;
+        let step = match self {
+            Self::NewPvc(_) if facts.named_pvc.is_none() && !is_dry_run => Some(RestoreStep::CreatePvc),
+            Self::NewPvc(_) => self.check(facts, now),
+            Self::Populator if facts.prime_pvc.is_none() && facts.recorded_volume().is_none() => {
+                self.check(facts, now).or(Some(RestoreStep::CreatePrime))
+            }
+            Self::Populator => self.hand_over(facts, now),
+            Self::ExistingPvc(_) | Self::None => None,
+        };
+        let result = if self.uses_prime() && !is_dry_run {
+            "the volume is empty"
+        } else {
+            "the target is unchanged"
+        };
+        let message = format!("No snapshot was found and onMissingSnapshot is Continue, so {result}.");
+        step.unwrap_or(RestoreStep::Finish(RestoreReason::NoSnapshot, message))
+    }
+
+    /// Gives a finished Restore more work.
+    #[must_use]
+    pub fn next_pvc(self, facts: &RestoreFacts) -> Option<RestoreStep> {
+        match self {
+            Self::Populator => populator::next_pvc(facts),
+            Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None => None,
+        }
+    }
+}
+
+/// Requests to the API server.
+impl Target<'_> {
+    /// Reads the PVCs that ask for the data.
+    pub async fn observe_pvcs(self, ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Error> {
+        match self {
+            Self::Populator => facts.claims = populator::claims(ctx, facts).await?,
+            Self::NewPvc(NewPvc { name, .. }) | Self::ExistingPvc(PvcRef { name, .. }) => {
+                if facts.stage() != Stage::Finished {
+                    facts.named_pvc = pvcs::get(ctx, facts.namespace(), name).await?;
+                }
+            }
+            Self::None => {}
+        }
+        Ok(())
+    }
+
+    /// Finds a pod that uses a volume which the Restore needs for itself. No pod can mount a new volume.
+    pub async fn conflicting_pod(self, ctx: &Context, facts: &RestoreFacts) -> Result<Option<String>, Error> {
+        match self {
+            Self::ExistingPvc(_) => existing_pvc::conflicting_pod(ctx, facts).await,
+            Self::NewPvc(_) | Self::Populator | Self::None => Ok(None),
+        }
+    }
+
+    /// The target PVC, or else the PVC that the API server would create now.
+    ///
+    /// # Errors
+    /// Blocks if the API server rejects the PVC, for example because of a ResourceQuota.
+    pub async fn admitted_pvc(self, ctx: &Context, facts: &RestoreFacts) -> Result<Pvc, StartError> {
+        match (facts.target_pvc(), self) {
+            (Some(pvc), _) => Ok(pvc.clone()),
+            (None, Self::NewPvc(new)) => new_pvc::dry_run(ctx, facts, new).await,
+            (None, Self::ExistingPvc(_) | Self::Populator | Self::None) => Err(blocked(
+                Reason::PvcNotFound,
+                "The target PVC does not exist. Create it.",
+            )),
+        }
+    }
+
+    /// Creates the target PVC, if the Restore is the one that creates it.
+    pub async fn create_pvc(self, ctx: &Context, facts: &RestoreFacts) -> Result<(), StartError> {
+        match self {
+            Self::NewPvc(new) => new_pvc::create(ctx, facts, new).await,
+            Self::ExistingPvc(_) | Self::Populator | Self::None => Ok(()),
+        }
+    }
+
+    /// Gives the restore Job its node affinity and tolerations.
+    ///
+    /// # Errors
+    /// Blocks if another Job uses the volume first, or if the target PVC is not admitted.
+    pub async fn schedule(
+        self,
+        ctx: &Context,
+        facts: &RestoreFacts,
+        workloads: &Workloads,
+        mover: &mut Mover,
+    ) -> Result<(), StartError> {
+        let pvc = self.admitted_pvc(ctx, facts).await?;
+        match self {
+            Self::NewPvc(_) => placement::apply(ctx, &facts.restore, workloads, mover, &pvc).await?,
+            Self::ExistingPvc(_) => {
+                existing_pvc::check_other_jobs(ctx, facts)?;
+                colocation::colocate(&ctx.client, workloads, mover, &pvc.name).await?;
+            }
+            Self::Populator => {
+                colocation::inherit_tolerations(workloads, mover, pvc.source_pvc().unwrap_or(&pvc.name))
+                    .await?;
+            }
+            Self::None => {}
+        }
+        Ok(())
+    }
+
+    /// Whether this is a dry run whose Job cannot mount the target now.
+    pub async fn skips_job(self, facts: &RestoreFacts, workloads: &Workloads) -> Result<bool, Error> {
+        match self {
+            _ if self.always_runs_job(facts) => Ok(false),
+            Self::ExistingPvc(existing) => Ok(!workloads.using(&existing.name).await?.is_empty()),
+            Self::NewPvc(_) | Self::Populator | Self::None => Ok(true),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Creates the temporary ("prime") PVC that a restore Job fills, and moves its volume to the target PVC
+//! (`docs/design/backups.md#new-pvcs`).
+//!
+//! The first Job owns the prime PVC, also in the operator's namespace, where the Restore cannot own anything. That Job
+//! therefore stays until the Restore ends, even if later attempts replace it.
+
+use super::new_pvc;
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::jobs::{StartError, managed_metadata};
+use crate::restore::facts::RestoreFacts;
+use crate::restore::pvcs::Pvc;
+use crate::restore::step::{POLL_INTERVAL, RestoreStep};
+use crate::restore::{job, status};
+use holdfast_api::names;
+use holdfast_core::restore::RestoreReason;
+use holdfast_runtime::queue::Next;
+use holdfast_runtime::read::find;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::Api;
+use kube::{Resource as _, ResourceExt as _};
+use serde_json::json;
+use std::time::Duration;
+
+/// Whether deleting `job` would delete the prime PVC.
+pub fn is_owned_by(facts: &RestoreFacts, job: &JobView) -> bool {
+    let mut owners = facts
+        .prime_pvc
+        .iter()
+        .flat_map(|prime| prime.object.owner_references());
+    owners.any(|owner| owner.uid == job.uid())
+}
+
+/// The recorded PersistentVolume, or else the volume of the prime PVC.
+pub(super) fn volume(facts: &RestoreFacts) -> Option<&str> {
+    facts
+        .recorded_volume()
+        .or_else(|| facts.prime_pvc.as_ref()?.volume.as_deref())
+}
+
+/// Fails the Restore if an unrelated PVC has the name of the prime PVC.
+pub(super) fn check(facts: &RestoreFacts, remedy: &str) -> Option<RestoreStep> {
+    let prime = facts.prime_pvc.as_ref().filter(|prime| !facts.created(prime))?;
+    let message = format!(
+        "PVC {} has the name of this Restore's temporary PVC but was not created by it. {remedy}",
+        prime.name
+    );
+    Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message))
+}
+
+/// Returns the next step of the hand-over, or `None` once the target PVC is bound to the volume.
+pub(super) fn hand_over(facts: &RestoreFacts, remedy: &str) -> Option<RestoreStep> {
+    match (facts.target_pvc().zip(volume(facts)), &facts.prime_pvc) {
+        (Some((pvc, volume)), _) if pvc.volume.iter().any(|own| own != volume) => {
+            Some(new_pvc::already_exists(pvc))
+        }
+        (Some((pvc, _)), _) if pvc.bound => None,
+        // If the prime PVC is gone, the volume's claimRef shows whether it was rebound in time.
+        (Some((pvc, volume)), _) => Some(RestoreStep::Rebind(volume.to_owned(), Box::new(pvc.clone()))),
+        (None, Some(prime)) => {
+            let message = format!("Waiting for the temporary PVC {} to be bound.", prime.name);
+            Some(RestoreStep::Wait(
+                RestoreReason::WaitingForVolume,
+                message,
+                POLL_INTERVAL,
+            ))
+        }
+        (None, None) => {
+            let message = format!("The temporary PVC was deleted before its volume was rebound. {remedy}");
+            Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message))
+        }
+    }
+}
+
+/// Creates a prime PVC like `target`, after recording its name. Garbage collection deletes it with its Job, or with the
+/// Restore if the volume stays empty.
+pub async fn create(ctx: &Context, facts: &RestoreFacts, target: &Pvc) -> Result<(), StartError> {
+    let name = job::prime_name(facts);
+    if facts.recorded_prime() != Some(&name) {
+        status::update(ctx, facts, |status| {
+            status.target.get_or_insert_default().pvc_prime = Some(name)
+        })
+        .await?;
+        return Ok(());
+    }
+    let namespace = facts.job_namespace();
+    let mut prime = PersistentVolumeClaim {
+        metadata: managed_metadata(namespace, &name),
+        spec: Some(target.storage()),
+        status: None,
+    };
+    let job = facts
+        .job
+        .as_ref()
+        .filter(|job| job.job.key().namespace == namespace);
+    let owner = job.map(|job| OwnerReference {
+        api_version: "batch/v1".into(),
+        kind: "Job".into(),
+        name: job.job.key().name,
+        uid: JobView::uid(&job.job).to_owned(),
+        ..OwnerReference::default()
+    });
+    prime
+        .owner_references_mut()
+        .extend(owner.or_else(|| facts.restore.owner_ref(&())));
+    let uid = facts.restore.uid().unwrap_or_default();
+    prime
+        .annotations_mut()
+        .insert(names::CREATED_BY_RESTORE.into(), uid);
+    // The node of a reservation belongs to an earlier prime PVC.
+    if !facts.created(target) {
+        target.share_node_with(&mut prime);
+    }
+    let result = ctx.writer.create(&ctx.api(namespace), &prime).await;
+    result
+        .map(drop)
+        .map_err(|error| new_pvc::not_created(&prime, error, ""))
+}
+
+/// The result of [`rebind`].
+pub enum Rebind {
+    /// Kubernetes has yet to bind the target PVC.
+    Pending(Next),
+    /// The volume is lost.
+    Failed(RestoreReason, String),
+}
+
+/// Moves the volume's `claimRef` from the prime PVC to the target PVC in a single patch.
+pub async fn rebind(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    volume: &str,
+    pvc: &Pvc,
+    now: Timestamp,
+) -> Result<Rebind, Error> {
+    if facts.recorded_volume() != Some(volume) {
+        status::update(ctx, facts, |status| {
+            status.target.get_or_insert_default().volume = Some(volume.to_owned());
+        })
+        .await?;
+        return Ok(Rebind::Pending(Next::Settled));
+    }
+    let api: Api<PersistentVolume> = Api::all(ctx.client.clone());
+    let Some(found) = find(&api, volume).await? else {
+        let message = format!("The restored PersistentVolume {volume} was deleted.");
+        return Ok(Rebind::Failed(RestoreReason::RestoreFailed, message));
+    };
+    let reference = found
+        .spec
+        .as_ref()
+        .and_then(|s| s.claim_ref.clone())
+        .unwrap_or_default();
+    if reference.uid.as_deref() == Some(pvc.uid.as_str()) {
+        new_pvc::mark_restored(ctx, facts, now).await?;
+        return Ok(Rebind::Pending(POLL_INTERVAL.into()));
+    }
+    let Some(prime) = &facts.prime_pvc else {
+        let message = format!("The temporary PVC was deleted before volume {volume} was rebound.");
+        return Ok(Rebind::Failed(RestoreReason::RestoreFailed, message));
+    };
+    if reference.uid.as_deref() != Some(prime.uid.as_str()) {
+        let message = format!("The restored PersistentVolume {volume} is now bound to an unrelated PVC.");
+        return Ok(Rebind::Failed(RestoreReason::PopulateHijacked, message));
+    }
+    new_pvc::disown(ctx, facts).await?;
+    let mut patch = json!({ "spec": { "claimRef": {
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "namespace": facts.namespace(),
+        "name": pvc.name,
+        "uid": pvc.uid,
+        "resourceVersion": pvc.object.metadata.resource_version,
+    } } });
+    // Provisioners name a volume after its PVC's UID, so an existing volume behind a look-alike prime PVC is never deleted.
+    if pvc.name.ends_with(names::TEST_COPY_SUFFIX) && volume.ends_with(&format!("-{}", prime.uid)) {
+        patch["spec"]["persistentVolumeReclaimPolicy"] = json!("Delete");
+    }
+    let version = found.metadata.resource_version.unwrap_or_default();
+    ctx.writer.patch(&api, volume, &version, patch).await?;
+    Ok(Rebind::Pending(Next::After(Duration::from_secs(1))))
+}

@@ -1,0 +1,216 @@
+//! Chooses the steps of the stages `Preparing`, `Writing` and `Interrupted`: starts a restore Job, reads its result, and
+//! decides whether another attempt follows (`docs/design/backups.md#attempts`).
+
+pub mod request;
+pub mod user;
+
+use super::facts::RestoreFacts;
+use super::job;
+use super::step::{POLL_INTERVAL, RestoreStep, Written};
+use super::target::Target;
+use crate::cache::keys::RepositoryKey;
+use crate::cache::views::RepositoryView;
+use crate::jobs::driver::interruption::Interruption;
+use crate::jobs::{MoverJob, NoResult, Output};
+use holdfast_api::repository::Engine;
+use holdfast_api::restore::ResolvedRestore;
+use holdfast_core::restore::{RestoreReason, may_restore};
+use holdfast_protocol::outcome::FailureClass;
+use holdfast_protocol::restore::{Rejection, RestoreResult};
+use jiff::Timestamp;
+use std::sync::Arc;
+
+/// The number of crashes that fails a Restore. A crash can be an accident, but one that repeats will not go away.
+const MAX_CRASHES: u32 = 3;
+
+/// Returns the next step of a Restore that has yet to write `snapshot`. Performs no I/O.
+#[must_use]
+pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) -> RestoreStep {
+    let target = Target::of(&facts.restore);
+    if let Some(step) = target.check(facts, now) {
+        return step;
+    }
+    let Some(job) = &facts.job else {
+        return next_attempt(facts, snapshot, now);
+    };
+    match job::result(job) {
+        // A rejection is final, so the Job's retries are not awaited.
+        Some((RestoreResult::Rejected { why }, error)) => {
+            rejected(facts, why, error.unwrap_or_default(), snapshot)
+        }
+        _ if !job.is_finished() => target
+            .provision(facts)
+            .unwrap_or_else(|| RestoreStep::Monitor(Box::new(job.clone()))),
+        Some((
+            RestoreResult::Restored {
+                files,
+                bytes,
+                not_set,
+                ..
+            },
+            failed,
+        )) => RestoreStep::Written(Box::new(Written {
+            files,
+            bytes,
+            not_set,
+            failed,
+        })),
+        Some((RestoreResult::Checked, _)) => {
+            let message = "The checks passed. Nothing was written, because spec.dryRun is set.";
+            RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into())
+        }
+        _ if let Some(interruption) = &facts.interruption
+            && target.is_exclusive(&facts.restore) =>
+        {
+            resume(facts, job, interruption)
+        }
+        Some((RestoreResult::Incomplete, error)) if target.accepts_incomplete(&facts.restore) => {
+            RestoreStep::Salvaged(error.unwrap_or_default())
+        }
+        Some((RestoreResult::Incomplete, error)) => {
+            RestoreStep::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
+        }
+        Some((RestoreResult::Resolved { .. } | RestoreResult::OnlyBinned, _)) | None => {
+            RestoreStep::after_failure(job)
+        }
+    }
+}
+
+/// Schedules another attempt on a volume that the Restore has to itself.
+fn resume(facts: &RestoreFacts, job: &MoverJob, interruption: &Interruption) -> RestoreStep {
+    let message = format!("The restore was interrupted: {interruption}.");
+    match interruption {
+        Interruption::Disrupted(_) | Interruption::DeadlineExceeded => {
+            RestoreStep::Retry(RestoreReason::JobInterrupted, message, None)
+        }
+        Interruption::Crashed(_) => {
+            // With `backoffLimit`, one Job has several pods.
+            let pods = job
+                .job
+                .status
+                .as_ref()
+                .map_or(0, |status| status.failed.unsigned_abs());
+            let crashes = facts.status().crashes.unwrap_or(0).saturating_add(pods.max(1));
+            if crashes < MAX_CRASHES {
+                return RestoreStep::RetryAfterCrash(crashes, message);
+            }
+            let message = format!(
+                "The restore crashed {crashes} times, and the target may be partially restored: {interruption}. If it \
+                 ran out of memory, raise spec.mover.resources.limits.memory. {}",
+                Target::of(&facts.restore).how_to_retry()
+            );
+            RestoreStep::Fail(RestoreReason::RestoreFailed, message)
+        }
+    }
+}
+
+/// Starts the first or next Job, once the previous one can no longer write.
+fn next_attempt(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) -> RestoreStep {
+    let was_deleted = facts.status().job_uid.is_some();
+    let is_exclusive = Target::of(&facts.restore).is_exclusive(&facts.restore);
+    if was_deleted && !is_exclusive && request::has_one_pod(&facts.restore) {
+        let message = "The restore Job was deleted, and the target may be partly overwritten. The restore is \
+            not repeated, because that could overwrite newer data. Create a new Restore.";
+        return RestoreStep::Fail(RestoreReason::RestoreFailed, message.into());
+    }
+    if let Some(delay) = facts.remaining_backoff(now) {
+        // The conditions already explain the wait.
+        return RestoreStep::Idle(Some(delay.min(POLL_INTERVAL)));
+    }
+    if let Some(pod) = &facts.previous_pod {
+        let message = format!("Waiting for pod {pod} of the previous attempt to stop.");
+        return RestoreStep::Wait(RestoreReason::JobInterrupted, message, POLL_INTERVAL);
+    }
+    RestoreStep::with_repository(facts, |repository| start(facts, snapshot, repository))
+}
+
+fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryView>) -> RestoreStep {
+    if let Some(expected) = snapshot.unique_id.as_deref()
+        && view.unique_id() != Some(expected)
+    {
+        let key = &view.key;
+        let actual = view.unique_id().unwrap_or_default();
+        let message = format!(
+            "{key} was replaced: its unique ID is {actual}, but the snapshot is in {expected}. \
+             Nothing was written."
+        );
+        return RestoreStep::Fail(RestoreReason::RepositoryReplaced, message);
+    }
+    if !is_allowed(facts, &view) {
+        let message = "The snapshot in status.resolved belongs to another namespace. Nothing was written. \
+         Create a new Restore.";
+        return RestoreStep::Fail(RestoreReason::IdentityNotAllowed, message.into());
+    }
+    if view.spec.engine != Engine::Kopia
+        && let Some(options) = &facts.restore.spec.options
+        && let Some(field) = options.kopia_only_field()
+    {
+        let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
+        return RestoreStep::Fail(RestoreReason::InvalidSpec, message);
+    }
+    RestoreStep::StartWriting(Box::new(snapshot.clone()), view)
+}
+
+/// Checks again that the snapshot belongs to the source's namespace, because the status is not trusted.
+fn is_allowed(facts: &RestoreFacts, view: &RepositoryView) -> bool {
+    let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
+    let owning_namespace = facts.owning_namespace.as_deref().unwrap_or_default();
+    may_restore(cluster_scoped, owning_namespace, facts.source_namespace())
+}
+
+fn rejected(
+    facts: &RestoreFacts,
+    cause: Rejection,
+    message: String,
+    snapshot: &ResolvedRestore,
+) -> RestoreStep {
+    match cause {
+        // `onMissingSnapshot: Continue` does not apply, because the snapshot did exist.
+        Rejection::SnapshotNotFound => {
+            let id = snapshot.kopia_snapshot_id.as_deref().unwrap_or_default();
+            let message = format!(
+                "Snapshot {id} was deleted from the repository after it was selected. Create a new \
+                 Restore for another snapshot."
+            );
+            RestoreStep::Fail(RestoreReason::SnapshotMissing, message)
+        }
+        Rejection::TargetNotEmpty => RestoreStep::Fail(RestoreReason::TargetNotEmpty, message),
+        Rejection::TargetIsRepository => RestoreStep::Fail(RestoreReason::TargetIsRepository, message),
+        Rejection::TargetUnsuitable => RestoreStep::Fail(RestoreReason::TargetUnsuitable, message),
+        Rejection::TargetDenied => {
+            let message = format!(
+                "{}. {}",
+                message.trim_end_matches('.'),
+                user::denied_remedy(facts)
+            );
+            RestoreStep::Fail(RestoreReason::TargetDenied, message)
+        }
+        Rejection::SourceUnusable | Rejection::Unknown => {
+            RestoreStep::Fail(RestoreReason::RestoreFailed, message)
+        }
+    }
+}
+
+/// Whether no Job of a failing Restore can have written to the target.
+#[must_use]
+pub fn is_target_unchanged(facts: &RestoreFacts) -> bool {
+    if facts.restore.spec.dry_run || facts.status().timing.is_none() {
+        return true;
+    }
+    // The Job of an earlier attempt may have written.
+    let (Some(job), None) = (&facts.job, facts.status().attempts) else {
+        return false;
+    };
+    let failed_before_writing = match &job.output {
+        Output::Missing(cause) => matches!(cause, NoResult::StartupTimeout(..)),
+        // The mover finds these problems when it opens the repository.
+        Output::Reported { outcome, .. } => outcome.error.iter().any(|error| {
+            matches!(
+                error.class,
+                FailureClass::InvalidPassword | FailureClass::RepositoryReplaced
+            )
+        }),
+    };
+    matches!(job::result(job), Some((RestoreResult::Rejected { .. }, _)))
+        || (failed_before_writing && request::has_one_pod(&facts.restore))
+}

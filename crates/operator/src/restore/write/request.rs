@@ -1,0 +1,139 @@
+//! Describes the Job that writes the files.
+
+use crate::cache::views::RepositoryView;
+use crate::context::Context;
+use crate::jobs::{self, Mover, short_hash};
+use crate::restore::facts::RestoreFacts;
+use crate::restore::job;
+use crate::restore::target::Target;
+use holdfast_api::restore::{ResolvedRestore, RestoreOptions};
+use holdfast_api::shared::Identity;
+use holdfast_api::{Restore, names};
+use holdfast_protocol::RESTORE_DIR;
+use holdfast_protocol::restore::{Existing, RestoreItem, WriteOptions};
+use holdfast_protocol::work::{Operation, Source};
+use kube::ResourceExt as _;
+
+/// Describes the Job, without its user and its scheduling constraints.
+#[must_use]
+pub fn mover(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    snapshot: &ResolvedRestore,
+    repository: &RepositoryView,
+) -> Mover {
+    let target = Target::of(&facts.restore);
+    let item = item(facts, snapshot);
+    let mut mover = job::mover(ctx, facts, repository, Operation::Restore { item });
+    mover.target = target.pvc_to_write(facts);
+    if has_one_pod(&facts.restore) {
+        mover.run_once();
+    }
+    if facts.targets_block_volume() {
+        jobs::volumes::block::write_device(&mut mover, target.uses_prime());
+    }
+    mover
+}
+
+/// Whether Kubernetes must not replace a failed pod of the Job, because a second pod could overwrite what an application
+/// has written in between. The operator checks that before it starts another Job. A user can opt out with `backoffLimit`.
+#[must_use]
+pub fn has_one_pod(restore: &Restore) -> bool {
+    let spec = &restore.spec;
+    let overwrites = write_options(spec.options.as_ref()).existing == Existing::Replace && !spec.dry_run;
+    let retries = spec
+        .failure_policy
+        .as_ref()
+        .and_then(|policy| policy.backoff_limit);
+    (overwrites || Target::of(restore).is_exclusive(restore)) && retries.unwrap_or(0) == 0
+}
+
+/// The input of the Job, which is the same for every attempt.
+#[must_use]
+pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
+    let restore = &facts.restore;
+    let identity = resolved.identity.clone().unwrap_or(Identity {
+        username: String::new(),
+        hostname: String::new(),
+        source_path: String::new(),
+    });
+    let uid = restore.metadata.uid.clone().unwrap_or_default();
+    let snapshot_id = resolved.kopia_snapshot_id.clone().unwrap_or_default();
+    // A partial restore can only be resumed from the same snapshot.
+    let resume_key = format!("{} {snapshot_id}", facts.populating_uid().unwrap_or_default());
+    RestoreItem {
+        uid: format!("{uid}-{}", short_hash(&resume_key)),
+        snapshot_id,
+        source: Source {
+            username: identity.username,
+            hostname: identity.hostname,
+            path: identity.source_path,
+        },
+        start_time: resolved.start_time,
+        to: RESTORE_DIR.to_owned(),
+        paths: restore
+            .spec
+            .selection
+            .clone()
+            .map(|s| s.paths)
+            .unwrap_or_default(),
+        options: write_options(restore.spec.options.as_ref()),
+        check_repository: false,
+        dry_run: restore.spec.dry_run,
+        check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),
+    }
+}
+
+/// Converts `spec.options`. By default nothing is overwritten.
+#[must_use]
+pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
+    let Some(options) = options else {
+        return WriteOptions {
+            existing: Existing::Reject,
+            delete_extra: false,
+            owners: true,
+            sparse: true,
+            strict_metadata: false,
+            ignore_errors: false,
+            parallel: None,
+            skip_times: false,
+            skip_permissions: false,
+            atomic: false,
+        };
+    };
+    let RestoreOptions {
+        enable_file_deletion,
+        overwrite_files,
+        skip_existing,
+        ignore_permission_errors,
+        skip_owners,
+        write_sparse_files,
+        write_files_atomically,
+        parallel,
+        skip_permissions,
+        skip_times,
+        ignore_errors,
+        // Validation allows only the values that the other options imply.
+        overwrite_directories: _,
+        overwrite_symlinks: _,
+    } = *options;
+    let existing = if skip_existing == Some(true) {
+        Existing::Keep
+    } else if overwrite_files == Some(true) || enable_file_deletion {
+        Existing::Replace
+    } else {
+        Existing::Reject
+    };
+    WriteOptions {
+        existing,
+        delete_extra: enable_file_deletion,
+        owners: skip_owners != Some(true),
+        sparse: write_sparse_files.unwrap_or(true),
+        strict_metadata: !ignore_permission_errors,
+        ignore_errors: ignore_errors == Some(true),
+        parallel,
+        skip_times: skip_times == Some(true),
+        skip_permissions: skip_permissions == Some(true),
+        atomic: write_files_atomically == Some(true),
+    }
+}
