@@ -1,50 +1,127 @@
-//! Waits until the backups in a newly connected Repository have their Snapshot objects.
+//! Waits until the backups in a repository have their Snapshot objects.
+//!
+//! A backup has no object before the first scan, and from the deletion of its policy or schedule until the next scan.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use holdfast_api::Repository;
+use holdfast_api::repository::CatalogStatus;
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
+use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
+use crate::client::kinds::Kind;
+use crate::client::runs;
 use crate::client::text::printable;
-use crate::client::{objects, runs};
 use crate::terminal::transcript::{self, tell};
 
-/// Returns when the first scan has ended or cannot start. Warns if backups may still lack their objects.
+/// The operator schedules a scan within this time when it removes a Snapshot and keeps the data. A later scan only
+/// follows up on deleted data, and no command waits for it.
+const IMMINENT: SignedDuration = SignedDuration::from_mins(2);
+
+/// Calls [`wait_for`] for a Repository.
+pub async fn wait(connection: &Connection, repository: Repository, deadline: Option<Instant>) -> Result<()> {
+    let object = serde_json::to_value(repository).and_then(serde_json::from_value)?;
+    let repository = AnyObject::decode(Kind::named("repository")?, object);
+    wait_for(connection, repository, deadline).await.map(drop)
+}
+
+/// Waits until the first scan and any imminent one have ended or cannot start. Warns if backups may still lack their
+/// objects. Returns whether it had to wait.
 ///
 /// # Errors
-/// Fails if `deadline` passes or the Repository cannot be read.
-pub async fn wait(
+/// Fails if `deadline` passes or the repository cannot be read.
+pub async fn wait_for(
     connection: &Connection,
-    mut repository: Repository,
+    mut repository: AnyObject,
     deadline: Option<Instant>,
-) -> Result<()> {
+) -> Result<bool> {
+    let kind = repository.kind;
     let name = repository.name_any();
-    let mut is_announced = false;
+    let requested_at = imminent_request(&catalog(&repository), Timestamp::now());
+    let mut has_waited = false;
     loop {
-        let status = repository.status.unwrap_or_default();
-        let catalog = status.catalog.unwrap_or_default();
-        let obstacle = runs::obstacle(&status.conditions).map(|ready| ready.message.clone());
-        if let Some(cause) = catalog.last_error.or(obstacle) {
-            let cause = printable(&cause);
+        let catalog = catalog(&repository);
+        let obstacle = runs::obstacle(repository.conditions()).map(|ready| &ready.message);
+        if let Some(cause) = catalog.last_error.as_ref().or(obstacle) {
             transcript::warn(&format!(
-                "the list of backups in Repository {name} may be incomplete: {cause}"
+                "the list of backups in {} {name} may be incomplete: {}",
+                kind.name,
+                printable(cause)
             ));
-            return Ok(());
+            return Ok(has_waited);
         }
-        if catalog.last_refresh_at.is_some() || repository.spec.suspend {
-            return Ok(());
+        if is_listed(&catalog, requested_at)
+            || repository.is_suspended()
+            || repository.decoding_error().is_some()
+        {
+            return Ok(has_waited);
         }
         ensure!(
             deadline.is_none_or(|deadline| Instant::now() < deadline),
-            "timed out waiting for the list of backups in Repository {name}: run the command again"
+            "timed out waiting for the list of backups in {} {name}: run the command again",
+            kind.name
         );
-        if !is_announced {
-            tell!("repository/{name}: Listing the backups.");
-            is_announced = true;
+        if !has_waited {
+            tell!("{}/{name}: Listing the backups.", kind.name.to_lowercase());
+            has_waited = true;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        repository = objects::get(connection, &name).await?;
+        repository = kind.object(connection, &name).await?;
+    }
+}
+
+fn catalog(repository: &AnyObject) -> CatalogStatus {
+    let catalog = repository
+        .repository_status()
+        .and_then(|status| status.catalog.clone());
+    catalog.unwrap_or_default()
+}
+
+/// When the operator requested the scan that is running or about to start, if there is one.
+fn imminent_request(catalog: &CatalogStatus, now: Timestamp) -> Option<Timestamp> {
+    let due = catalog.scan_due.as_ref()?;
+    (due.at.duration_since(now) <= IMMINENT).then_some(due.since)
+}
+
+/// Whether a scan has completed, and one that was requested at `requested_at` is no longer needed. Later requests do not
+/// count, because a shared repository may always have one.
+fn is_listed(catalog: &CatalogStatus, requested_at: Option<Timestamp>) -> bool {
+    catalog.last_refresh_at.is_some()
+        && (catalog.scan_due.is_none() || catalog.last_scan_started_at >= requested_at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_api::repository::ScanDue;
+
+    #[test]
+    fn only_the_first_scan_and_an_imminent_one_are_awaited() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let catalog = |scanned: i64, due: Option<(i64, i64)>| CatalogStatus {
+            last_refresh_at: Some(at(scanned + 1)),
+            last_scan_started_at: Some(at(scanned)),
+            scan_due: due.map(|(since, due)| ScanDue {
+                since: at(since),
+                at: at(due),
+            }),
+            ..CatalogStatus::default()
+        };
+        assert!(!is_listed(&CatalogStatus::default(), None));
+
+        let after_delete_job = catalog(0, Some((100, 700)));
+        assert!(is_listed(
+            &after_delete_job,
+            imminent_request(&after_delete_job, at(101))
+        ));
+
+        let after_policy_deletion = catalog(0, Some((100, 145)));
+        let request = imminent_request(&after_policy_deletion, at(101));
+        assert!(!is_listed(&after_policy_deletion, request));
+        assert!(is_listed(&catalog(145, None), request));
+        assert!(is_listed(&catalog(145, Some((150, 195))), request));
     }
 }

@@ -18,6 +18,7 @@ mod update;
 use anyhow::Result;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::CopyMethod;
+use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
 use crate::client::schedule::NIGHTLY;
@@ -25,7 +26,7 @@ use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::output::print;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::submit::Flags;
-use crate::terminal::{prompt, quota};
+use crate::terminal::{prompt, quota, scan};
 use plan::PolicyPlan;
 use restore_test::TestPlan;
 use state::NamespaceState;
@@ -105,7 +106,7 @@ pub fn describe_schedule(cron: &str) -> &str {
 /// If a backup or a restore test fails, the written objects remain.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
-    let state = NamespaceState::read(connection).await?;
+    let mut state = NamespaceState::read(connection).await?;
     let mut groups = Vec::new();
     for target in &args.targets {
         groups.push(targets::resolve(connection, target, &state.inventory.pvcs).await?);
@@ -116,7 +117,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if args.all {
         groups.extend(state.unprotected().iter().map(|pvc| Group::of_pvc(pvc)));
     }
-    let (mut plans, notes) = plan::for_groups(&state, args, &groups)?;
+    let (mut plans, mut notes) = plan::for_groups(&state, args, &groups)?;
+    if wait_for_earlier_backups(connection, &state, &plans, args).await? {
+        state = NamespaceState::read(connection).await?;
+        (plans, notes) = plan::for_groups(&state, args, &groups)?;
+    }
     for note in &notes {
         flags.say(note)?;
     }
@@ -186,6 +191,34 @@ async fn apply(
         flags.say(report.trim_end())?;
     }
     Ok(String::new())
+}
+
+/// Waits until the repository of the new policies has listed the backups that they could adopt, so that
+/// [`confirm_pruning`] knows about them. Returns whether `state` may now be outdated.
+async fn wait_for_earlier_backups(
+    connection: &Connection,
+    state: &NamespaceState,
+    plans: &[PolicyPlan],
+    args: &Args,
+) -> Result<bool> {
+    let asks = !args.yes && args.flags.dry_run.is_none();
+    if !asks || !plans.iter().any(|plan| plan.policy.patch.is_none()) {
+        return Ok(false);
+    }
+    let (_, Some(seen)) = state.repository(args.repository.as_deref())? else {
+        return Ok(false);
+    };
+    // A scan may have been requested or completed while the Snapshots were listed.
+    let current = seen.kind.object(connection, &seen.name_any()).await?;
+    // A repository that has never connected may not do so for long, and the policy can wait for it.
+    if current
+        .repository_status()
+        .is_none_or(|status| status.unique_id.is_none())
+    {
+        return Ok(false);
+    }
+    let has_changed = current.resource_version() != seen.resource_version();
+    Ok(scan::wait_for(connection, current, args.flags.deadline()).await? || has_changed)
 }
 
 /// Asks before existing backups come under other retention rules.

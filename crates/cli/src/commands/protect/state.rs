@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
-use holdfast_api::{ClusterRepository, Repository, Snapshot, names};
+use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource, ResourceExt as _};
@@ -67,13 +67,17 @@ impl NamespaceState {
             .collect()
     }
 
-    /// The number of restore points of the PVCs that no policy manages.
+    /// The number of the PVCs' backups that a new policy could adopt: those without a policy, and those whose policy is
+    /// gone. The latter may be terminating, and a scan finds their data again.
     pub fn earlier_backups(&self, pvcs: &[String]) -> usize {
-        let paths = BTreeSet::from_iter(pvcs.iter().map(|pvc| format!("/pvc/{pvc}")));
+        let paths: BTreeSet<String> = pvcs.iter().map(|pvc| format!("/pvc/{pvc}")).collect();
+        let is_orphaned = |snapshot: &Snapshot| match snapshots::policy(snapshot) {
+            Some(policy) => !self.has::<SnapshotPolicy>(policy),
+            None => snapshots::is_restore_point(snapshot),
+        };
         self.inventory
             .iter::<Snapshot>()
-            .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
-            .filter(|s| snapshots::path(s).is_some_and(|path| paths.contains(path)))
+            .filter(|s| snapshots::path(s).is_some_and(|path| paths.contains(path)) && is_orphaned(s))
             .count()
     }
 

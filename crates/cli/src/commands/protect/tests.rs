@@ -165,6 +165,23 @@ fn existing_backups_are_neither_left_behind_nor_pruned_unasked() {
 }
 
 #[test]
+fn backups_of_a_deleted_policy_are_not_adopted_unasked() {
+    let mut state = state();
+    state.inventory.insert_backup("photos", 2, true);
+    state.inventory.objects.last_mut().unwrap().edit(|snapshot| {
+        snapshot["metadata"]["deletionTimestamp"] = json!("2026-03-20T00:00:00Z");
+        snapshot["status"]["snapshot"]["identity"] =
+            json!({ "username": "app", "hostname": "shop", "sourcePath": "/pvc/photos" });
+    });
+    assert!(
+        plan_photos(&state, "--name app")
+            .unwrap()
+            .pruning_warning
+            .is_some()
+    );
+}
+
+#[test]
 fn mistakes_are_reported_before_anything_is_created() {
     let mut state = state();
     for (line, pvc, text) in [

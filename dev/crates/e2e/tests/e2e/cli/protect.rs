@@ -52,6 +52,10 @@ async fn one_refusal_settles_root_access() -> Result<()> {
     )
     .await?;
     assert_eq!(scenario.snapshots().await?.len(), 1);
+
+    scenario.kubectl("delete kopiasched/wiki kopiasp/wiki").await?;
+    user.expect(PROTECT, 4, "has backups that belong to no policy (1)")
+        .await?;
     scenario.end().await
 }
 
