@@ -7,9 +7,11 @@ use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::workload::file_access;
 use holdfast_core::restore::FileAccess;
 use holdfast_core::schedule::cron;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, PodStatus};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
+
+use crate::client::application::Application;
 
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
@@ -65,19 +67,32 @@ pub fn copy_method(
     Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
 }
 
-/// Whether the containers that write to the PVC may run as root, or run as several users.
-pub fn may_need_root(pods: &[Pod], pvc: &str) -> bool {
-    let pods = pods
+/// Whether the containers that write to the PVC may run as root, or run as several users. `None` if neither a pod nor a
+/// workload's template has such a container.
+///
+/// Pods take precedence over templates, because their status can show a user that only the image sets.
+pub fn may_need_root(pods: &[Pod], applications: &[Application], pvc: &str) -> Option<bool> {
+    let running: Vec<_> = pods
         .iter()
-        .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())));
-    match file_access(pods.clone(), pvc) {
-        None | Some(FileAccess::OneUser) => false,
-        Some(FileAccess::ByOwner) => true,
+        .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())))
+        .collect();
+    writers_may_need_root(&running, pvc).or_else(|| {
+        let templates: Vec<PodSpec> = applications.iter().filter_map(|one| one.pod_with(pvc)).collect();
+        let planned: Vec<_> = templates.iter().map(|spec| (spec, None)).collect();
+        writers_may_need_root(&planned, pvc)
+    })
+}
+
+fn writers_may_need_root(pods: &[(&PodSpec, Option<&PodStatus>)], pvc: &str) -> Option<bool> {
+    let pods = pods.iter().copied();
+    Some(match file_access(pods.clone(), pvc)? {
+        FileAccess::OneUser => false,
+        FileAccess::ByOwner => true,
         // This includes a user that only the image sets.
-        Some(FileAccess::Root) => {
+        FileAccess::Root => {
             file_access(pods.filter(|(spec, _)| !forbids_root(spec)), pvc) == Some(FileAccess::Root)
         }
-    }
+    })
 }
 
 /// Whether `runAsNonRoot` applies to every container.
@@ -192,6 +207,12 @@ mod tests {
             let spec = json!({ "securityContext": { "runAsUser": user }, "containers": [container], "volumes": [volume] });
             from_value(json!({ "metadata": {}, "spec": spec })).unwrap()
         };
+        assert_eq!(may_need_root(&[pod(Some(0))], &[], "unused"), None);
+        let stopped = [Application::from(pod(None))];
+        assert_eq!(may_need_root(&[], &stopped, "data"), Some(true));
+        assert_eq!(may_need_root(&[pod(Some(999))], &stopped, "data"), Some(false));
+
+        let may_need_root = |pods: &[Pod], pvc| may_need_root(pods, &[], pvc).unwrap();
         assert!(may_need_root(&[pod(Some(0))], "data") && may_need_root(&[pod(None)], "data"));
         assert!(may_need_root(&[pod(Some(1000)), pod(Some(999))], "data"));
         assert!(!may_need_root(&[pod(Some(999)), pod(Some(999))], "data"));
@@ -199,7 +220,6 @@ mod tests {
         restricted.spec.as_mut().unwrap().security_context =
             from_value(json!({ "runAsNonRoot": true })).unwrap();
         assert!(!may_need_root(&[restricted], "data"));
-        assert!(!may_need_root(&[pod(Some(0))], "unused"));
     }
 
     #[test]

@@ -48,20 +48,10 @@ pub fn plan(
         credential_projection: credential_projection(repository),
         ..fixed_settings()
     };
-    let may_need_root = pvc_names
-        .iter()
-        .any(|pvc| choose::may_need_root(&state.pods, pvc));
-    // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
-    let is_central = repository.is_some_and(AnyObject::has_central_movers);
-    let requests_root = args.privileged.unwrap_or(may_need_root && !is_central);
-    let user = if requests_root {
+    let (requests_root, user) = user(state, args, &pvc_names, repository);
+    if requests_root {
         spec.mover.get_or_insert_default().privileged_mode = Some(true);
-        "root"
-    } else if may_need_root {
-        "not root"
-    } else {
-        "the application's user"
-    };
+    }
     let default_zone = || {
         repository?
             .repository_spec()?
@@ -91,6 +81,33 @@ pub fn plan(
         pruning_warning: adoption_warning(state, args, &pvc_names),
         pvcs: pvc_names,
     })
+}
+
+/// Whether to back up as root, and the description of the user.
+fn user(
+    state: &NamespaceState,
+    args: &Args,
+    pvcs: &[String],
+    repository: Option<&AnyObject>,
+) -> (bool, &'static str) {
+    let needs: Vec<Option<bool>> = pvcs.iter().map(|pvc| state.may_need_root(pvc)).collect();
+    let may_need_root = needs.contains(&Some(true));
+    let is_unknown = needs.contains(&None);
+    // Root can read the files of any application that is deployed later, but that alone is no reason to ask for it.
+    let prefers_root = may_need_root || (is_unknown && state.allows_root);
+    // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
+    let is_central = repository.is_some_and(AnyObject::has_central_movers);
+    let requests_root = args.privileged.unwrap_or(prefers_root && !is_central);
+    let description = if requests_root {
+        "root"
+    } else if may_need_root {
+        "not root"
+    } else if is_unknown && args.privileged.is_none() {
+        "not root. No workload writes to the PVC yet: if it will run as root, repeat this command with --privileged"
+    } else {
+        "the application's user"
+    };
+    (requests_root, description)
 }
 
 /// The settings of a new policy that no flag changes.

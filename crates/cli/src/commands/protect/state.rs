@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource, ResourceExt as _};
 
+use super::choose;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::inventory::Inventory;
@@ -79,6 +80,17 @@ impl NamespaceState {
             .iter::<Snapshot>()
             .filter(|s| snapshots::path(s).is_some_and(|path| paths.contains(path)) && is_orphaned(s))
             .count()
+    }
+
+    /// Whether the PVC's files may need root, judged by its application or else by its backups. `None` if
+    /// neither tells.
+    pub fn may_need_root(&self, pvc: &str) -> Option<bool> {
+        let needed_root = |snapshot: &Snapshot| {
+            let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
+            snapshots::pvc(snapshot) == Some(pvc) && stats.is_some_and(|stats| stats.restore_needs_root)
+        };
+        choose::may_need_root(&self.pods, &self.inventory.applications, pvc)
+            .or_else(|| self.inventory.iter().any(needed_root).then_some(true))
     }
 
     /// Whether the policy has a restore point.

@@ -182,6 +182,23 @@ fn backups_of_a_deleted_policy_are_not_adopted_unasked() {
 }
 
 #[test]
+fn application_that_is_not_deployed_yet_may_run_as_root() {
+    let mut state = state();
+    let unknown = plan_photos(&state, "--yes").unwrap();
+    assert!(!unknown.requests_root && unknown.summary.contains("with --privileged"));
+
+    state.allows_root = true;
+    assert!(plan_photos(&state, "--yes").unwrap().requests_root);
+    assert!(!plan_photos(&state, "--privileged=false").unwrap().requests_root);
+
+    state.allows_root = false;
+    state.inventory.insert_backup("photos", 2, true);
+    let backup = state.inventory.objects.last_mut().unwrap();
+    backup.edit(|snapshot| snapshot["status"]["stats"] = json!({ "restoreNeedsRoot": true }));
+    assert!(plan_photos(&state, "--yes").unwrap().requests_root);
+}
+
+#[test]
 fn mistakes_are_reported_before_anything_is_created() {
     let mut state = state();
     for (line, pvc, text) in [
