@@ -117,7 +117,7 @@ fn render(findings: &[Finding], notes: &[String], style: Style) -> String {
     for finding in findings {
         lines.extend([
             headline(finding, style),
-            format!("  {}", printable(&finding.message)),
+            format!("  {}", printable(&finding.message_above_commands())),
         ]);
         lines.extend(
             finding

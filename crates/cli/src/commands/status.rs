@@ -288,7 +288,7 @@ impl Report {
         }
         for finding in self.problems.iter().take(limit) {
             lines.push(headline(finding, style));
-            let (first, _) = finding.split_message();
+            let first = finding.summary();
             if !first.is_empty() {
                 lines.push(output::wrap(&format!("  {}", printable(first))));
             }

@@ -15,7 +15,7 @@ use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
 use crate::client::deletions::{Deletion, State};
-use crate::client::diagnosis::{Finding, checks};
+use crate::client::diagnosis::{Finding, checks, first_sentence};
 use crate::client::recovery::missing::MissingPvc;
 use crate::client::retention::SAFETY_BACKUP_RETENTION;
 use crate::client::runs::{self, Run as _};
@@ -32,7 +32,7 @@ struct Problem<'a> {
     finding: &'a Finding,
     /// The first sentence of the message.
     title: &'a str,
-    rest: &'a str,
+    rest: String,
     /// In lowercase, as in kubectl's arguments.
     kind: &'a str,
     name: &'a str,
@@ -94,11 +94,11 @@ fn problems(data: &Data) -> Vec<Problem<'_>> {
             "snapshot" => policies.get(&(namespace, Some(name))).copied().flatten(),
             _ => None,
         };
-        let (title, rest) = finding.split_message();
+        let message = finding.message_above_commands();
         Problem {
             finding,
-            title: title.trim_end_matches('.'),
-            rest,
+            title: finding.summary().trim_end_matches('.'),
+            rest: first_sentence(&message).1.to_owned(),
             kind,
             name,
             namespace,

@@ -352,6 +352,7 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
         if is_read_only(object) {
             conditions.retain(|x| x.type_ != c::MAINTENANCE_CONFIGURED);
         }
+        conditions.retain(|condition| !is_reported_at_its_cause(&fixes, object, condition, now));
         for mut finding in of_object(&fixes, object, &conditions, now) {
             finding.source = object.get().map(|snapshot| BackupSource::of(snapshot).describe());
             let group = finding.source.clone().unwrap_or_else(|| object.name_any());
@@ -370,6 +371,30 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
         }
     }
     groups.into_values().collect()
+}
+
+/// Whether the condition only repeats an error that the object's policy or repository reports. The error of a
+/// ClusterRepository does not count, because the namespace's own notifications would then lack it.
+fn is_reported_at_its_cause(
+    fixes: &Fixes<'_>,
+    object: &AnyObject,
+    condition: &Condition,
+    now: Timestamp,
+) -> bool {
+    // A failed run needs its own remedy, because it does not continue once the cause is fixed.
+    if object.has_failed() || severity(object, condition, now).is_none() {
+        return false;
+    }
+    fixes.dependencies(object).into_iter().any(|(dependency, waits)| {
+        let is_cause = |cause: &Condition| {
+            (cause.type_ == c::READY || cause.type_ == c::SOURCES_READY)
+                && (condition.reason == waits || condition.reason == cause.reason)
+                && severity(dependency, cause, now) == Some(Error)
+        };
+        dependency.meta().namespace == object.meta().namespace
+            && dependency.meta().deletion_timestamp.is_none()
+            && dependency.conditions().iter().any(is_cause)
+    })
 }
 
 fn of_object(
@@ -496,6 +521,57 @@ mod tests {
         inventory.insert_backup("db", 4, true);
         inventory.insert_backup("early", 4, true);
         assert!(headlines(&inventory).is_empty());
+    }
+
+    #[test]
+    fn cause_is_reported_instead_of_the_objects_that_wait_for_it() {
+        let not_ready = |reason| json!({ "conditions": [condition("Ready", "False", reason, "")] });
+        for (repository, policy, backup, expected) in [
+            (
+                None,
+                Some("InvalidSpec"),
+                "PolicyNotReady",
+                "snapshotpolicy/app -n shop: InvalidSpec",
+            ),
+            (
+                None,
+                Some("SourcePvcMissing"),
+                "SourcePvcMissing",
+                "snapshotpolicy/app -n shop: SourcePvcMissing",
+            ),
+            (
+                Some("InvalidPassword"),
+                None,
+                "RepositoryNotReady",
+                "repository/vault -n shop: InvalidPassword",
+            ),
+            (
+                None,
+                None,
+                "PolicyNotReady",
+                "snapshot/waiting -n shop: PolicyNotReady",
+            ),
+        ] {
+            let mut inventory = Inventory::default();
+            inventory.insert(
+                "Repository",
+                "vault",
+                1,
+                json!({}),
+                repository.map_or(json!({}), not_ready),
+            );
+            let spec = json!({ "repository": { "name": "vault" } });
+            inventory.insert(
+                "SnapshotPolicy",
+                "app",
+                1,
+                spec,
+                policy.map_or(json!({}), not_ready),
+            );
+            let spec = json!({ "policyRef": { "name": "app" } });
+            inventory.insert("Snapshot", "waiting", 2, spec, not_ready(backup));
+            assert_eq!(headlines(&inventory), [format!("ERROR {expected}")]);
+        }
     }
 
     #[test]

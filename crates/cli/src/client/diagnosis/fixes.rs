@@ -32,6 +32,9 @@ use crate::client::text::word;
 /// Starts the comment of a command that deletes backups or approves their deletion. Such a command is never first.
 pub const DELETES: &str = "DELETES DATA:";
 
+/// The comment of the command that deletes the Restores of browse sessions, which hold no data.
+const STOPS_SESSIONS: &str = "stops browse sessions, whose nodes would keep the old password";
+
 /// The facts that commands need beyond the object with the problem.
 pub struct Fixes<'a> {
     operator_namespace: &'a str,
@@ -56,16 +59,7 @@ impl<'a> Fixes<'a> {
 
     /// Adds at least one command to a finding about `object`. `reason` is `None` if this version does not know it.
     pub fn add(&self, mut finding: Finding, reason: Option<Reason>, object: &AnyObject) -> Finding {
-        let problem = Problem {
-            fixes: self,
-            object,
-            this: &finding.object,
-            namespace: object
-                .meta()
-                .namespace
-                .as_deref()
-                .unwrap_or(self.operator_namespace),
-        };
+        let problem = self.problem(object, &finding.object);
         // These conditions use the reasons of other Jobs, but have their own diagnostics.
         finding.commands = if finding.reason == c::DELETION_BLOCKED {
             vec![format!(
@@ -82,6 +76,33 @@ impl<'a> Fixes<'a> {
             problem.commands(reason)
         };
         finding
+    }
+
+    /// The policy and the repository that `object` uses, each with the reason that says that an object waits for it.
+    pub fn dependencies(&self, object: &AnyObject) -> Vec<(&'a AnyObject, Reason)> {
+        let this = object.argument();
+        let problem = self.problem(object, &this);
+        [
+            (problem.policy(), Reason::PolicyNotReady),
+            (problem.repository(), Reason::RepositoryNotReady),
+        ]
+        .into_iter()
+        .filter(|(argument, _)| *argument != this)
+        .filter_map(|(argument, reason)| Some((self.referent(&argument)?, reason)))
+        .collect()
+    }
+
+    fn problem<'b>(&'b self, object: &'b AnyObject, this: &'b str) -> Problem<'b> {
+        Problem {
+            fixes: self,
+            object,
+            this,
+            namespace: object
+                .meta()
+                .namespace
+                .as_deref()
+                .unwrap_or(self.operator_namespace),
+        }
     }
 
     fn referent(&self, argument: &str) -> Option<&'a AnyObject> {
@@ -240,7 +261,7 @@ impl Problem<'_> {
                 let entry = format!(r#"{{"namespace":"{namespace}","names":["{name}"]}}"#);
                 upgrade(&format!("--set-json 'rbac.secrets=[ENTRIES,{entry}]'"), "ENTRIES are the current entries, from helm get values")
             }),
-            Remedy::ReplacePassword => vec![self.replace_password()],
+            Remedy::ReplacePassword => self.replace_password(),
             Remedy::EditCredentials => vec![self.edit_credentials()],
             Remedy::CreateCaBundle => {
                 let bundle = self.storage().ca_bundle();
@@ -351,8 +372,9 @@ impl Problem<'_> {
         }
     }
 
-    /// An immutable Secret cannot be edited, so the command patches a local copy and recreates the Secret from it.
-    fn replace_password(&self) -> String {
+    /// An immutable Secret cannot be edited, so the last command patches a local copy and recreates the Secret from it.
+    /// A kubelet serves the old Secret while any pod on its node mounts it, so browse sessions must end first.
+    fn replace_password(&self) -> Vec<String> {
         let reference = self
             .repository_spec()
             .map(|spec| &spec.encryption.password_secret_ref);
@@ -362,11 +384,29 @@ impl Problem<'_> {
         );
         let secret = word_or(reference.map(|secret| secret.name.as_str()), "NAME");
         let key = reference.map_or(names::PASSWORD_KEY, |secret| word(&secret.key).unwrap_or("KEY"));
-        format!(
-            "kubectl create secret generic {secret} --from-file={key}=FILE --dry-run=client -o json \
-             | kubectl patch secret {secret} -n {namespace} --patch-file=/dev/stdin --dry-run=client -o json \
-             | kubectl replace --force -f -  # FILE has the correct password, which replaces the stored one"
-        )
+        let scope = if self.uses_cluster_repository() {
+            "-A".to_owned()
+        } else {
+            format!("-n {}", self.namespace)
+        };
+        let sessions =
+            r#"{range .items[?(@.spec.target.browse)]}{.metadata.name} -n {.metadata.namespace}{"\n"}{end}"#;
+        vec![
+            format!(
+                "kubectl get kopiarestore {scope} -o jsonpath='{sessions}' | xargs -r -L1 kubectl delete kopiarestore  \
+                 # {STOPS_SESSIONS}"
+            ),
+            format!(
+                "kubectl wait pod {scope} -l {}={} --field-selector status.phase=Running --for=delete --timeout=2m",
+                names::OP_LABEL,
+                names::OP_RESOLVE
+            ),
+            format!(
+                "kubectl create secret generic {secret} --from-file={key}=FILE --dry-run=client -o json \
+                 | kubectl patch secret {secret} -n {namespace} --patch-file=/dev/stdin --dry-run=client -o json \
+                 | kubectl replace --force -f -  # FILE has the correct password, which replaces the stored one"
+            ),
+        ]
     }
 
     fn edit_credentials(&self) -> String {
@@ -616,7 +656,7 @@ mod tests {
                 let deletes = [DELETES, "kubectl delete", "holdfast approve"];
                 let first = &found[0];
                 assert!(
-                    !deletes.iter().any(|text| first.contains(text)),
+                    first.ends_with(STOPS_SESSIONS) || !deletes.iter().any(|text| first.contains(text)),
                     "{kind} {reason}: {found:?}"
                 );
             }
@@ -784,8 +824,13 @@ mod tests {
         );
         let failed =
             json!({ "phase": "Failed", "failure": { "kopiaErrorClass": "InvalidPassword", "message": "" } });
+        let found = finding("Snapshot", Reason::SnapshotFailed, "", spec, failed).commands;
+        assert!(
+            found[0].starts_with("kubectl get kopiarestore -n shop ") && found[0].ends_with(STOPS_SESSIONS)
+        );
+        assert!(found[1].starts_with("kubectl wait pod -n shop "));
         assert_eq!(
-            finding("Snapshot", Reason::SnapshotFailed, "", spec, failed).commands,
+            found[2..],
             [
                 "kubectl create secret generic password --from-file=KOPIA_PASSWORD=FILE --dry-run=client -o json \
                  | kubectl patch secret password -n shop --patch-file=/dev/stdin --dry-run=client -o json \

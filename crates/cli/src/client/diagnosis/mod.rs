@@ -58,10 +58,63 @@ impl Finding {
         self.object.rsplit_once(" -n ").map(|(_, namespace)| namespace)
     }
 
-    /// Splits the message into its first sentence, with the period, and the rest.
-    pub fn split_message(&self) -> (&str, &str) {
-        let end = self.message.find(". ").map_or(self.message.len(), |at| at + 1);
-        let (first, rest) = self.message.split_at(end);
-        (first.trim_end(), rest.trim_start())
+    /// The message to show together with [`Self::commands`]. A condition's message can quote a command for the users of
+    /// `kubectl describe`. If the finding has the same command, the message refers to it instead.
+    pub fn message_above_commands(&self) -> String {
+        let sentences = self
+            .message
+            .split(". ")
+            .map(|sentence| match sentence.split_once(": kubectl ") {
+                Some((purpose, quoted)) if self.commands.iter().any(|own| has_same_effect(own, quoted)) => {
+                    format!("{purpose}: see the command below")
+                }
+                Some(_) | None => sentence.to_owned(),
+            });
+        sentences.collect::<Vec<_>>().join(". ")
+    }
+
+    /// The first sentence of the message, with its period.
+    pub fn summary(&self) -> &str {
+        first_sentence(&self.message).0
+    }
+}
+
+/// Splits a message into its first sentence, with the period, and the rest.
+pub fn first_sentence(message: &str) -> (&str, &str) {
+    let end = message.find(". ").map_or(message.len(), |at| at + 1);
+    let (first, rest) = message.split_at(end);
+    (first.trim_end(), rest.trim_start())
+}
+
+/// Whether `command` has all the arguments in `quoted`, or sends the same patch, however it names the object.
+fn has_same_effect(command: &str, quoted: &str) -> bool {
+    match quoted.split_once(" -p ") {
+        Some((_, patch)) => command.contains(patch),
+        None => quoted
+            .split(' ')
+            .all(|word| command.split(' ').any(|own| own == word)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_is_not_shown_twice() {
+        let shown = |message: &str, command: &str| {
+            let finding = Finding::new(Severity::Warning, "x", "Reason", message);
+            finding.command(command.to_owned()).message_above_commands()
+        };
+        assert_eq!(
+            shown(
+                r#"At risk. To keep it: kubectl patch pv v -p '{"spec":{"a":"b"}}'. Or copy it."#,
+                r#"kubectl patch pv $(kubectl get pvc) --type=merge -p '{"spec":{"a":"b"}}'  # keeps it"#
+            ),
+            "At risk. To keep it: see the command below. Or copy it."
+        );
+        let allow = "To allow it: kubectl annotate namespace a b k=true";
+        assert!(!shown(allow, "kubectl annotate namespace a b k=true --overwrite").contains("kubectl"));
+        assert_eq!(shown(allow, "kubectl annotate namespace a k=true"), allow);
     }
 }
