@@ -121,19 +121,21 @@ pub fn set_times(times: &mut ScheduleTimes, schedule: Option<&str>, timezone: Op
     Ok(())
 }
 
-/// `spec.retention` for the values of `--keep`, or the default for the schedule, and its description.
-pub fn retention(keep: &[String], schedule: &str) -> Result<(Retention, String)> {
-    let fields = cron::substitute(schedule, "")?;
-    let is_daily_at_most = fields.split(' ').take(2).all(|field| field.parse::<u8>().is_ok());
-    let mut rules = Vec::from_iter(keep.iter().map(String::as_str));
-    if rules.is_empty() {
-        // Without `latest`, a manual backup would replace the day's scheduled one.
-        rules = vec!["latest=3", "hourly=24", "daily=14", "weekly=8", "monthly=6"];
-        rules.retain(|rule| !(is_daily_at_most && rule.starts_with("hourly")));
-    }
+/// The newest backups that are kept unless `--keep` says otherwise. Without them, a manual backup would replace the
+/// day's scheduled one.
+const LATEST: u32 = 3;
+
+/// `spec.retention` for the values of `--keep`, or the default for the schedule. `latest` is the count of that period if
+/// the values omit it.
+pub fn retention(keep: &[String], schedule: &str, latest: Option<u32>) -> Result<Retention> {
     let mut retention = Retention::default();
-    let mut parts = Vec::new();
-    for rule in rules {
+    if keep.is_empty() {
+        retention.keep_hourly = is_more_than_daily(schedule).then_some(24);
+        retention.keep_daily = Some(14);
+        retention.keep_weekly = Some(8);
+        retention.keep_monthly = Some(6);
+    }
+    for rule in keep {
         let parsed = rule.split_once('=').and_then(|(period, count)| {
             Some((
                 period,
@@ -145,9 +147,41 @@ pub fn retention(keep: &[String], schedule: &str) -> Result<(Retention, String)>
             format!("--keep {rule} is not PERIOD=COUNT with latest, hourly, daily, weekly, monthly or annual")
         })?;
         ensure!(field.replace(count).is_none(), "--keep lists {period} twice");
-        parts.push(format!("{count} {period}"));
     }
-    Ok((retention, parts.join(", ")))
+    retention.keep_latest.get_or_insert(latest.unwrap_or(LATEST));
+    Ok(retention)
+}
+
+/// Whether the cron expression is valid and can run more than once a day.
+fn is_more_than_daily(schedule: &str) -> bool {
+    cron::substitute(schedule, "").is_ok_and(|fields| {
+        fields
+            .split(' ')
+            .take(2)
+            .any(|field| field.parse::<u8>().is_err())
+    })
+}
+
+/// The rules in words, such as `3 latest, 14 daily`.
+pub fn describe_retention(retention: &Retention) -> String {
+    let rules = retention.counts().into_iter().filter_map(|(field, count)| {
+        Some(format!(
+            "{} {}",
+            count?,
+            field.trim_start_matches("keep").to_lowercase()
+        ))
+    });
+    rules.collect::<Vec<_>>().join(", ")
+}
+
+/// A line that warns if the retention keeps only one backup a day of a more frequent schedule, and otherwise nothing.
+pub fn gap_note(retention: &Retention, schedule: &str) -> &'static str {
+    if is_more_than_daily(schedule) && retention.keep_hourly.is_none() {
+        "The schedule runs more than once a day, but the policy keeps no hourly backups. To keep them, add hourly=24 to \
+         the rules in --keep.\n"
+    } else {
+        ""
+    }
 }
 
 /// The field for a period of `--keep`.
@@ -225,18 +259,14 @@ mod tests {
     #[test]
     fn default_retention_follows_the_schedule() {
         let described = |keep: &[&str], schedule: &str| {
-            retention(
-                &Vec::from_iter(keep.iter().map(|rule| (*rule).to_owned())),
-                schedule,
-            )
-            .map(|(_, text)| text)
+            let keep: Vec<String> = keep.iter().map(|rule| (*rule).to_owned()).collect();
+            retention(&keep, schedule, None).map(|rules| describe_retention(&rules))
         };
         assert_eq!(
             described(&[], "H 2 * * *").unwrap(),
             "3 latest, 14 daily, 8 weekly, 6 monthly"
         );
         assert!(described(&[], "@hourly").unwrap().contains("24 hourly"));
-        assert_eq!(described(&["daily=30"], "@daily").unwrap(), "30 daily");
         described(&["days=30"], "@daily").unwrap_err();
     }
 }

@@ -34,7 +34,9 @@ pub fn plan(
     let pvc_names = Vec::from_iter(pvcs.iter().map(|pvc| pvc.name_any()));
     let schedule = schedule(state, args, name)?;
     let cron = args.schedule.as_deref().unwrap_or(NIGHTLY);
-    let (retention, keeps) = choose::retention(&args.keep, cron)?;
+    let retention = choose::retention(&args.keep, cron, None)?;
+    let keeps = choose::describe_retention(&retention);
+    let gap = choose::gap_note(&retention, cron);
     let (method, reads) = match args.copy_method() {
         Some((method, reads)) => (method, reads.to_owned()),
         None => choose::copy_method(pvcs, state.classes.as_deref())?,
@@ -64,7 +66,7 @@ pub fn plan(
     Ok(PolicyPlan {
         summary: format!(
             "Policy {name} backs up PVC {} to repository {}.\n  Reads: {reads}\n  User: {user}\n  Schedule: {} ({})\n  \
-             Keeps: {keeps}\n  Verifies: weekly\n{}",
+             Keeps: {keeps}\n  Verifies: weekly\n{gap}{}",
             pvc_names.join(", "),
             reference.name,
             describe_schedule(cron),

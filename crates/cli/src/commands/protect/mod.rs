@@ -60,7 +60,8 @@ pub struct Args {
     /// Time zone of the schedule, such as Europe/Berlin. Defaults to the repository's, then UTC.
     #[arg(long, value_name = "ZONE")]
     timezone: Option<String>,
-    /// Backups to keep. Defaults to latest=3,daily=14,weekly=8,monthly=6, and hourly=24 for frequent schedules.
+    /// Backups to keep. Defaults to latest=3,daily=14,weekly=8,monthly=6, and hourly=24 for frequent schedules. The
+    /// latest backups are kept unless you add latest=0.
     #[arg(long, value_name = "PERIOD=COUNT", value_delimiter = ',')]
     keep: Vec<String>,
     /// How to read the volume. Defaults to snapshot if its storage supports that, and else direct.

@@ -150,7 +150,10 @@ fn existing_backups_are_neither_left_behind_nor_pruned_unasked() {
     let mut state = protected();
     let corrected = plan_photos(&state, "--repository other --keep daily=30").unwrap();
     assert_eq!(spec(&corrected.policy)["repository"]["name"], "other");
-    assert_eq!(spec(&corrected.policy)["retention"], json!({ "keepDaily": 30 }));
+    assert_eq!(
+        spec(&corrected.policy)["retention"],
+        json!({ "keepLatest": 3, "keepDaily": 30 })
+    );
     assert_eq!(corrected.pruning_warning, None);
 
     state.inventory.insert_backup("photos", 2, true);
@@ -199,12 +202,36 @@ fn application_that_is_not_deployed_yet_may_run_as_root() {
 }
 
 #[test]
+fn latest_backups_are_kept_unless_the_user_says_otherwise() {
+    for (keep, latest) in [("daily=30,monthly=12", 3), ("daily=30,latest=0", 0)] {
+        let plan = plan_photos(&state(), &format!("--keep {keep}")).unwrap();
+        assert_eq!(spec(&plan.policy)["retention"]["keepLatest"], latest);
+    }
+}
+
+#[test]
+fn more_frequent_schedule_gets_hourly_retention_or_a_note() {
+    let mut state = protected();
+    state.inventory.insert_backup("photos", 2, true);
+    let default = plan_photos(&state, "--schedule @hourly").unwrap();
+    assert_eq!(
+        json!(default.policy.patch),
+        json!({ "spec": { "retention": { "keepHourly": 24 } } })
+    );
+    assert!(default.pruning_warning.is_none() && default.summary.contains("24 hourly"));
+
+    state.inventory.objects[1].edit(|policy| policy["spec"]["retention"] = json!({ "keepDaily": 30 }));
+    let custom = plan_photos(&state, "--schedule @hourly").unwrap();
+    assert!(!custom.policy.changes() && custom.summary.contains("keeps no hourly backups"));
+}
+
+#[test]
 fn mistakes_are_reported_before_anything_is_created() {
     let mut state = state();
     for (line, pvc, text) in [
         ("protect fotos", "fotos", "there is no PVC fotos"),
         ("protect photos --schedule nightly", "photos", "--schedule"),
-        ("protect photos --keep daily=0", "photos", "keeps nothing"),
+        ("protect photos --keep latest=0", "photos", "keeps nothing"),
     ] {
         let error = plan(&state, line, Group::of_pvc(pvc)).err().unwrap().to_string();
         assert!(error.contains(text), "{line}: {error}");

@@ -37,15 +37,33 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
     .into_iter()
     .filter_map(|(setting, changes)| changes.then_some(setting))
     .collect();
+    let mut summary = if changed.is_empty() {
+        format!("The backup settings of policy {name} are unchanged.")
+    } else {
+        format!(
+            "Policy {name} of PVC {} gets new settings: {}.",
+            pvcs.join(", "),
+            changed.join(", ")
+        )
+    };
+    if let Some(retention) = &new.retention
+        && (changes_retention || args.schedule.is_some())
+    {
+        let cron = schedule
+            .as_ref()
+            .map_or(NIGHTLY, |own| &own.object.spec.schedule.cron);
+        let keeps = choose::describe_retention(retention);
+        summary.push_str(&format!(
+            "\n  Keeps: {keeps}\n{}",
+            choose::gap_note(retention, cron)
+        ));
+    }
+    let may_prune = changes_retention && !args.keep.is_empty() && state.has_backups(&name);
     Ok(PolicyPlan {
-        summary: if changed.is_empty() {
-            format!("The backup settings of policy {name} are unchanged.")
-        } else {
-            format!("Policy {name} of PVC {} gets new settings: {}.", pvcs.join(", "), changed.join(", "))
-        },
+        summary,
         requests_root: args.privileged == Some(true),
-        pruning_warning: (changes_retention && state.has_backups(&name)).then(|| {
-            format!("--keep replaces all retention rules of policy {name}. Backups that the new rules do not keep are pruned.")
+        pruning_warning: may_prune.then(|| {
+            format!("--keep replaces the retention rules of policy {name}. Backups that the new rules do not keep are pruned.")
         }),
         policy,
         schedule,
@@ -62,8 +80,15 @@ fn with_flags(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> 
     if let Some((method, _)) = args.copy_method() {
         policy.spec.copy_method = method;
     }
+    let rules = current.spec.retention.as_ref();
     if !args.keep.is_empty() {
-        policy.spec.retention = Some(choose::retention(&args.keep, NIGHTLY)?.0);
+        let latest = rules.and_then(|rules| rules.keep_latest);
+        policy.spec.retention = Some(choose::retention(&args.keep, NIGHTLY, latest)?);
+    } else if let Some(schedule) = &args.schedule
+        && rules == Some(&choose::retention(&[], NIGHTLY, None)?)
+    {
+        // The default rules follow the schedule. This only ever adds a rule, so it prunes nothing.
+        policy.spec.retention = Some(choose::retention(&[], schedule, None)?);
     }
     if let Some(wanted) = args.privileged
         && wanted != is_privileged(current)
