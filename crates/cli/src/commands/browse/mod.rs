@@ -4,6 +4,7 @@ pub mod render;
 #[cfg(all(test, unix))]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -70,7 +71,7 @@ pub struct LsArgs {
 pub struct CatArgs {
     #[command(flatten)]
     common: Common,
-    /// File, relative to the volume's root.
+    /// File, relative to the volume's root, or a name that only one file has.
     path: String,
 }
 
@@ -79,7 +80,7 @@ pub struct CatArgs {
 pub struct DownloadArgs {
     #[command(flatten)]
     common: Common,
-    /// File or directory, relative to the volume's root.
+    /// File or directory, relative to the volume's root, or a name that only one of them has.
     path: String,
     /// A new local path, or an existing directory to download into. Nothing is overwritten.
     #[arg(default_value = ".")]
@@ -149,6 +150,51 @@ impl Opened {
             None => Err(no_backup(connection, &mut self.client, &self.source.description).await),
         }
     }
+}
+
+/// Reads `path` into the sink. If the backup lacks it, and `find` resolves it as a file name to one path, reads that path
+/// instead. Returns the path that was used, and the result.
+async fn read(
+    client: &mut Client,
+    backup: &Backup,
+    path: &str,
+    sink: &mut impl Sink,
+) -> (String, Result<()>) {
+    let result = client.read(backup, path, sink).await;
+    let is_name = !path.contains(['/', '*', '?', '[', '{']);
+    if !is_name
+        || !result
+            .as_ref()
+            .is_err_and(|error| matches!(error.downcast_ref(), Some(Missing(None))))
+    {
+        return (path.to_owned(), result);
+    }
+    match client
+        .search(path)
+        .await
+        .and_then(|versions| only_path(path, &versions.found))
+    {
+        Ok(Some(found)) => {
+            eprintln!("Using {found:?}.");
+            let result = client.read(backup, &found, sink).await;
+            (found, result)
+        }
+        Ok(None) => (path.to_owned(), result),
+        Err(error) => (path.to_owned(), Err(error)),
+    }
+}
+
+/// The path of the versions that a search for `name` found, if it found any. Fails if they have several paths.
+fn only_path(name: &str, found: &[(Backup, File)]) -> Result<Option<String>> {
+    const NAMED: usize = 8;
+    let paths: BTreeSet<&str> = found.iter().map(|(_, file)| file.path.as_str()).collect();
+    ensure!(
+        paths.len() <= 1,
+        "{} paths have the name {name:?}. Choose one, such as: {:?}",
+        paths.len(),
+        paths.iter().take(NAMED).collect::<Vec<_>>()
+    );
+    Ok(paths.first().map(|path| (*path).to_owned()))
 }
 
 /// The error for a backup that does not exist. It names the oldest backup.
@@ -234,10 +280,10 @@ pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
     let mut sink = Cat::default();
-    let read = opened.client.read(&backup, &args.path, &mut sink).await;
+    let (path, result) = read(&mut opened.client, &backup, &args.path, &mut sink).await;
     // A closed pipe, as with `head`, is not an error.
     if !sink.pipe_closed {
-        explain(connection, &args.path, read).await?;
+        explain(connection, &path, result).await?;
     }
     Ok(String::new())
 }
@@ -255,11 +301,11 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
     let mut sink = Download::new(destination.clone());
-    let read = tokio::select! {
-        read = opened.client.read(&backup, &args.path, &mut sink) => read,
-        _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+    let (path, result) = tokio::select! {
+        outcome = read(&mut opened.client, &backup, &args.path, &mut sink) => outcome,
+        _ = tokio::signal::ctrl_c() => (args.path.clone(), Err(anyhow!("interrupted"))),
     };
-    let written = explain(connection, &args.path, read)
+    let written = explain(connection, &path, result)
         .await
         .and_then(|()| sink.finish());
     if written.is_err() && destination.is_dir() {

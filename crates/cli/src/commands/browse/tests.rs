@@ -199,3 +199,19 @@ fn file_names_cannot_control_the_terminal() {
         render::changes(&[removed], Output::Table).unwrap() + &render::files(&[evil], Output::Wide).unwrap();
     assert!(text.contains("removed") && !text.contains('\x1b'), "{text:?}");
 }
+
+#[test]
+fn file_name_stands_for_its_only_path() {
+    let found = [(1, "pages/home.md"), (2, "pages/home.md"), (2, "drafts/home.md")]
+        .map(|(n, path)| (backup(n), file(path, Kind::File, "")));
+    assert_eq!(only_path("home.md", &[]).unwrap(), None);
+    assert_eq!(
+        only_path("home.md", &found[..2]).unwrap().as_deref(),
+        Some("pages/home.md")
+    );
+    let error = only_path("home.md", &found).unwrap_err().to_string();
+    assert!(
+        error.contains("drafts/home.md") && error.contains("pages/home.md"),
+        "{error}"
+    );
+}

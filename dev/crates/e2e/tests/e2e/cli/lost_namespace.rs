@@ -116,6 +116,7 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     );
     assert_eq!(user.expect("cat pages en/home", 0, "").await?, "good\n");
     user.expect("find pages home", 0, "en/home").await?;
+    user.expect("cat pages home", 0, "good").await?;
     user.expect("restore pages --dry-run", 0, "created (dry run)")
         .await?;
     let plan = user.expect("restore --all --dry-run", 0, "index").await?;
