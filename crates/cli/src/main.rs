@@ -16,7 +16,7 @@ mod terminal;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::client::{connect, failure};
 use crate::commands::{
@@ -24,7 +24,7 @@ use crate::commands::{
     quota, restore, rollback, snapshots, status, suspend, undelete, verify,
 };
 use crate::terminal::style::Style;
-use crate::terminal::{output, transcript};
+use crate::terminal::{help, output, transcript};
 
 /// Back up and restore PVCs, review mass deletions and check backup quota. Start with `init` and `protect`.
 #[derive(Debug, Parser)]
@@ -94,7 +94,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = help::with_groups(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     client::set_warning_handler(transcript::warn);
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod findings;
+pub mod help;
 pub mod interrupt;
 pub mod output;
 pub mod progress;

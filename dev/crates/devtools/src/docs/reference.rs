@@ -36,11 +36,13 @@ fn help(plugin: &Path, command: &[&str]) -> Result<String> {
         "{heading}\n\n```text\n{}\n```\n\n",
         own.collect::<Vec<_>>().join("\n\n")
     );
-    let listed = text.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for name in listed
-        .map_while(|line| line.split_whitespace().next())
-        .filter(|name| *name != "help")
-    {
+    let lists = text
+        .split("\n\n")
+        .filter_map(|part| part.split_once("Commands:\n"));
+    let names = lists
+        .flat_map(|(_, rows)| rows.lines())
+        .filter_map(|row| row.split_whitespace().next());
+    for name in names.filter(|name| *name != "help") {
         page.push_str(&help(plugin, &[command, &[name]].concat())?);
     }
     Ok(page)
