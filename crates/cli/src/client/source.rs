@@ -16,14 +16,15 @@ use jiff::{Span, Timestamp};
 use kube::{Api, ResourceExt as _};
 
 use crate::client::connect::Connection;
+use crate::client::policy_target::PolicyTarget;
 use crate::client::text::printable;
 use crate::client::{deletions, objects, recovery, snapshots, target};
 
 /// Flags that select a backup.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub struct Selection {
     /// Name of a SnapshotPolicy or a PVC, for its newest backup, or of a Snapshot, also one in the recycle bin. Write
-    /// pvc/NAME or snapshot/NAME if a policy has the same name.
+    /// pvc/NAME or snapshot/NAME if a policy has the same name. A workload, as KIND/NAME, stands for its policy.
     pub source: String,
     /// Use the newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
     /// in UTC, or an age such as 3h or 2d.
@@ -114,11 +115,38 @@ impl Selection {
         }
     }
 
-    /// Looks up the SnapshotPolicy, Snapshot or PVC, in that order.
+    /// The same selection, with a workload replaced by its policy. Fails if the policy also backs up other PVCs, unless
+    /// the workload has only one or `--pvc` names one.
+    pub async fn without_workload(&self, connection: &Connection) -> Result<Self> {
+        // The backups of a PVC need no policy.
+        if !self.source.contains('/') || self.source.starts_with("pvc/") {
+            return Ok(self.clone());
+        }
+        let Some(target) = PolicyTarget::through_pvcs(connection, &self.source).await? else {
+            return Ok(self.clone());
+        };
+        let pvc = self.pvc.clone().or(target.single_pvc().map(str::to_owned));
+        let policy = if pvc.is_some() {
+            target.policy
+        } else {
+            target.whole()?
+        };
+        Ok(Self {
+            source: format!("policy/{}", policy.name_any()),
+            pvc,
+            ..self.clone()
+        })
+    }
+
+    /// Looks up the SnapshotPolicy, Snapshot or PVC, in that order, or the policy of a workload.
     ///
     /// # Errors
     /// Fails if nothing has the name, or if the flags do not select one backup.
     pub async fn resolve(&self, connection: &Connection) -> Result<SelectedBackup> {
+        self.without_workload(connection).await?.look_up(connection).await
+    }
+
+    async fn look_up(&self, connection: &Connection) -> Result<SelectedBackup> {
         let name = &self.source;
         if let Some(pvc) = name.strip_prefix("pvc/") {
             return self.of_pvc(connection, pvc).await;

@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicy;
 
 use crate::client::connect::Connection;
-use crate::client::objects::{self, Scope};
-use crate::client::target;
+use crate::client::objects::Scope;
+use crate::client::policy_target::PolicyTarget;
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::quota;
 use crate::terminal::submit::Flags;
@@ -19,7 +19,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Name of the SnapshotPolicy.
+    /// The SnapshotPolicy, or a PVC or a workload (KIND/NAME) that it backs up.
     #[arg(required_unless_present = "selector", conflicts_with_all = ["selector", "all_namespaces"])]
     policy: Option<String>,
     #[command(flatten)]
@@ -36,8 +36,12 @@ pub struct Args {
 
 /// Succeeds only if every source was backed up to every repository.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let policies: Vec<SnapshotPolicy> = match &args.policy {
-        Some(name) => vec![objects::get(connection, &target::policy(name)?).await?],
+    let target = match &args.policy {
+        Some(argument) => Some(PolicyTarget::get(connection, argument).await?),
+        None => None,
+    };
+    let policies: Vec<SnapshotPolicy> = match &target {
+        Some(target) => vec![target.policy.clone()],
         None => args.scope.list(connection).await?,
     };
     ensure!(
@@ -46,6 +50,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         args.scope.describe(connection)
     );
     let options = BackupOptions {
+        pvc: target.as_ref().and_then(PolicyTarget::single_pvc),
         pin: args.pin,
         description: args.description.as_deref(),
     };

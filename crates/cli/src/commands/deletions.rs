@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::client::connect::Connection;
 use crate::client::deletions::{Deletion, Listing, State, argument};
-use crate::client::target;
+use crate::client::policy_target::BackupFilter;
 use crate::terminal::output::{Output, cell, table, wrap};
 use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};
@@ -36,8 +36,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
     let mut all = Listing::read(connection, namespace).await?.deletions();
     if let Some(policy) = &args.policy {
-        let policy = Some(target::policy(policy)?);
-        all.retain(|deletion| deletion.policy == policy);
+        let recorded = all.iter().filter_map(|deletion| deletion.policy.as_deref());
+        let wanted = BackupFilter::new(connection, policy, recorded).await?;
+        all.retain(|deletion| wanted.matches(deletion.policy.as_deref(), deletion.pvc.as_deref()));
     }
     if args.output.is_structured() {
         return args.output.serialize(&json!({ "deletions": all }));

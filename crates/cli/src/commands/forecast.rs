@@ -8,7 +8,8 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use crate::client::connect::Connection;
-use crate::client::{objects, retention, target};
+use crate::client::policy_target::PolicyTarget;
+use crate::client::{objects, retention};
 use crate::terminal::output::{Output, cell, table};
 
 #[derive(Debug, clap::Subcommand)]
@@ -19,7 +20,7 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The policy, as NAME or snapshotpolicy/NAME.
+    /// The SnapshotPolicy, or a PVC or a workload (KIND/NAME) that it backs up.
     #[arg(value_name = "POLICY")]
     policy: String,
     /// Output format.
@@ -70,7 +71,7 @@ impl Edit {
 }
 
 pub async fn run(connection: &Connection, Command::Retention(args): &Command) -> Result<String> {
-    let mut policy: SnapshotPolicy = objects::get(connection, &target::policy(&args.policy)?).await?;
+    let mut policy = PolicyTarget::get(connection, &args.policy).await?.policy;
     policy.spec.retention = args.edit.retention().or(policy.spec.retention);
     let snapshots = objects::list(connection, Some(&connection.namespace), None).await?;
     if let Some(violation) = holdfast_api::validate::policy(&policy.spec).first() {

@@ -8,6 +8,7 @@ use kube::api::LogParams;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::pods::{newest_pod, read_log};
+use crate::client::policy_target::{BackupFilter, PolicyTarget};
 use crate::client::text::printable;
 use crate::client::{objects, snapshots};
 use crate::terminal::output::print;
@@ -20,7 +21,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Name of a SnapshotPolicy, Snapshot or Restore, or KIND/NAME such as maintenance/NAME.
+    /// Name of a SnapshotPolicy, Snapshot or Restore, or KIND/NAME such as maintenance/NAME or deployment/NAME.
     object: String,
     /// Stream the log.
     #[arg(short, long)]
@@ -39,6 +40,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
                 .or(found);
         }
     }
+    let mut filter = None;
+    if found.is_err()
+        && let Some(target) = PolicyTarget::through_pvcs(connection, &args.object).await?
+    {
+        found = Kind::get(connection, &target.policy.name_any()).await;
+        filter = Some(BackupFilter::from(target));
+    }
     let object = found?;
     let name = object.name_any();
     let namespace = object.namespace();
@@ -47,6 +55,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if object.kind.is::<SnapshotPolicy>() {
         let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
         all.retain(|s| snapshots::policy(s) == Some(name.as_str()));
+        if let Some(filter) = &filter {
+            all.retain(|s| filter.matches(snapshots::policy(s), snapshots::pvc(s)));
+        }
         uids.extend(all.iter().filter_map(|s| s.uid()));
         let jobs = all
             .iter()

@@ -7,16 +7,16 @@ use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
+use crate::client::policy_target::BackupFilter;
 use crate::client::snapshots::{
     is_incomplete, is_inconsistent, is_safety_backup, policy, pvc, repository, started,
 };
-use crate::client::target;
 use crate::terminal::output::{self, Output, cell, table};
 use crate::terminal::style::bytes;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Show only the backups of this SnapshotPolicy.
+    /// Show only the backups of this SnapshotPolicy, PVC or workload (KIND/NAME).
     policy: Option<String>,
     #[command(flatten)]
     scope: Scope,
@@ -44,11 +44,11 @@ fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let mut all: Vec<Snapshot> = args.scope.list(connection).await?;
     let wanted = match &args.policy {
-        Some(name) => Some(target::policy(name)?),
+        Some(name) => Some(BackupFilter::new(connection, name, all.iter().filter_map(policy)).await?),
         None => None,
     };
-    if let Some(name) = &wanted {
-        all.retain(|snapshot| policy(snapshot) == Some(name.as_str()));
+    if let Some(wanted) = &wanted {
+        all.retain(|snapshot| wanted.matches(policy(snapshot), pvc(snapshot)));
     }
     all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
     if args.output.is_structured() {
@@ -61,7 +61,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .list::<DeletedSnapshot>(connection)
             .await
             .unwrap_or_default();
-        if let Some(hint) = bin_hint(&binned, wanted.as_deref(), args.scope.namespace(connection)) {
+        if let Some(hint) = bin_hint(
+            &binned,
+            wanted.as_ref().map(|wanted| wanted.policy.as_str()),
+            args.scope.namespace(connection),
+        ) {
             eprintln!("{hint}");
         }
         return Ok(String::new());

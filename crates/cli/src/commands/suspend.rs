@@ -13,6 +13,7 @@ use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::MergePatch;
+use crate::client::policy_target::PolicyTarget;
 use crate::terminal::output::{self, Output, print};
 
 const EXAMPLES: &str = "Examples:
@@ -24,7 +25,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Name of a SnapshotPolicy, or KIND/NAME such as schedule/NAME or repository/NAME.
+    /// Name of a SnapshotPolicy, or KIND/NAME such as schedule/NAME, repository/NAME or deployment/NAME.
     #[arg(required_unless_present = "selector", conflicts_with_all = ["selector", "all_namespaces"])]
     object: Option<String>,
     #[command(flatten)]
@@ -37,7 +38,7 @@ pub struct Args {
 /// Runs `suspend`, or `resume` if `suspend` is false.
 pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<String> {
     let selected = match &args.object {
-        Some(argument) => vec![Kind::get(connection, argument).await?],
+        Some(argument) => vec![named(connection, argument).await?],
         None => policies(connection, &args.scope).await?,
     };
     ensure!(
@@ -63,6 +64,17 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
         return args.output.serialize(&output::list(&patched));
     }
     Ok(String::new())
+}
+
+/// The named object, or else the policy of the named PVC or workload.
+async fn named(connection: &Connection, argument: &str) -> Result<AnyObject> {
+    let found = Kind::get(connection, argument).await;
+    if found.is_err()
+        && let Some(target) = PolicyTarget::through_pvcs(connection, argument).await?
+    {
+        return Kind::get(connection, &target.whole()?.name_any()).await;
+    }
+    found
 }
 
 /// The selected policies, including those that cannot be decoded.

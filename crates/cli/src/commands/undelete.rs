@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::client::connect::Connection;
 use crate::client::deletions::{Deletion, Listing, State};
 use crate::client::failure::{Code, failure, is_forbidden};
+use crate::client::policy_target::{BackupFilter, PolicyTarget};
 use crate::client::text::printable;
 use crate::client::{quota, snapshots, target};
 use crate::terminal::output::{Output, print};
@@ -35,7 +36,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Deleted Snapshots, policies or repositories.
+    /// Deleted Snapshots, or the policies, PVCs, workloads or repositories that they belong to.
     #[arg(
         value_name = "NAME|KIND/NAME",
         required_unless_present = "all",
@@ -106,7 +107,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let all = listing.deletions();
     let mut selected = BTreeMap::new();
     for object in &args.object {
-        let found = select(&all, object, &connection.namespace)?;
+        let found = match select(&all, object, &connection.namespace) {
+            Ok(found) => found,
+            Err(error) => select_by_pvcs(connection, &all, object).await?.ok_or(error)?,
+        };
         selected.extend(found.into_iter().map(|one| (&one.uid, one)));
     }
     selected.extend(
@@ -207,6 +211,23 @@ async fn read<'a>(connection: &'a Connection, args: &Args) -> Result<(Option<&'a
 /// Routine prunes would all come back pinned, so they are undeleted only by name.
 pub fn is_unusual(one: &Deletion) -> bool {
     one.state != State::Deleting && (!one.is_routine() || one.state.is_held())
+}
+
+/// The deletions of a PVC or workload, as [`select`] returns those of a policy. `None` if the argument names neither.
+async fn select_by_pvcs<'a>(
+    connection: &Connection,
+    all: &'a [Deletion],
+    object: &str,
+) -> Result<Option<Vec<&'a Deletion>>> {
+    let Some(target) = PolicyTarget::through_pvcs(connection, object).await? else {
+        return Ok(None);
+    };
+    let wanted = BackupFilter::from(target);
+    let own = all.iter().filter(|one| {
+        one.snapshot_namespace == connection.namespace
+            && wanted.matches(one.policy.as_deref(), one.pvc.as_deref())
+    });
+    Ok(Some(own.filter(|one| is_unusual(one)).collect()))
 }
 
 /// The deletions that one argument names. A name alone means a policy if one has deletions, and else a snapshot.

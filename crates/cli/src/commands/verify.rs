@@ -9,16 +9,17 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
+use crate::client::objects;
 use crate::client::patch::MergePatch;
+use crate::client::policy_target::PolicyTarget;
 use crate::client::text::printable;
-use crate::client::{objects, target};
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
 use crate::terminal::{output, submit};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Name of the SnapshotPolicy.
+    /// The SnapshotPolicy, or a PVC or a workload (KIND/NAME) that it backs up. All its PVCs are checked.
     policy: String,
     /// How long to wait, such as 30m. Unlimited by default. A timeout does not cancel the work.
     #[arg(long, value_name = "DURATION")]
@@ -27,7 +28,7 @@ pub struct Args {
 
 /// Runs the policy's checks and then its restore tests. Fails unless all of them pass.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let policy: SnapshotPolicy = objects::get(connection, &target::policy(&args.policy)?).await?;
+    let policy = PolicyTarget::get(connection, &args.policy).await?.policy;
     let deadline = args.timeout.and_then(submit::deadline);
     check_backups(connection, &policy, deadline).await?;
     Box::pin(run_tests(connection, &policy.name_any(), deadline)).await

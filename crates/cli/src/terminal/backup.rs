@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use holdfast_api::shared::PolicyRef;
+use holdfast_api::shared::{LocalRef, PolicyRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
 use holdfast_core::reasons::Reason;
 use indicatif::ProgressDrawTarget;
@@ -31,6 +31,8 @@ const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 /// The optional fields of the new Snapshots.
 #[derive(Debug, Default)]
 pub struct BackupOptions<'a> {
+    /// Backs up only this PVC of the policy.
+    pub pvc: Option<&'a str>,
     pub pin: bool,
     pub description: Option<&'a str>,
 }
@@ -221,6 +223,9 @@ fn manifest(policy: &SnapshotPolicy, options: &BackupOptions<'_>, flags: &Flags)
             policy_ref: Some(PolicyRef {
                 name,
                 namespace: None,
+            }),
+            pvc: options.pvc.map(|name| LocalRef {
+                name: name.to_owned(),
             }),
             pin: options.pin,
             description: options.description.map(str::to_owned),

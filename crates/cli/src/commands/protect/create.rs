@@ -11,9 +11,9 @@ use kube::ResourceExt as _;
 
 use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
-use super::targets::Group;
 use super::{Args, NIGHTLY, choose, describe_schedule};
 use crate::client::any_object::AnyObject;
+use crate::client::pvc_group::Group;
 use crate::client::{objects, schedule};
 
 /// Weekly, after the default time of the backup.

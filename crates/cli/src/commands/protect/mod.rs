@@ -10,7 +10,6 @@ mod plan;
 mod restore_test;
 mod root;
 mod state;
-mod targets;
 #[cfg(test)]
 mod tests;
 mod update;
@@ -21,6 +20,7 @@ use holdfast_api::policy::CopyMethod;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
+use crate::client::pvc_group::{self, Group};
 use crate::client::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::output::print;
@@ -30,7 +30,6 @@ use crate::terminal::{prompt, quota, scan};
 use plan::PolicyPlan;
 use restore_test::TestPlan;
 use state::NamespaceState;
-use targets::Group;
 
 const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload. With --name, all arguments share one policy.
 To change them, repeat the command with other flags.
@@ -110,7 +109,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let mut state = NamespaceState::read(connection).await?;
     let mut groups = Vec::new();
     for target in &args.targets {
-        groups.push(targets::resolve(connection, target, &state.inventory.pvcs).await?);
+        groups.push(pvc_group::resolve(connection, target, &state.inventory.pvcs).await?);
     }
     if flags.name.is_some() {
         groups = Vec::from_iter(groups.into_iter().reduce(Group::merge));

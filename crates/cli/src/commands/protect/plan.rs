@@ -8,13 +8,13 @@ use kube::ResourceExt as _;
 use serde::Serialize;
 
 use super::state::NamespaceState;
-use super::targets::Group;
 use super::{Args, create, update};
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
 use crate::client::patch::MergePatch;
+use crate::client::pvc_group::Group;
 use crate::client::runs;
 
 /// An object as it will be after the command.

@@ -34,6 +34,7 @@ pub struct Volume {
 /// # Errors
 /// If no run of the policy covers its PVCs, or if a PVC is missing or being deleted.
 pub async fn volumes(connection: &Connection, selection: &Selection) -> Result<Vec<Volume>> {
+    let selection = &selection.without_workload(connection).await?;
     let policy = match target::policy(&selection.source) {
         Ok(name) if selection.pvc.is_none() => objects::find::<SnapshotPolicy>(connection, &name).await?,
         Ok(_) | Err(_) => None,

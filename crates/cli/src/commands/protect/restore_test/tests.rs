@@ -7,8 +7,8 @@ use serde_json::{Value, from_value, json};
 use super::*;
 use crate::client::diagnosis::checks;
 use crate::client::inventory::tests::now;
+use crate::client::pvc_group::Group;
 use crate::client::restore_test::RestoreTest;
-use crate::commands::protect::targets::Group;
 use crate::commands::protect::{plan, tests as fixture};
 
 fn deploy(state: &mut NamespaceState, pod: &Value) {

@@ -64,6 +64,17 @@ async fn two_commands_protect_an_application() -> Result<()> {
         "succeeded",
     )
     .await?;
+    user.expect("snapshots deployment/wiki", 0, "Succeeded").await?;
+    user.expect("backup deployment/wiki --dry-run", 0, "snapshot/wiki-")
+        .await?;
+    user.expect(
+        "restore deployment/wiki --to copy --dry-run -o yaml",
+        0,
+        "name: wiki",
+    )
+    .await?;
+    user.expect("suspend pages", 0, "/wiki").await?;
+    user.expect("resume deployment/wiki", 0, "/wiki").await?;
     user.expect("protect pages", 0, "Policy wiki already backs up PVC pages")
         .await?;
     kubectl("wait kopiasp/wiki --for=condition=SourcesReady --timeout=1m").await?;

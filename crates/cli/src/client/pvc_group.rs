@@ -1,8 +1,8 @@
-//! Finds the PVCs of the objects that `protect` names.
+//! Finds the PVCs of a workload or PVC that is named on the command line.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use holdfast_api::workload::is_from_claim_template;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
@@ -11,7 +11,7 @@ use kube::ResourceExt as _;
 use crate::client::connect::Connection;
 use crate::client::objects::{find, get};
 
-/// The PVCs for one policy.
+/// The PVCs that one or more arguments name.
 #[derive(Debug)]
 pub struct Group {
     /// The name of the PVC or workload.
@@ -86,6 +86,21 @@ pub async fn resolve(
         );
     }
     let (kind, name) = argument.split_once('/').unwrap_or(("pvc", argument));
+    find_group(connection, kind, name, all).await?.with_context(|| {
+        format!("cannot protect a {kind}: name a pvc, deployment, statefulset, daemonset or pod")
+    })
+}
+
+/// The PVCs of `kind/name`, or `None` if `kind` is neither a PVC nor a workload. `all` are the PVCs of the namespace.
+///
+/// # Errors
+/// If the workload does not exist or has no PVC.
+pub async fn find_group(
+    connection: &Connection,
+    kind: &str,
+    name: &str,
+    all: &[PersistentVolumeClaim],
+) -> Result<Option<Group>> {
     let group = match kind.to_lowercase().trim_end_matches(".apps") {
         "pvc" | "persistentvolumeclaim" | "persistentvolumeclaims" => Group::of_pvc(name),
         "deploy" | "deployment" | "deployments" => {
@@ -98,11 +113,11 @@ pub async fn resolve(
         }
         "sts" | "statefulset" | "statefulsets" => Group::of_stateful_set(get(connection, name).await?, all),
         "po" | "pod" | "pods" => Group::of_pod(name, get::<Pod>(connection, name).await?.spec),
-        _ => bail!("cannot protect a {kind}: name a pvc, deployment, statefulset, daemonset or pod"),
+        _ => return Ok(None),
     };
     ensure!(
         !group.pvcs.is_empty(),
-        "{argument} has no PVC, so there is nothing to back up"
+        "{kind}/{name} has no PVC, so there is nothing to back up"
     );
-    Ok(group)
+    Ok(Some(group))
 }
