@@ -110,6 +110,6 @@ pub fn listing() -> Listing {
 /// The lines of a table, with single spaces between the words.
 pub fn lines(text: &str) -> Vec<String> {
     text.lines()
-        .map(|line| Vec::from_iter(line.split_whitespace()).join(" "))
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect()
 }

@@ -193,7 +193,11 @@ mod tests {
         let through = "2026-01-02T03:00:00Z".parse().ok();
         let review = Review::new(&key("repository/main"), through, &listing).unwrap();
         assert_eq!(
-            Vec::from_iter(review.wave.iter().map(|one| one.name.as_str())),
+            review
+                .wave
+                .iter()
+                .map(|one| one.name.as_str())
+                .collect::<Vec<_>>(),
             ["held", "unmarked"]
         );
         for other in ["repository/other", "clusterrepository/main"] {

@@ -58,6 +58,6 @@ impl<'a> BackupSource<'a> {
         let known = names
             .into_iter()
             .filter_map(|(kind, name)| Some(format!("{kind} {}", name?)));
-        Vec::from_iter(known).join(", ")
+        known.collect::<Vec<_>>().join(", ")
     }
 }

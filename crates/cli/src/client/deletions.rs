@@ -262,7 +262,10 @@ pub async fn find_entry(connection: &Connection, name: &str) -> Result<Option<De
 
 /// The entry whose Snapshot had this name. Fails if there are several.
 pub fn by_former_name<'a>(entries: &'a [DeletedSnapshot], name: &str) -> Result<Option<&'a DeletedSnapshot>> {
-    let mut all = Vec::from_iter(entries.iter().filter(|entry| entry.spec.snapshot.name == name));
+    let mut all: Vec<_> = entries
+        .iter()
+        .filter(|entry| entry.spec.snapshot.name == name)
+        .collect();
     if all.len() > 1 {
         let names: Vec<String> = all.iter().map(|entry| entry.name_any()).collect();
         bail!(

@@ -81,7 +81,7 @@ pub fn with_namespace(message: &str, namespace: &str) -> String {
             part.to_owned()
         }
     });
-    Vec::from_iter(parts).join("`")
+    parts.collect::<Vec<_>>().join("`")
 }
 
 #[cfg(test)]

@@ -178,7 +178,11 @@ impl Inventory {
         scope: &Scope,
         replicas: fn(&K) -> Option<i32>,
     ) -> Result<()> {
-        let tested = BTreeSet::from_iter(self.restore_tests.iter().map(|test| test.restore.namespace()));
+        let tested: BTreeSet<_> = self
+            .restore_tests
+            .iter()
+            .map(|test| test.restore.namespace())
+            .collect();
         let is_needed = |workload: &K| {
             let has_rollback = workload.annotations().contains_key(names::ROLLBACK);
             has_rollback || !scope.all_namespaces || tested.contains(&workload.namespace())
@@ -405,14 +409,13 @@ pub mod tests {
         });
         inventory.insert("DeletedSnapshot", "old", 1, json!(entry.spec), json!({}));
         inventory.set_aside_unused_repositories("shop", None);
-        let kept = Vec::from_iter(inventory.objects.iter().map(|object| object.name_any()));
+        let kept: Vec<_> = inventory.objects.iter().map(|object| object.name_any()).collect();
         assert_eq!(kept, ["by-policy", "by-bin", "app", "old"]);
-        let unused = Vec::from_iter(
-            inventory
-                .unused_repositories
-                .iter()
-                .map(|object| object.name_any()),
-        );
+        let unused: Vec<_> = inventory
+            .unused_repositories
+            .iter()
+            .map(|object| object.name_any())
+            .collect();
         assert_eq!(unused, ["offered"]);
     }
 
@@ -457,7 +460,7 @@ pub mod tests {
 
         /// Adds policy `app`, which backs up the PVCs to repository `vault`.
         pub fn insert_policy(&mut self, pvcs: &[&str]) {
-            let sources = Vec::from_iter(pvcs.iter().map(|pvc| json!({ "pvc": { "name": pvc } })));
+            let sources: Vec<_> = pvcs.iter().map(|pvc| json!({ "pvc": { "name": pvc } })).collect();
             let spec = json!({ "repository": { "name": "vault" }, "sources": sources });
             let status = json!({ "conditions": [condition("Ready", "True", "AsExpected", "")] });
             self.insert("SnapshotPolicy", "app", 1, spec, status);

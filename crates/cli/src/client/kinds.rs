@@ -32,7 +32,7 @@ pub static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
         let gvk = GroupVersionKind::gvk(&spec.group, names::VERSION, &spec.names.kind);
         let singular = spec.names.kind.to_lowercase();
         let mut aliases = spec.names.short_names.unwrap_or_default();
-        // `policy` and `schedule`.
+        // SnapshotPolicy and SnapshotSchedule can also be written as `policy` and `schedule`.
         aliases.extend(singular.strip_prefix("snapshot").map(str::to_owned));
         aliases.extend([singular, spec.names.plural.clone()]);
         Kind {

@@ -48,8 +48,11 @@ fn read(path: Option<&Path>) -> Result<Option<Kubeconfig>> {
         return Ok(Some(Kubeconfig::read_from(path)?));
     }
     let paths = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
-        Some(list) => Vec::from_iter(std::env::split_paths(&list)),
-        None => Vec::from_iter(std::env::home_dir().map(|home| home.join(".kube/config"))),
+        Some(list) => std::env::split_paths(&list).collect::<Vec<_>>(),
+        None => std::env::home_dir()
+            .iter()
+            .map(|home| home.join(".kube/config"))
+            .collect(),
     };
     let mut merged: Option<Kubeconfig> = None;
     for path in paths.iter().filter(|path| path.try_exists().unwrap_or(true)) {

@@ -186,8 +186,8 @@ pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> Str
     )
     .await;
     advise(
-        &Vec::from_iter(own.into_iter().filter_map(|meta| meta.name)),
-        &Vec::from_iter(named.filter_map(|meta| meta.namespace)),
+        &own.into_iter().filter_map(|meta| meta.name).collect::<Vec<_>>(),
+        &named.filter_map(|meta| meta.namespace).collect::<Vec<_>>(),
         format!("{}.{}", K::plural(&()), K::group(&())).trim_end_matches('.'),
         &connection.namespace,
     )
@@ -202,7 +202,7 @@ async fn first<K: Object>(
     let api = scoped::<K>(connection, namespace);
     let params = params.limit(MAX_ALTERNATIVES + 1);
     match api.list(&params).await {
-        Ok(list) => Vec::from_iter(list.items.iter().map(|object| object.meta().clone())),
+        Ok(list) => list.items.iter().map(|object| object.meta().clone()).collect(),
         Err(_) => Vec::new(),
     }
 }

@@ -67,11 +67,8 @@ impl Running {
         });
         let restores = restores.iter().filter_map(|restore| {
             let status = restore.status.as_ref()?;
-            let pvc = status
-                .target
-                .as_ref()
-                .and_then(|target| target.pvc_ref.as_ref())
-                .filter(|_| !restore.is_test());
+            let target = status.target.as_ref().and_then(|target| target.pvc_ref.as_ref());
+            let pvc = if restore.is_test() { None } else { target };
             let started = status.timing.as_ref().and_then(|timing| timing.start_time);
             let copies_data = restore.spec.target.browse.is_none() && !restore.spec.dry_run;
             (copies_data && status.phase? == RestorePhase::Restoring)

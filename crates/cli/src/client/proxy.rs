@@ -38,10 +38,10 @@ pub fn from_environment(server: &Uri, variable: impl Fn(&str) -> Option<String>)
         || no_proxy
             .split(',')
             .any(|entry| excludes(entry.trim(), &host, port));
-    setting(name)
-        .filter(|_| !is_direct)
-        .map(|url| parse(name, &url))
-        .transpose()
+    if is_direct {
+        return Ok(None);
+    }
+    setting(name).map(|url| parse(name, &url)).transpose()
 }
 
 /// Whether one entry of `NO_PROXY` matches the server. A malformed entry matches nothing.
@@ -50,10 +50,10 @@ fn excludes(entry: &str, host: &str, port: u16) -> bool {
         return true;
     }
     // A bare IPv6 address can end in what looks like a port.
-    let without_port = entry
-        .strip_suffix(&format!(":{port}"))
-        .filter(|_| address(entry).is_none());
-    let entry = without_port.unwrap_or(entry);
+    let entry = match address(entry) {
+        Some(_) => entry,
+        None => entry.strip_suffix(&format!(":{port}")).unwrap_or(entry),
+    };
     if let Some(server) = address(host) {
         return address(entry) == Some(server)
             || entry.parse::<IpNet>().is_ok_and(|net| net.contains(&server));

@@ -39,11 +39,10 @@ pub async fn find(
     for_each(&scoped(connection, namespace), params, add)
         .await
         .map_err(|error| objects::failed("list", "cronjobs", namespace, error))?;
-    let mut cron_jobs = BTreeMap::from_iter(
-        listed
-            .into_iter()
-            .map(|one| ((one.namespace(), one.name_any()), one)),
-    );
+    let mut cron_jobs: BTreeMap<_, _> = listed
+        .into_iter()
+        .map(|one| ((one.namespace(), one.name_any()), one))
+        .collect();
     let tests = restores.into_iter().map(|restore| RestoreTest {
         cron_job: cron_jobs.remove(&(restore.namespace(), restore.name_any())),
         restore,

@@ -39,15 +39,17 @@ pub fn preview<'a>(
         .filter(|snapshot| snapshot.metadata.namespace == policy.metadata.namespace)
         .filter_map(|snapshot| view_of(snapshot).ok())
         .filter(|view| view.policy() == key);
-    let views = Vec::from_iter(views.map(Arc::new));
-    let by_uid = BTreeMap::from_iter(views.iter().map(|view| (view.uid(), view)));
+    let views: Vec<_> = views.map(Arc::new).collect();
+    let by_uid: BTreeMap<_, _> = views.iter().map(|view| (view.uid(), view)).collect();
     let sizes = policy
         .status
         .iter()
         .flat_map(|status| &status.retention)
         .flat_map(|status| &status.sizes);
-    let before_shrinking =
-        BTreeSet::from_iter(sizes.flat_map(|sizes| &sizes.exempt).map(|backup| &backup.id));
+    let before_shrinking: BTreeSet<_> = sizes
+        .flat_map(|sizes| &sizes.exempt)
+        .map(|backup| &backup.id)
+        .collect();
 
     let mut backups = counted(&views, now);
     backups.sort_by(|a, b| a.group.cmp(&b.group).then(b.ended_at.cmp(&a.ended_at)));

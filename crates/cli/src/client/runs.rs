@@ -81,7 +81,7 @@ impl Run for Restore {
 
     fn progress(&self) -> Option<Progress> {
         let progress = self.status.as_ref()?.progress.as_ref()?;
-        // The number of files is set only in the final counts, which the result reports.
+        // The operator sets the number of files only at the end. The result reports those counts, not the progress.
         if progress.files_restored != 0 {
             return None;
         }

@@ -186,7 +186,8 @@ impl Selection {
             false => snapshots::identity(s).is_some_and(|identity| identity.username == name),
         });
         all.retain(|s| self.matches(s));
-        let pvcs = Vec::from_iter(BTreeSet::from_iter(all.iter().filter_map(snapshots::pvc)));
+        let pvcs: BTreeSet<_> = all.iter().filter_map(snapshots::pvc).collect();
+        let pvcs: Vec<_> = pvcs.into_iter().collect();
         let pvc = match pvcs.as_slice() {
             [] => return Err(not_found(connection, name).await),
             [only] => only,
@@ -246,7 +247,7 @@ impl Selection {
             ..RestoreSource::default()
         };
         let mut spec = spec(source, Some(policy));
-        let repositories = Vec::from_iter(policy.spec.repository_refs());
+        let repositories: Vec<_> = policy.spec.repository_refs().collect();
         let repository = repositories
             .iter()
             .find(|repository| {
@@ -334,7 +335,7 @@ fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
                 ..Default::default()
             };
         }
-        // A backup's fsGroup only adds a group.
+        // In a backup, `fsGroup` only adds a group. In a restore, the kubelet would also change the files' group.
         if let Some(pod) = &mut mover.own.pod_security_context
             && let Some(group) = pod.fs_group.take()
         {

@@ -43,7 +43,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if args.output.is_structured() {
         return args.output.serialize(&json!({ "deletions": all }));
     }
-    if let Some(policy) = args.policy.as_ref().filter(|_| all.is_empty()) {
+    if all.is_empty()
+        && let Some(policy) = &args.policy
+    {
         return Ok(format!(
             "No deletion of policy {policy} is held or recoverable.\n"
         ));
@@ -136,7 +138,7 @@ fn legend(all: &[Deletion]) -> String {
         ),
     ];
     let used = terms.into_iter().filter(|(is_used, _)| *is_used);
-    String::from_iter(used.map(|(_, text)| wrap(text) + "\n"))
+    used.map(|(_, text)| wrap(text) + "\n").collect()
 }
 
 fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {

@@ -131,17 +131,19 @@ mod tests {
         let exempt = json!({ "id": "id-s27", "endedAt": "2025-12-27T02:00:00Z", "bytes": 1 });
         let sizes = json!([{ "source": "", "recent": [], "exempt": [exempt] }]);
         policy.status = serde_json::from_value(json!({ "retention": { "sizes": sizes } })).unwrap();
-        let snapshots = Vec::from_iter((24..=31).map(|day| {
-            snapshot(&format!("s{day}"), |s| {
-                s["status"]["timing"]["endTime"] = json!(format!("2025-12-{day}T02:00:00Z"));
-                match day {
-                    24 => s["spec"]["policyRef"]["name"] = json!("other"),
-                    25 | 28 => s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true"),
-                    26 => s["spec"]["pin"] = json!(true),
-                    _ => {}
-                }
+        let snapshots: Vec<_> = (24..=31)
+            .map(|day| {
+                snapshot(&format!("s{day}"), |s| {
+                    s["status"]["timing"]["endTime"] = json!(format!("2025-12-{day}T02:00:00Z"));
+                    match day {
+                        24 => s["spec"]["policyRef"]["name"] = json!("other"),
+                        25 | 28 => s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true"),
+                        26 => s["spec"]["pin"] = json!(true),
+                        _ => {}
+                    }
+                })
             })
-        }));
+            .collect();
         assert_eq!(
             lines(&render(&policy, &snapshots, Output::Table, now()).unwrap()),
             [

@@ -50,7 +50,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let object = found?;
     let name = object.name_any();
     let namespace = object.namespace();
-    let mut uids = Vec::from_iter(object.uid());
+    let mut uids: Vec<_> = object.uid().into_iter().collect();
     let mut central = object.job().and_then(|job| job.namespace.clone());
     if object.kind.is::<SnapshotPolicy>() {
         let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;

@@ -498,7 +498,7 @@ mod tests {
         inventory.insert("SnapshotSchedule", "nightly", 1, spec, status);
         let rows = Report::new(inventory, now()).policies.into_iter();
         assert_eq!(
-            Vec::from_iter(rows.map(|row| row.state)),
+            rows.map(|row| row.state).collect::<Vec<_>>(),
             ["BackupsOverdue", "Ready"]
         );
     }

@@ -88,7 +88,7 @@ async fn warn_about_quota(connection: &Connection, namespace: Option<&str>, sele
         let binned = selected
             .iter()
             .filter(|one| one.expires_at.is_some() && one.snapshot_namespace == limit.namespace);
-        if limit.is_exceeded_by_undeleting(&Vec::from_iter(binned.map(|one| one.size_bytes))) {
+        if limit.is_exceeded_by_undeleting(&binned.map(|one| one.size_bytes).collect::<Vec<_>>()) {
             transcript::warn(&format!(
                 "these backups can take namespace {0} over its limit for {1}, and new backups then wait. \
                  See `kubectl holdfast quota -n {0}`",
@@ -241,13 +241,16 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
             .collect());
     }
     if let Ok(policy) = target::policy(object) {
-        let own = Vec::from_iter(all.iter().filter(|one| one.policy.as_ref() == Some(&policy)));
+        let own: Vec<_> = all
+            .iter()
+            .filter(|one| one.policy.as_ref() == Some(&policy))
+            .collect();
         if !own.is_empty() || object.contains('/') {
             return Ok(own.into_iter().filter(|one| is_unusual(one)).collect());
         }
     }
     let name = target::any_snapshot(object)?;
-    let mut found = Vec::from_iter(all.iter().filter(|one| one.name == name));
+    let mut found: Vec<_> = all.iter().filter(|one| one.name == name).collect();
     if found.is_empty() {
         found.extend(all.iter().filter(|one| one.snapshot == name));
     }
@@ -256,11 +259,10 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
         "{name} has no held or recoverable deletion in namespace {namespace}: list them with `kubectl holdfast deletions -o wide`"
     );
     if found.len() > 1 {
-        let names = Vec::from_iter(
-            found
-                .iter()
-                .map(|one| format!("{} -n {}", one.name, one.namespace)),
-        );
+        let names: Vec<_> = found
+            .iter()
+            .map(|one| format!("{} -n {}", one.name, one.namespace))
+            .collect();
         bail!(
             "several deleted Snapshots were named {name}: choose one of {}",
             names.join(", ")
@@ -340,7 +342,7 @@ impl Report {
             self.undeleted.len(),
             self.undeleted.len() + self.failed.len()
         ));
-        let pinned = Vec::from_iter(self.undeleted.iter().filter(|one| one.newly_pinned));
+        let pinned: Vec<_> = self.undeleted.iter().filter(|one| one.newly_pinned).collect();
         if let Some(first) = pinned.first() {
             lines.push(format!(
                 "{} came back pinned, because retention would prune them again. If the policy's retention is \
@@ -364,7 +366,13 @@ mod tests {
         let all = listing().deletions();
         let selected = |object| {
             let found = select(&all, object, "a").map_err(|error| error.to_string())?;
-            Ok::<_, String>(Vec::from_iter(found.iter().map(|one| one.snapshot.as_str())).join(" "))
+            Ok::<_, String>(
+                found
+                    .iter()
+                    .map(|one| one.snapshot.as_str())
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            )
         };
         for (object, expected) in [
             ("p", "one two last held"),
@@ -396,7 +404,7 @@ mod tests {
         after.entries.drain(..2);
         let mut report = Report::default();
         let mut missing = BTreeSet::new();
-        let mut requested = Vec::from_iter(&all[..3]);
+        let mut requested: Vec<_> = all[..3].iter().collect();
         report.collect(&mut requested, &mut missing, &after);
         assert_eq!(
             (requested.len(), report.failed.len()),

@@ -155,7 +155,9 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
         .iter()
         .map(|action| action.task.clone())
         .rfind(|task| task.result().is_none());
-    if let Some(task) = unfinished.filter(|_| params.get("update") == Some("wait")) {
+    if params.get("update") == Some("wait")
+        && let Some(task) = unfinished
+    {
         for _ in 0..MAX_INTERVALS {
             let has_ended = task.wait(UPDATE_INTERVAL).await.is_some();
             if has_ended || params.get("shown") != Some(progress(console).as_str()) {
@@ -166,15 +168,17 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
     // The actions change the objects.
     console.cache.take();
     let actions = console.actions.borrow();
-    let newest_first = Vec::from_iter(actions.iter().rev());
+    let newest_first: Vec<_> = actions.iter().rev().collect();
     let rows = paged(&newest_first, params, |action| {
         let transcript = action.task.transcript();
         let result = action.task.result();
         let (state, output) = match (result, &action.namespace) {
             (None, _) => ("Running", String::new()),
             (Some(Ok(output)), _) => ("Succeeded", output),
-            (Some(Err(error)), None) => ("Failed", error),
-            (Some(Err(error)), Some(namespace)) => ("Failed", failure::with_namespace(&error, namespace)),
+            (Some(Err(error)), None) => ("Failed", error.to_string()),
+            (Some(Err(error)), Some(namespace)) => {
+                ("Failed", failure::with_namespace(&error.to_string(), namespace))
+            }
         };
         json!({
             "policy": action.policy, "pvc": action.pvc, "undo": transcript.undo_snapshot,
@@ -193,14 +197,17 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
 /// A digest that changes when an action starts, reports a step or progress, or ends.
 fn progress(console: &Console) -> String {
     let actions = console.actions.borrow();
-    let states = Vec::from_iter(actions.iter().map(|action| {
-        let transcript = action.task.transcript();
-        (
-            transcript.lines,
-            transcript.progress,
-            action.task.result().is_some(),
-        )
-    }));
+    let states: Vec<_> = actions
+        .iter()
+        .map(|action| {
+            let transcript = action.task.transcript();
+            (
+                transcript.lines,
+                transcript.progress,
+                action.task.result().is_some(),
+            )
+        })
+        .collect();
     digest(json!(states).to_string().as_bytes())
 }
 
@@ -226,7 +233,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         pods = pods_using(&connection, &[pvc]).await.unwrap_or_default();
         workloads = workload::find(&connection, &[pvc]).await.unwrap_or_default();
     }
-    let workloads = Vec::from_iter(workloads.iter().map(Workload::title));
+    let workloads: Vec<_> = workloads.iter().map(Workload::title).collect();
     let snapshot = match &source.spec.source.snapshot_ref {
         Some(named) => objects::find::<Snapshot>(&connection, &named.name).await?,
         None => None,

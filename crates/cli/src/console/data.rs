@@ -154,7 +154,7 @@ impl Data {
                 series: format!("{} {:?}", stored.repository.name, stored.identity),
             }
         });
-        let mut all = Vec::from_iter(live.chain(binned));
+        let mut all: Vec<_> = live.chain(binned).collect();
         all.sort_by_key(|one| std::cmp::Reverse(one.started));
         all
     }

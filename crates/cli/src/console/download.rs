@@ -53,7 +53,7 @@ pub fn stream(mut client: Client, backup: Backup, path: &str) -> Reply {
         .next()
         .unwrap_or_default()
         .replace(is_deceptive, "_");
-    let encoded = Vec::from_iter(name.bytes().map(|byte| format!("%{byte:02X}"))).concat();
+    let encoded: String = name.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let (mut sender, receiver) = mpsc::channel::<io::Result<Vec<u8>>>(1);
     let path = format!("/{path}");
     tokio::task::spawn_local(async move {

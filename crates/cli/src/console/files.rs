@@ -42,7 +42,7 @@ pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
         let key = key.clone();
         Task::start(async move {
             let page = build(&console, &params).await;
-            // The user may have left, and must not get this result much later.
+            // Discard a result that no request has fetched, so that a later visit does not show outdated files.
             tokio::task::spawn_local(async move {
                 tokio::time::sleep(PROGRESS_DELAY * 5).await;
                 let mut loading = console.loading.borrow_mut();
@@ -173,11 +173,9 @@ async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Par
         let Some(search) = search.as_deref() else {
             return true;
         };
-        let name = file.path.rsplit('/').next().filter(|_| !search.contains('/'));
-        let is_match = name
-            .unwrap_or(&file.path)
-            .to_lowercase()
-            .contains(search.trim_matches('/'));
+        let name = file.path.rsplit('/').next().unwrap_or_default();
+        let searched = if search.contains('/') { &file.path } else { name };
+        let is_match = searched.to_lowercase().contains(search.trim_matches('/'));
         matches += usize::from(is_match);
         is_match && matches <= SEARCH_LIMIT
     };
@@ -251,8 +249,11 @@ pub fn directory(heading: Value, mut files: Vec<File>, omitted: usize, params: &
 /// Renders the result of a search of all backups: each path with the newest backup that has it. `versions` is sorted by
 /// path and then by time.
 pub fn matches(heading: Value, versions: &Versions, known: &[Readable], params: &Params) -> Page {
-    let names = BTreeMap::from_iter(known.iter().map(|one| (&one.id, &one.source)));
-    let paths = Vec::from_iter(versions.found.chunk_by(|(_, a), (_, b)| a.path == b.path));
+    let names: BTreeMap<_, _> = known.iter().map(|one| (&one.id, &one.source)).collect();
+    let paths: Vec<_> = versions
+        .found
+        .chunk_by(|(_, a), (_, b)| a.path == b.path)
+        .collect();
     let rows = paged(&paths, params, |found| {
         json!(found.last().map(|(backup, file)| json!({
             "source": names.get(&backup.id), "started": backup.started, "count": found.len(), "file": file_row(file),
@@ -275,11 +276,11 @@ pub fn file(
     earlier: Option<(Timestamp, Vec<u8>)>,
     params: &Params,
 ) -> Page {
-    let names = BTreeMap::from_iter(known.iter().map(|one| (&one.id, &one.source)));
+    let names: BTreeMap<_, _> = known.iter().map(|one| (&one.id, &one.source)).collect();
     let runs = versions
         .found
         .chunk_by(|(_, a), (_, b)| a.kind == b.kind && a.fingerprint == b.fingerprint);
-    let rows = paged(&Vec::from_iter(runs.rev()), params, |run| {
+    let rows = paged(&runs.rev().collect::<Vec<_>>(), params, |run| {
         let named = run
             .iter()
             .rfind(|(one, _)| names.contains_key(&one.id))
@@ -297,7 +298,7 @@ pub fn file(
             .timeout(DIFF_LIMIT)
             .diff_lines(old.as_str(), new);
         let unified = diff.unified_diff().missing_newline_hint(false).to_string();
-        Some(json!({ "since": since, "lines": Vec::from_iter(unified.lines()) }))
+        Some(json!({ "since": since, "lines": unified.lines().collect::<Vec<_>>() }))
     });
     Page::new(
         "file.html",

@@ -246,18 +246,18 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         .snapshots
         .iter()
         .filter(|s| snapshots::policy(s).is_none());
-    let unmanaged = BTreeSet::from_iter(unmanaged.filter_map(|s| s.namespace()));
+    let unmanaged: BTreeSet<_> = unmanaged.filter_map(|s| s.namespace()).collect();
     Page::new(
         "overview.html",
         json!({
             "volumes": volumes, "counts": counts, "read_at": data.read_at, "notes": status.notes,
-            "problems": Vec::from_iter(problems.iter().take(PROBLEMS)), "problem_count": problems.len(),
+            "problems": problems.iter().take(PROBLEMS).collect::<Vec<_>>(), "problem_count": problems.len(),
             "recoverable": recoverable, "repositories": repository_rows(data),
             "repository_count": status.repositories.len(),
-            "running": Vec::from_iter(status.running.iter().take(PAGE_SIZE)),
+            "running": status.running.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
             "held": held, "deleted": deletions.iter().filter(|one| can_undelete(one)).count(),
             "binned": deletions.iter().filter(|one| one.kind == "DeletedSnapshot").count(),
-            "unmanaged": Vec::from_iter(unmanaged.iter().take(PAGE_SIZE)),
+            "unmanaged": unmanaged.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
         }),
     )
 }
@@ -271,22 +271,29 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         .policies
         .iter()
         .find(|policy| policy.metadata.name.as_deref() == name);
-    let mut own = Vec::from_iter(
-        data.listing
-            .snapshots
-            .iter()
-            .filter(|s| snapshots::policy(s) == name),
-    );
-    let mut pvcs = BTreeSet::from_iter(own.iter().copied().filter_map(snapshots::pvc));
+    let mut own: Vec<_> = data
+        .listing
+        .snapshots
+        .iter()
+        .filter(|s| snapshots::policy(s) == name)
+        .collect();
+    let mut pvcs: BTreeSet<_> = own.iter().copied().filter_map(snapshots::pvc).collect();
     pvcs.extend(policy.iter().flat_map(|policy| policy.reported_pvcs()));
     let pvc = params.get("pvc").or(pvcs.first().copied());
     // A backup that has not started has no PVC yet.
     own.retain(|s| snapshots::pvc(s).is_none_or(|name| Some(name) == pvc));
-    let good = Vec::from_iter(own.iter().copied().filter(|s| snapshots::is_restore_point(s)));
+    let good: Vec<_> = own
+        .iter()
+        .copied()
+        .filter(|s| snapshots::is_restore_point(s))
+        .collect();
     let chart = |value: fn(&Snapshot) -> Option<i64>| {
-        plot::chart(&Vec::from_iter(
-            good.iter().filter_map(|&s| snapshots::started(s).zip(value(s))),
-        ))
+        plot::chart(
+            &good
+                .iter()
+                .filter_map(|&s| snapshots::started(s).zip(value(s)))
+                .collect::<Vec<_>>(),
+        )
     };
     let mut problems = problems(data);
     problems.retain(|problem| name.is_some() && problem.policy == name);
@@ -330,9 +337,9 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             .iter()
             .find(|row| Some(row.name.as_str()) == name && Some(row.pvc.as_str()) == pvc);
         json!({
-            "repositories": Vec::from_iter(policy.spec.repository_refs().map(|one| &one.name)),
-            "schedules": Vec::from_iter(schedules),
-            "keep": Vec::from_iter(keep),
+            "repositories": policy.spec.repository_refs().map(|one| &one.name).collect::<Vec<_>>(),
+            "schedules": schedules.collect::<Vec<_>>(),
+            "keep": keep.collect::<Vec<_>>(),
             "state": row.map(|row| &row.state), "next": row.and_then(|row| row.next),
         })
     });
@@ -357,9 +364,9 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         "history.html",
         json!({
             "deleted": deleted.len(), "restored": restored,
-            "running": Vec::from_iter(data.status.running.iter().filter(|run| run.pvc.as_deref() == pvc)),
+            "running": data.status.running.iter().filter(|run| run.pvc.as_deref() == pvc).collect::<Vec<_>>(),
             "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
-            "problems": Vec::from_iter(problems.iter().take(PROBLEMS)),
+            "problems": problems.iter().take(PROBLEMS).collect::<Vec<_>>(),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
             "newest": good.iter().find(|s| snapshots::is_default_candidate(s)).map(|s| s.name_any()),
             "backups": paged(&own, params, |snapshot| backup_row(snapshot)),
@@ -425,7 +432,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
         json!({
             "object": format!("{}/{}", key.kind().to_lowercase(), key.name()), "name": key.name(),
             "namespace": key.namespace().or(data.namespace.as_deref()),
-            "reasons": BTreeSet::from_iter(group.iter().map(|one| one.state)),
+            "reasons": group.iter().map(|one| one.state).collect::<BTreeSet<_>>(),
             "loss": approval::loss(group, &data.listing, PROBLEMS),
         })
     });
@@ -442,7 +449,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
     Page::new(
         "deletions.html",
         json!({
-            "holds": Vec::from_iter(holds), "hold_count": held.len(), "groups": Vec::from_iter(groups),
+            "holds": holds.collect::<Vec<_>>(), "hold_count": held.len(), "groups": groups.collect::<Vec<_>>(),
             "undeletable": all.iter().filter(|one| can_undelete(one)).count(), "group_count": policies.len(),
             "routine": all.iter().filter(|one| one.is_routine() && one.state == State::Recoverable).count(),
             "deleted": rows, "read_at": data.read_at,

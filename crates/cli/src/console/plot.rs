@@ -43,9 +43,12 @@ pub fn chart(values: &[(Timestamp, i64)]) -> Value {
             *point = (x, time, value);
         }
     }
-    let points = Vec::from_iter(largest.into_values().map(|(x, time, value)| {
-        let y = HEIGHT - i128::from(value.max(0)) * HEIGHT / i128::from(top);
-        json!({ "x": x, "y": y, "time": time, "value": value })
-    }));
+    let points: Vec<_> = largest
+        .into_values()
+        .map(|(x, time, value)| {
+            let y = HEIGHT - i128::from(value.max(0)) * HEIGHT / i128::from(top);
+            json!({ "x": x, "y": y, "time": time, "value": value })
+        })
+        .collect();
     json!({ "points": points, "top": top, "first": first, "last": last })
 }

@@ -35,7 +35,7 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
     Ok(Page::new(
         "recovery.html",
         json!({
-            "steps": Vec::from_iter(plan.steps.iter().map(|step| step.row(None))),
+            "steps": plan.steps.iter().map(|step| step.row(None)).collect::<Vec<_>>(),
             "count": plan.steps.iter().filter(|step| step.action == Action::Restore).count(),
             "remarks": remarks, "left_out": plan.left_out(namespace),
             "warnings": transcript.take().warnings,

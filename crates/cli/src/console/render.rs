@@ -132,6 +132,11 @@ pub fn paged<T>(all: &[T], params: &Params, row: impl FnMut(&T) -> Value) -> Val
     let pages = all.len().div_ceil(PAGE_SIZE).max(1);
     let number = params.get("p").and_then(|text| text.parse::<usize>().ok());
     let number = number.unwrap_or(1).clamp(1, pages);
-    let rows = Vec::from_iter(all.iter().skip((number - 1) * PAGE_SIZE).take(PAGE_SIZE).map(row));
+    let rows: Vec<_> = all
+        .iter()
+        .skip((number - 1) * PAGE_SIZE)
+        .take(PAGE_SIZE)
+        .map(row)
+        .collect();
     json!({ "rows": rows, "number": number, "pages": pages, "total": all.len() })
 }

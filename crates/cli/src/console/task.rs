@@ -1,17 +1,37 @@
 //! Runs work that outlasts a request, such as a restore, and keeps its messages and result for later requests.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use tokio::sync::watch;
 
 use crate::terminal::transcript::{SharedTranscript, Transcript, recording};
+
+/// The error of failed work, which every request for the result gets. It is displayed with its causes.
+#[derive(Debug, Clone)]
+pub struct TaskError(Arc<anyhow::Error>);
+
+impl TaskError {
+    fn new(error: anyhow::Error) -> Self {
+        Self(Arc::new(error))
+    }
+}
+
+impl fmt::Display for TaskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:#}", self.0)
+    }
+}
+
+impl std::error::Error for TaskError {}
 
 /// A handle to running or finished work. Dropping it does not cancel the work.
 #[derive(Clone)]
 pub struct Task<T> {
     transcript: SharedTranscript,
-    result: watch::Receiver<Option<Result<T, String>>>,
+    result: watch::Receiver<Option<Result<T, TaskError>>>,
 }
 
 impl<T: Clone + 'static> Task<T> {
@@ -21,7 +41,7 @@ impl<T: Clone + 'static> Task<T> {
         let (sender, result) = watch::channel(None);
         let work = recording(transcript.clone(), Box::pin(work));
         tokio::task::spawn_local(async move {
-            sender.send_replace(Some(work.await.map_err(|error| format!("{error:#}"))));
+            sender.send_replace(Some(work.await.map_err(TaskError::new)));
         });
         Self { transcript, result }
     }
@@ -32,14 +52,20 @@ impl<T: Clone + 'static> Task<T> {
     }
 
     /// `None` while the work runs.
-    pub fn result(&self) -> Option<Result<T, String>> {
+    pub fn result(&self) -> Option<Result<T, TaskError>> {
         let result = self.result.borrow().clone();
         let has_panicked = self.result.has_changed().is_err();
-        result.or_else(|| has_panicked.then(|| Err("internal error: see the plugin's terminal".to_owned())))
+        result.or_else(|| {
+            has_panicked.then(|| {
+                Err(TaskError::new(anyhow!(
+                    "internal error: see the plugin's terminal"
+                )))
+            })
+        })
     }
 
     /// Waits up to `limit` for the result.
-    pub async fn wait(&self, limit: Duration) -> Option<Result<T, String>> {
+    pub async fn wait(&self, limit: Duration) -> Option<Result<T, TaskError>> {
         let mut result = self.result.clone();
         let _ = tokio::time::timeout(limit, result.wait_for(Option::is_some))
             .await

@@ -51,10 +51,10 @@ impl Api {
         } else {
             self.writes.push((path.to_owned(), body));
         }
-        let parts = Vec::from_iter(
-            path.split('/')
-                .skip(if path.starts_with("/apis") { 4 } else { 3 }),
-        );
+        let parts: Vec<_> = path
+            .split('/')
+            .skip(if path.starts_with("/apis") { 4 } else { 3 })
+            .collect();
         let (plural, name) = match parts[..] {
             ["namespaces", _, plural, name] | [plural, name] => (plural, Some(name)),
             ["namespaces", _, plural] | [plural] => (plural, None),
@@ -68,7 +68,9 @@ impl Api {
                 .eq_ignore_ascii_case(&kind[..kind.len() - 1])
         });
         match name {
-            None if method == Method::GET => (200, json!({ "metadata": {}, "items": Vec::from_iter(found) })),
+            None if method == Method::GET => {
+                (200, json!({ "metadata": {}, "items": found.collect::<Vec<_>>() }))
+            }
             None => refusal(403),
             Some(name) => found
                 .find(|object| object["metadata"]["name"] == name)
@@ -210,8 +212,9 @@ async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
         ("POST", action, HOST, Some("http://127.0.0.1:8081")),
         ("PUT", action, HOST, Some("http://127.0.0.1:8080")),
     ] {
-        let headers =
-            Vec::from_iter(std::iter::once(("host", host)).chain(origin.map(|origin| ("origin", origin))));
+        let headers: Vec<_> = std::iter::once(("host", host))
+            .chain(origin.map(|origin| ("origin", origin)))
+            .collect();
         let (status, _, text) = browser.send(method, path, &headers, "").await;
         assert!(
             status == 403 && !text.contains(&browser.console.token),
@@ -399,7 +402,10 @@ async fn one_action_undeletes_held_and_binned_backups_but_no_routine_prunes() {
     let browser = Browser::new(false).await;
     assert_eq!(browser.post("undelete?ns=a&all=yes", "").await, 303);
     let writes = browser.writes();
-    let mut patched = Vec::from_iter(writes.iter().filter_map(|(path, _)| path.rsplit('/').next()));
+    let mut patched: Vec<_> = writes
+        .iter()
+        .filter_map(|(path, _)| path.rsplit('/').next())
+        .collect();
     patched.sort_unstable();
     let text = browser.get("activity").await;
     assert_eq!(

@@ -183,7 +183,7 @@ fn displaced<'a>(
 ) -> Vec<&'a Snapshot> {
     let outcomes = retention::preview(policy, earlier.iter().chain(new), now);
     let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
-    let names = BTreeSet::from_iter(pruned.map(|outcome| outcome.snapshot.as_str()));
+    let names: BTreeSet<_> = pruned.map(|outcome| outcome.snapshot.as_str()).collect();
     earlier
         .iter()
         .filter(|s| s.namespace() == policy.namespace() && names.contains(s.name_any().as_str()))
@@ -264,7 +264,7 @@ mod tests {
         ] {
             policy.spec.retention = serde_json::from_value(rules).unwrap();
             let found = displaced(&policy, &earlier, &new, now());
-            assert_eq!(Vec::from_iter(found.iter().map(|s| s.name_any())), expected);
+            assert_eq!(found.iter().map(|s| s.name_any()).collect::<Vec<_>>(), expected);
         }
     }
 }

@@ -65,7 +65,11 @@ pub fn cell(value: Option<impl ToString>) -> String {
 /// Breaks prose between words at the width of the terminal. Output to a pipe or file is unchanged.
 pub fn wrap(text: &str) -> String {
     match Table::new().width().filter(|width| *width >= 40) {
-        Some(width) => Vec::from_iter(text.split('\n').map(|line| wrap_line(line, width.into()))).join("\n"),
+        Some(width) => text
+            .split('\n')
+            .map(|line| wrap_line(line, width.into()))
+            .collect::<Vec<_>>()
+            .join("\n"),
         None => text.to_owned(),
     }
 }

@@ -16,7 +16,8 @@ use crate::terminal::transcript;
 /// Prints a warning for each limit that backups of these policies can exceed. The policies need not exist yet. Only the
 /// operator enforces the quota, so a namespace that the user cannot read is skipped.
 pub async fn warn_before_backups(connection: &Connection, policies: &[SnapshotPolicy]) {
-    for namespace in BTreeSet::from_iter(policies.iter().filter_map(SnapshotPolicy::namespace)) {
+    let namespaces: BTreeSet<_> = policies.iter().filter_map(SnapshotPolicy::namespace).collect();
+    for namespace in namespaces {
         for warning in warnings(connection, &namespace, policies)
             .await
             .unwrap_or_default()
@@ -79,7 +80,12 @@ impl Growth {
             .iter()
             .flat_map(|retention| retention.counts());
         let kept = rules.filter_map(|(_, count)| count).max();
-        let count = kept.filter(|_| previous.is_none()).map_or(1, i64::from);
+        // A PVC without a backup will gain as many as retention keeps.
+        let count = if previous.is_none() {
+            kept.map_or(1, i64::from)
+        } else {
+            1
+        };
         let bytes = previous.map_or_else(|| capacity(pvc), changed_bytes).unwrap_or(0);
         for _ in policy.spec.repository_refs() {
             self.bytes = self.bytes.saturating_add(bytes);
@@ -120,7 +126,11 @@ fn capacity(pvc: &PersistentVolumeClaim) -> Option<i64> {
 /// `None` for a source's first backup, which does not show how fast the data changes.
 fn changed_bytes(snapshot: &Snapshot) -> Option<i64> {
     let stats = snapshot.status.as_ref()?.stats.as_ref()?;
-    stats.bytes_new.filter(|_| !stats.first_of_source)
+    if stats.first_of_source {
+        None
+    } else {
+        stats.bytes_new
+    }
 }
 
 #[cfg(test)]

@@ -60,7 +60,9 @@ pub async fn run_tests(connection: &Connection, policy: &str, deadline: Option<I
             bail!(
                 "restore test {name} failed. {}{}\nTo run the test again:\n    kubectl holdfast verify {policy} -n {namespace}",
                 printable(cause),
-                String::from_iter(lines.map(|line| format!("\n  | {}", printable(line)))),
+                lines
+                    .map(|line| format!("\n  | {}", printable(line)))
+                    .collect::<String>(),
             );
         }
         let took = units::duration(result.duration_seconds);

@@ -161,7 +161,7 @@ impl<'a> Sessions<'a> {
 
     fn manifest(&self, spec: &RestoreSpec, number: u32) -> Result<Restore> {
         let mut spec = spec.clone();
-        // One session serves all times.
+        // A session serves every backup of its source, so its name must not depend on `--at`.
         if let Some(from) = &mut spec.source.from_policy {
             from.as_of = None;
         }
@@ -187,7 +187,7 @@ impl<'a> Sessions<'a> {
             };
             if restore.outcome().is_some() {
                 let api = scoped::<Restore>(self.connection, Some(&self.connection.namespace));
-                // Otherwise the operator deletes it.
+                // A failure to delete the Restore is harmless, because the operator deletes it later.
                 let _ = api.delete(&name, &DeleteParams::background()).await;
                 bail!("cannot open the backup: {}", runs::message(&restore));
             }

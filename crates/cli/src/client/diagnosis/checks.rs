@@ -244,7 +244,7 @@ fn recoverable(pvcs: &[MissingPvc]) -> Finding {
 /// no advice to delete its only backups.
 fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
     let missing = missing.iter().map(|one| format!("{}/{}", one.namespace, one.pvc));
-    let needed = BTreeSet::from_iter(missing.chain(inventory.uncovered_pvcs()));
+    let needed: BTreeSet<_> = missing.chain(inventory.uncovered_pvcs()).collect();
     let mut all = inventory.typed::<Snapshot>();
     all.retain(|snapshot| {
         let pvc = snapshot.namespace().zip(snapshots::pvc(snapshot));
@@ -252,7 +252,7 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
     });
     // Holdfast cannot prune or purge the backups of a read-only repository.
     let read_only = inventory.objects.iter().filter(|object| is_read_only(object));
-    let read_only = BTreeSet::from_iter(read_only.filter_map(|object| object.uid()));
+    let read_only: BTreeSet<_> = read_only.filter_map(|object| object.uid()).collect();
     all.retain(|snapshot| {
         let repository = snapshot.labels().get(names::REPOSITORY_UID_LABEL);
         repository.is_none_or(|uid| !read_only.contains(uid))
@@ -336,7 +336,7 @@ pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Find
 
 fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
     let fixes = Fixes::new(inventory, operator_namespace);
-    let mut newest_first = Vec::from_iter(&inventory.objects);
+    let mut newest_first: Vec<_> = inventory.objects.iter().collect();
     newest_first.sort_by_cached_key(|object| std::cmp::Reverse(object.started()));
     let mut history = History::new(inventory.iter());
     let mut groups = BTreeMap::<_, Finding>::new();
@@ -346,7 +346,7 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
             conditions.retain(|x| RUN_CONDITIONS.iter().all(|kind| x.type_ != *kind));
         }
         if object.kind.is::<SnapshotSchedule>() {
-            // The condition names only one PVC. The failed Snapshots and `stale` report each of them.
+            // These conditions name only one PVC. Each PVC is reported from its failed Snapshot or by the module `stale`.
             conditions.retain(|x| x.reason != Reason::BackupFailed && x.reason != Reason::BackupsOverdue);
         }
         if is_read_only(object) {
@@ -419,10 +419,10 @@ fn of_object(
                 .command(format!("kubectl edit {argument}")),
         );
     }
-    let problems = conditions
+    let mut problems: Vec<_> = conditions
         .iter()
-        .filter_map(|condition| Some((severity(object, condition, now)?, condition)));
-    let mut problems = Vec::from_iter(problems);
+        .filter_map(|condition| Some((severity(object, condition, now)?, condition)))
+        .collect();
     // Of several conditions with one reason, the most severe is reported.
     problems.sort_by_key(|(severity, _)| *severity);
     for (severity, condition) in problems {
@@ -747,7 +747,10 @@ mod tests {
         inventory.insert_discovered("db", 3);
         let found = all(&inventory, "ops", now());
         assert_eq!(
-            Vec::from_iter(found.iter().map(|f| headline(f, Style::PLAIN))),
+            found
+                .iter()
+                .map(|f| headline(f, Style::PLAIN))
+                .collect::<Vec<_>>(),
             ["WARNING snapshot/found-2 -n shop (and 1 more): UnmanagedSnapshots"]
         );
     }
@@ -877,11 +880,10 @@ mod tests {
             json!({ "hard": size }),
             json!({ "used": size }),
         );
-        let reasons = Vec::from_iter(
-            all(&inventory, "ops", now())
-                .into_iter()
-                .map(|finding| finding.reason),
-        );
+        let reasons: Vec<_> = all(&inventory, "ops", now())
+            .into_iter()
+            .map(|finding| finding.reason)
+            .collect();
         assert_eq!(
             reasons,
             [

@@ -60,7 +60,7 @@ impl<'a> Fixes<'a> {
     /// Adds at least one command to a finding about `object`. `reason` is `None` if this version does not know it.
     pub fn add(&self, mut finding: Finding, reason: Option<Reason>, object: &AnyObject) -> Finding {
         let problem = self.problem(object, &finding.object);
-        // These conditions use the reasons of other Jobs, but have their own diagnostics.
+        // These conditions share their reasons with backups and restores, whose remedies do not fit a deletion.
         finding.commands = if finding.reason == c::DELETION_BLOCKED {
             vec![format!(
                 "kubectl describe {}  # shows the last error and the events",

@@ -215,7 +215,11 @@ mod tests {
         let mut checker = Checker::default();
         checker.text("a.yaml", &text);
         checker.text("template.yaml", "{{ unrelated");
-        let messages = Vec::from_iter(checker.findings.iter().map(|finding| finding.message.as_str()));
+        let messages: Vec<_> = checker
+            .findings
+            .iter()
+            .map(|finding| finding.message.as_str())
+            .collect();
         assert_eq!(
             messages,
             [

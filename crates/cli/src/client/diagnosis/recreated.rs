@@ -18,11 +18,10 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
     let mut backups = inventory.typed::<Snapshot>();
     backups.retain(snapshots::is_restore_point);
     backups.sort_by_key(snapshots::started);
-    let newest = BTreeMap::from_iter(
-        backups
-            .iter()
-            .filter_map(|s| Some(((s.namespace()?, snapshots::pvc(s)?.to_owned()), s))),
-    );
+    let newest: BTreeMap<_, _> = backups
+        .iter()
+        .filter_map(|s| Some(((s.namespace()?, snapshots::pvc(s)?.to_owned()), s)))
+        .collect();
     let mut protected = BTreeSet::new();
     for policy in inventory.iter::<SnapshotPolicy>() {
         let pvcs = policy.reported_pvcs().into_iter();

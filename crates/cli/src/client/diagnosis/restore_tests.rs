@@ -40,7 +40,7 @@ fn untested_pvc(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Findin
         .restore_tests
         .iter()
         .filter(|test| test.restore.metadata.namespace.as_deref() == namespace && test.policy() == name);
-    let tested = Vec::from_iter(tests.flat_map(|test| test.copies().into_keys()));
+    let tested: Vec<_> = tests.flat_map(|test| test.copies().into_keys()).collect();
     if tested.is_empty() {
         return None;
     }
@@ -147,11 +147,10 @@ fn changed_image(inventory: &Inventory, test: &RestoreTest, pvc: &str) -> Option
     let containers = local
         .filter_map(|one| one.pod_with(pvc))
         .flat_map(|pod| pod.containers);
-    let mut images = Vec::from_iter(
-        containers
-            .filter(|one| one.name == tested.name)
-            .map(|one| one.image),
-    );
+    let mut images: Vec<_> = containers
+        .filter(|one| one.name == tested.name)
+        .map(|one| one.image)
+        .collect();
     if images.contains(&tested.image) {
         return None;
     }

@@ -25,7 +25,7 @@ pub fn findings(inventory: &Inventory, operator_namespace: &str, now: Timestamp)
     let missed = all_schedules
         .iter()
         .filter_map(|schedule| missed_run(schedule, operator_namespace, now));
-    let mut findings = Vec::from_iter(missed);
+    let mut findings: Vec<_> = missed.collect();
     let without_backup = pvcs_without_backup(inventory, now);
     for policy in inventory.typed::<SnapshotPolicy>() {
         for (pvc, repository) in overdue(&policy, &all_schedules) {
@@ -72,7 +72,7 @@ fn is_new(metadata: &ObjectMeta, now: Timestamp) -> bool {
 /// The namespace and name of each PVC that is older than [`FIRST_BACKUP`] and has no restore point.
 fn pvcs_without_backup(inventory: &Inventory, now: Timestamp) -> BTreeSet<(Option<String>, String)> {
     let old = inventory.pvcs.iter().filter(|pvc| !is_new(&pvc.metadata, now));
-    let mut pvcs = BTreeSet::from_iter(old.map(|pvc| (pvc.namespace(), pvc.name_any())));
+    let mut pvcs: BTreeSet<_> = old.map(|pvc| (pvc.namespace(), pvc.name_any())).collect();
     for snapshot in inventory.iter::<Snapshot>() {
         if snapshots::is_restore_point(snapshot)
             && let Some(pvc) = snapshots::pvc(snapshot)
@@ -150,7 +150,7 @@ mod tests {
             }
             let found = findings(&inventory, "ops", now()).into_iter();
             let found = found.map(|one| format!("{} {}", one.reason, one.source.unwrap_or_default()));
-            assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
+            assert_eq!(found.collect::<Vec<_>>(), expected.as_slice());
         }
     }
 }

@@ -75,7 +75,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     )?;
     approval::write(connection, key, &review.value).await?;
     if args.output.is_structured() {
-        let deletions = Vec::from_iter(review.wave.iter().chain(&review.binned));
+        let deletions: Vec<_> = review.wave.iter().chain(&review.binned).collect();
         return args.output.serialize(&json!({
             "approved": true, "repository": key.to_string(), "value": review.value, "deletions": deletions,
         }));
@@ -97,7 +97,7 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
         return approval::find_repository(connection, object).await;
     }
     let own: Vec<Repository> = objects::list(connection, Some(&connection.namespace), None).await?;
-    let mut all = Vec::from_iter(own.into_iter().map(RepositoryView::namespaced));
+    let mut all: Vec<_> = own.into_iter().map(RepositoryView::namespaced).collect();
     match list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
         Ok(shared) => all.extend(shared.into_iter().map(RepositoryView::cluster)),
         Err(error) if RequestInfo::forbidden(&error) => {
@@ -112,7 +112,7 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
             .any(|kind| conditions::is_true(&view.status.conditions, kind))
     });
     if all.len() > 1 {
-        let names = Vec::from_iter(all.iter().map(|view| argument(&view.key)));
+        let names: Vec<_> = all.iter().map(|view| argument(&view.key)).collect();
         bail!(
             "several repositories have held deletions; specify one of: {}",
             names.join(", ")

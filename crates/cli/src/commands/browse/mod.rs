@@ -199,10 +199,10 @@ fn only_path(name: &str, found: &[(Backup, File)]) -> Result<Option<String>> {
 
 /// The error for a backup that does not exist. It names the oldest backup.
 async fn no_backup(connection: &Connection, client: &mut Client, description: &str) -> anyhow::Error {
-    // Every backup has a root.
+    // Searching for the root directory lists every backup.
     match (client.find("/").await, session::newest(connection).await) {
         (Ok(versions), Ok(wanted)) => {
-            let all = Vec::from_iter(versions.found.into_iter().map(|(backup, _)| backup));
+            let all: Vec<_> = versions.found.into_iter().map(|(backup, _)| backup).collect();
             anyhow::Error::msg(render::no_backup(description, &all, &wanted.binned))
         }
         (Err(error), _) | (_, Err(error)) => {

@@ -9,6 +9,7 @@ use holdfast_protocol::browse::{Backup, Change, File, Kind, Response, send};
 use jiff::Timestamp;
 use tokio::io::AsyncWriteExt as _;
 
+use super::only_path;
 use super::render::{self, Names};
 use crate::client::browse::download::{Download, Summary};
 use crate::client::browse::protocol::{Client, Disconnected};
@@ -133,10 +134,10 @@ fn versions_and_missing_paths_name_the_newest_backup() {
     let found =
         [(1, "old"), (2, "old"), (3, "newer")].map(|(n, text)| (backup(n), file("f", Kind::File, text)));
     let text = render::versions(&found, &names, Output::Table).unwrap();
-    let rows = Vec::from_iter(
-        text.lines()
-            .map(|line| Vec::from_iter(line.split_whitespace().take(3)).join(" ")),
-    );
+    let rows: Vec<_> = text
+        .lines()
+        .map(|line| line.split_whitespace().take(3).collect::<Vec<_>>().join(" "))
+        .collect();
     assert_eq!(
         rows[1..],
         [
@@ -184,7 +185,7 @@ fn listing_shows_link_targets_and_diff_shows_what_changed() {
         after: Some(after),
     });
     let text = render::changes(&changes, Output::Table).unwrap();
-    let words = Vec::from_iter(text.split_whitespace().skip(4)).join(" ");
+    let words = text.split_whitespace().skip(4).collect::<Vec<_>>().join(" ");
     assert_eq!(words, "permissions 4777 0:0 0644 0:0 f type file directory f/");
 }
 

@@ -129,7 +129,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     };
 
     if old.is_none() && flags.dry_run.as_deref() != Some("client") {
-        // Before any Secret is written.
+        // Admission checks the Repository first, so that a rejection leaves no Secret behind.
         runs::create(connection, &wanted, true).await?;
     }
     if flags.dry_run.is_some() {

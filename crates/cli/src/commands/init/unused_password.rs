@@ -24,10 +24,10 @@ pub fn record(repository: &mut Repository, secret: &Secret) {
 /// Whether the Secret has never opened a repository. `all` are the Repositories of its namespace.
 pub fn is_unused(secret: &Secret, all: &[Repository]) -> bool {
     let name = secret.name_any();
-    let users = Vec::from_iter(
-        all.iter()
-            .filter(|one| one.spec.encryption.password_secret_ref.name == name),
-    );
+    let users: Vec<_> = all
+        .iter()
+        .filter(|one| one.spec.encryption.password_secret_ref.name == name)
+        .collect();
     let [only] = users.as_slice() else { return false };
     let recorded = only.annotations().get(names::PASSWORD_SECRET_UID);
     !super::has_connected(only) && recorded.is_some() && recorded == secret.metadata.uid.as_ref()

@@ -45,7 +45,10 @@ pub fn copy_method(
             .annotations()
             .get(STORAGE_PROVISIONER)
             .map_or("", String::as_str);
-        let own = Vec::from_iter(classes.iter().filter(|class| class.data["driver"] == driver));
+        let own: Vec<_> = classes
+            .iter()
+            .filter(|class| class.data["driver"] == driver)
+            .collect();
         let defaults = own.iter().filter(|class| {
             class
                 .annotations()
@@ -88,7 +91,7 @@ fn writers_may_need_root(pods: &[(&PodSpec, Option<&PodStatus>)], pvc: &str) -> 
     Some(match file_access(pods.clone(), pvc)? {
         FileAccess::OneUser => false,
         FileAccess::ByOwner => true,
-        // This includes a user that only the image sets.
+        // `Root` also stands for an unknown user that the image sets, which `runAsNonRoot` proves not to be root.
         FileAccess::Root => {
             file_access(pods.filter(|(spec, _)| !forbids_root(spec)), pvc) == Some(FileAccess::Root)
         }

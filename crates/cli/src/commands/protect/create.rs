@@ -31,7 +31,7 @@ pub fn plan(
         !state.has::<SnapshotPolicy>(name) && !state.has::<SnapshotSchedule>(name),
         "a policy or schedule named {name} already exists: choose another name with --name"
     );
-    let pvc_names = Vec::from_iter(pvcs.iter().map(|pvc| pvc.name_any()));
+    let pvc_names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
     let schedule = schedule(state, args, name)?;
     let cron = args.schedule.as_deref().unwrap_or(NIGHTLY);
     let retention = choose::retention(&args.keep, cron, None)?;

@@ -50,7 +50,7 @@ pub async fn preview(
     manifests.extend(tests.manifests()?);
     let mut text = flags.preview_all(&manifests)?;
     if matches!(flags.output, Output::Yaml) {
-        // The reviewer of the commit does not see the terminal.
+        // The instructions are repeated as comments, because a reviewer of the commit does not see the terminal.
         text.extend(instructions.trim_end().lines().map(|line| format!("# {line}\n")));
     }
     Ok(text)

@@ -112,7 +112,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         groups.push(pvc_group::resolve(connection, target, &state.inventory.pvcs).await?);
     }
     if flags.name.is_some() {
-        groups = Vec::from_iter(groups.into_iter().reduce(Group::merge));
+        groups = groups.into_iter().reduce(Group::merge).into_iter().collect();
     }
     if args.all {
         groups.extend(state.unprotected().iter().map(|pvc| Group::of_pvc(pvc)));
@@ -223,7 +223,10 @@ async fn wait_for_earlier_backups(
 
 /// Asks before existing backups come under other retention rules.
 fn confirm_pruning(state: &NamespaceState, plans: &[PolicyPlan], args: &Args) -> Result<()> {
-    let warnings = Vec::from_iter(plans.iter().filter_map(|plan| plan.pruning_warning.as_deref()));
+    let warnings: Vec<_> = plans
+        .iter()
+        .filter_map(|plan| plan.pruning_warning.as_deref())
+        .collect();
     if warnings.is_empty() {
         return Ok(());
     }

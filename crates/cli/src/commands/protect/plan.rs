@@ -111,7 +111,7 @@ pub fn for_groups(
             let covering = policies
                 .iter()
                 .filter(|policy| policy.reported_pvcs().contains(&name.as_str()));
-            let covering = Vec::from_iter(covering.map(|policy| policy.name_any()));
+            let covering: Vec<_> = covering.map(|policy| policy.name_any()).collect();
             if let Some(policy) = covering.first() {
                 notes.push(format!("Policy {policy} already backs up PVC {name}."));
                 protected.push((name, covering));

@@ -37,7 +37,10 @@ pub async fn settle(
 ) -> Result<Consent> {
     let namespace = &state.namespace;
     let as_root = plans.iter().filter(|plan| plan.requests_root);
-    let pvcs = Vec::from_iter(as_root.flat_map(|plan| plan.pvcs.clone())).join(", ");
+    let pvcs = as_root
+        .flat_map(|plan| plan.pvcs.clone())
+        .collect::<Vec<_>>()
+        .join(", ");
     if pvcs.is_empty() || state.allows_root {
         return Ok(Consent::Sufficient);
     }
@@ -102,16 +105,18 @@ pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotP
         failure.is_some_and(|failure| failure.class == Reason::SourceUnreadable)
     });
     let not_root = policies.iter().filter(|policy| !update::is_privileged(policy));
-    let mut commands = Vec::from_iter(not_root.filter_map(|policy| {
-        let name = policy.name_any();
-        let failed = unreadable
-            .iter()
-            .find(|s| snapshots::policy(s) == Some(name.as_str()))?;
-        let pvc = snapshots::pvc(failed)?;
-        Some(format!(
-            "kubectl holdfast protect {pvc} --name {name} --privileged -n {namespace}"
-        ))
-    }));
+    let mut commands: Vec<_> = not_root
+        .filter_map(|policy| {
+            let name = policy.name_any();
+            let failed = unreadable
+                .iter()
+                .find(|s| snapshots::policy(s) == Some(name.as_str()))?;
+            let pvc = snapshots::pvc(failed)?;
+            Some(format!(
+                "kubectl holdfast protect {pvc} --name {name} --privileged -n {namespace}"
+            ))
+        })
+        .collect();
     if commands.is_empty() {
         return None;
     }

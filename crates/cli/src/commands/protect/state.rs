@@ -39,7 +39,7 @@ impl NamespaceState {
         };
         let mut inventory = Inventory::read(connection, &scope).await?;
         if inventory.pvcs.is_empty() {
-            // The inventory hides a missing permission.
+            // The inventory only notes that PVCs may not be listed. Listing them again turns that into an error.
             inventory.pvcs = objects::list(connection, Some(namespace), None).await?;
         }
         let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotClass");

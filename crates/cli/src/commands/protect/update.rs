@@ -24,7 +24,7 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
     let name = current.name_any();
     let policy = updated(args, current, with_flags(state, args, current)?)?;
     let schedule = schedule(state, args, current)?;
-    let pvcs = Vec::from_iter(current.reported_pvcs().into_iter().map(str::to_owned));
+    let pvcs: Vec<_> = current.reported_pvcs().into_iter().map(str::to_owned).collect();
     let (old, new) = (&current.spec, &policy.object.spec);
     let changes_retention = old.retention != new.retention;
     let changed: Vec<&str> = [
@@ -163,7 +163,11 @@ fn schedule(
                 "policy {name} has several schedules, or shares one with other policies. Nothing was changed. To edit \
                  them:\n    kubectl edit snapshotschedules.{} {} -n {}",
                 holdfast_api::names::GROUP,
-                Vec::from_iter(others.iter().map(|schedule| schedule.name_any())).join(" "),
+                others
+                    .iter()
+                    .map(|schedule| schedule.name_any())
+                    .collect::<Vec<_>>()
+                    .join(" "),
                 state.namespace
             );
             Ok(None)

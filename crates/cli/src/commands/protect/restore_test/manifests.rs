@@ -49,7 +49,8 @@ pub fn name(policy: &str, index: usize) -> String {
     let mut stem = policy.to_owned();
     if stem.len() > MAX_POLICY_NAME {
         let hash = short_hash(policy);
-        stem = String::from_iter(policy.chars().take(MAX_POLICY_NAME - hash.len())) + &hash;
+        stem = policy.chars().take(MAX_POLICY_NAME - hash.len()).collect();
+        stem.push_str(&hash);
     }
     match index {
         0 => format!("{stem}-restore-test"),
@@ -188,7 +189,7 @@ fn summary(name: &str, schedule: &str, pod: &PodSpec) -> String {
                 .flatten()
                 .any(|volume| volume.name == **name && is_wanted(volume))
         });
-        let paths = Vec::from_iter(wanted.map(|(_, path)| path));
+        let paths: Vec<_> = wanted.map(|(_, path)| path).collect();
         if paths.is_empty() {
             "none".to_owned()
         } else {

@@ -86,13 +86,12 @@ impl TestPlan {
             no_test,
         } = &args.test;
         let policy = plan.name();
-        let existing = Vec::from_iter(
-            state
-                .inventory
-                .restore_tests
-                .iter()
-                .filter(|test| test.policy() == policy),
-        );
+        let existing: Vec<_> = state
+            .inventory
+            .restore_tests
+            .iter()
+            .filter(|test| test.policy() == policy)
+            .collect();
         let is_dry_run = args.flags.dry_run.is_some();
         // The printed manifests replace those in Git, so they must include the existing tests.
         let prints_existing = is_dry_run && args.flags.output.is_structured() && !existing.is_empty();

@@ -97,20 +97,18 @@ pub fn build(
 /// The test's container, without volumes.
 fn container(subject: &Subject<'_>, command: &[String]) -> Container {
     let source = subject.pod.containers.first().cloned().unwrap_or_default();
-    let env = Vec::from_iter(
-        source
-            .env
-            .into_iter()
-            .flatten()
-            .filter_map(|one| variable(one, &subject.pod)),
-    );
-    let env_from = Vec::from_iter(
-        source
-            .env_from
-            .into_iter()
-            .flatten()
-            .filter(|from| from.config_map_ref.is_some()),
-    );
+    let env: Vec<_> = source
+        .env
+        .into_iter()
+        .flatten()
+        .filter_map(|one| variable(one, &subject.pod))
+        .collect();
+    let env_from: Vec<_> = source
+        .env_from
+        .into_iter()
+        .flatten()
+        .filter(|from| from.config_map_ref.is_some())
+        .collect();
     Container {
         name: source.name,
         image: source.image,
@@ -177,7 +175,11 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
     });
     // The copy of a static volume gets the default class, so that it does not use up another static volume.
     let is_provisioned = pvc.annotations().contains_key(names::STORAGE_PROVISIONER);
-    let own_class = spec.storage_class_name.filter(|_| is_provisioned);
+    let own_class = if is_provisioned {
+        spec.storage_class_name
+    } else {
+        None
+    };
     let template = PersistentVolumeClaimTemplate {
         metadata: Some(ObjectMeta {
             annotations: Some([(names::SOURCE_PVC.to_owned(), name.clone())].into()),

@@ -37,19 +37,28 @@ pub fn find<'a>(
             .iter()
             .any(|target| target.ends_with(&format!("/{}", one.name)))
     });
-    let mut pvcs = Vec::from_iter(plan.pvcs.iter().filter_map(|pvc| {
-        let mut users = applications.iter();
-        users.find_map(|one| Some((pvc.as_str(), one, one.pod_with(pvc)?)))
-    }));
+    let mut pvcs: Vec<_> = plan
+        .pvcs
+        .iter()
+        .filter_map(|pvc| {
+            let mut users = applications.iter();
+            users.find_map(|one| Some((pvc.as_str(), one, one.pod_with(pvc)?)))
+        })
+        .collect();
     // Replicas come first and by ordinal, because they also cover the PVCs that they share.
     pvcs.sort_by_key(|(pvc, _, pod)| (pod.hostname.is_none(), pvc.len(), *pvc));
     let mut subjects: Vec<Subject<'a>> = Vec::new();
     for (pvc, application, pod) in pvcs {
-        let protected = BTreeMap::from_iter(pod.volumes.iter().flatten().filter_map(|volume| {
-            let claim = &volume.persistent_volume_claim.as_ref()?.claim_name;
-            let pvc = state.pvc(claim)?;
-            plan.pvcs.contains(claim).then(|| (volume.name.clone(), pvc))
-        }));
+        let protected: BTreeMap<_, _> = pod
+            .volumes
+            .iter()
+            .flatten()
+            .filter_map(|volume| {
+                let claim = &volume.persistent_volume_claim.as_ref()?.claim_name;
+                let pvc = state.pvc(claim)?;
+                plan.pvcs.contains(claim).then(|| (volume.name.clone(), pvc))
+            })
+            .collect();
         if !protected.is_empty() && !subjects.iter().any(|earlier| has_volume(&earlier.pod, &[pvc])) {
             subjects.push(Subject {
                 pod,
@@ -71,12 +80,12 @@ impl Subject<'_> {
     /// Moves the container to test to the front: the `requested` one, that of the `previous` test, the pod's default
     /// container, or the first that writes to a protected PVC. Fails if the requested container does not exist.
     pub fn choose_container(&mut self, requested: Option<&str>, previous: Option<&str>) -> Result<()> {
-        let names = Vec::from_iter(
-            self.pod
-                .containers
-                .iter()
-                .map(|container| container.name.as_str()),
-        );
+        let names: Vec<_> = self
+            .pod
+            .containers
+            .iter()
+            .map(|container| container.name.as_str())
+            .collect();
         ensure!(
             requested.is_none_or(|name| names.contains(&name)),
             "--test-container must be one of: {}",

@@ -246,7 +246,7 @@ fn doctor_reports_failed_overdue_and_outdated_tests() {
         let found = found
             .iter()
             .map(|finding| format!("{:?} {}", finding.severity, finding.reason));
-        assert_eq!(String::from_iter(found), expected);
+        assert_eq!(found.collect::<String>(), expected);
     }
 }
 
