@@ -556,10 +556,12 @@ impl<'a> Remote<'a> {
     #[must_use]
     pub fn relative_prefix(self, inner: Self) -> Option<&'a str> {
         let bucket = |at: Self| (at.scheme, at.endpoint, at.bucket, at.port);
+        if bucket(self) != bucket(inner) {
+            return None;
+        }
         inner
             .prefix
             .strip_prefix(self.prefix)
-            .filter(|_| bucket(self) == bucket(inner))
             .filter(|rest| !self.is_directory || rest.is_empty() || rest.starts_with('/'))
     }
 }

@@ -2,10 +2,44 @@
 //!
 //! Setting an identical condition reports no change, so callers can skip the write and the event.
 
+use crate::{
+    DeletedSnapshot, Maintenance, RepositoryReplication, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule,
+};
 pub use holdfast_core::reasons::Reason;
 use holdfast_core::reasons::Severity;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+
+/// An object whose status can have conditions.
+pub trait HasConditions {
+    /// `status.conditions`, or an empty list if the object has no status.
+    fn conditions(&self) -> &[Condition];
+}
+
+macro_rules! has_conditions {
+    ($($kind:ident),+) => {$(
+        impl HasConditions for $kind {
+            fn conditions(&self) -> &[Condition] {
+                self.status.as_ref().map_or(&[], |status| &status.conditions)
+            }
+        }
+    )+};
+}
+has_conditions!(
+    Maintenance,
+    RepositoryReplication,
+    Restore,
+    Snapshot,
+    SnapshotPolicy,
+    SnapshotSchedule
+);
+
+/// The repository reports the conditions of its recycle bin.
+impl HasConditions for DeletedSnapshot {
+    fn conditions(&self) -> &[Condition] {
+        &[]
+    }
+}
 
 /// A condition type. Dereferences to its name.
 #[derive(Debug, PartialEq, Eq)]

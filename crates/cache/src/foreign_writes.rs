@@ -4,7 +4,7 @@
 //! (`docs/design/runtime.md#other-operators`).
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta, Time};
 
 /// How long a write by Kopiur pauses an object.
 const RECENT: SignedDuration = SignedDuration::from_mins(2);
@@ -34,10 +34,13 @@ pub fn has_written(metadata: &ObjectMeta) -> bool {
 /// The Kopiur field manager that wrote the object within two minutes of `now`, if any.
 #[must_use]
 pub fn recent_writer(metadata: &ObjectMeta, now: Timestamp) -> Option<&str> {
-    metadata.managed_fields.iter().flatten().find_map(|entry| {
-        let recent = now.duration_since(entry.time.as_ref()?.0).abs() <= RECENT;
-        entry.manager.as_deref().filter(|_| recent && is_foreign(entry))
-    })
+    let is_recent = |time: &Time| now.duration_since(time.0).abs() <= RECENT;
+    metadata
+        .managed_fields
+        .iter()
+        .flatten()
+        .filter(|entry| entry.time.as_ref().is_some_and(is_recent) && is_foreign(entry))
+        .find_map(|entry| entry.manager.as_deref())
 }
 
 /// Explains why an object with a [`recent_writer`] is not being reconciled.

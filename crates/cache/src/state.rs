@@ -419,8 +419,10 @@ impl State {
             }
             Observed::Pvc(key, view) => {
                 let populator = view.populator.map(|name| ObjectKey::new(&key.namespace, &name));
-                if let Some(populator) = populator.clone().filter(|_| view.labels.is_some()) {
-                    self.populators.insert(key.clone(), populator);
+                if view.labels.is_some()
+                    && let Some(populator) = &populator
+                {
+                    self.populators.insert(key.clone(), populator.clone());
                 }
                 self.set_pvc(&key, view.labels, dirty);
                 let creator = view
@@ -784,7 +786,9 @@ impl State {
                 self.snapshot_changed(&old, dirty);
             }
         }
-        if let Some(policy) = new.policy().filter(|_| !is_finished(&new)) {
+        if !is_finished(&new)
+            && let Some(policy) = new.policy()
+        {
             link(&mut self.unfinished, policy, key.clone());
         }
         if new.is_pending_deletion() {
@@ -887,9 +891,8 @@ impl State {
             Some(names::OP_PIN) => {
                 dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, named)));
                 // Deletions may be waiting for this Job.
-                if let Some(id) = job
-                    .annotation(names::PIN_REPOSITORY_ID)
-                    .filter(|_| job.is_terminal())
+                if job.is_terminal()
+                    && let Some(id) = job.annotation(names::PIN_REPOSITORY_ID)
                 {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
@@ -911,9 +914,8 @@ impl State {
             Some(names::OP_MAINTENANCE) => {
                 dirty.insert(Dirty::Maintenance(ObjectKey::new(&key.namespace, named)));
                 // Deletions and other Maintenance objects may be waiting for this Job.
-                if let Some(id) = job
-                    .annotation(names::MAINTENANCE_REPOSITORY_ID)
-                    .filter(|_| job.is_terminal())
+                if job.is_terminal()
+                    && let Some(id) = job.annotation(names::MAINTENANCE_REPOSITORY_ID)
                 {
                     let queue = QueueKey::Physical(id.to_owned());
                     self.requeue_maintenances(&queue, dirty);

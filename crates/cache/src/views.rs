@@ -19,7 +19,7 @@ use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, conditions, names};
 use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::Resource;
@@ -141,6 +141,12 @@ impl From<&SnapshotSchedule> for ScheduleView {
     }
 }
 
+impl conditions::HasConditions for SnapshotView {
+    fn conditions(&self) -> &[Condition] {
+        self.status.as_ref().map_or(&[], |status| &status.conditions)
+    }
+}
+
 impl SnapshotView {
     #[must_use]
     pub fn key(&self) -> ObjectKey {
@@ -154,9 +160,9 @@ impl SnapshotView {
 
     /// The username, hostname and path of the recorded snapshot.
     #[must_use]
-    pub fn source(&self) -> Option<Source> {
+    pub fn source(&self) -> Option<SnapshotSource> {
         let identity = self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()?;
-        Some(Source {
+        Some(SnapshotSource {
             username: identity.username.clone(),
             hostname: identity.hostname.clone(),
             path: identity.source_path.clone(),
@@ -631,8 +637,10 @@ impl JobView {
     /// `central_namespace`, where tenants cannot create Jobs.
     #[must_use]
     pub fn tenant(&self, central_namespace: &str) -> Option<&str> {
-        let is_trusted = self.metadata.namespace.as_deref() == Some(central_namespace);
-        self.label(names::TENANT_LABEL).filter(|_| is_trusted)
+        if self.metadata.namespace.as_deref() != Some(central_namespace) {
+            return None;
+        }
+        self.label(names::TENANT_LABEL)
     }
 
     /// Whether the Job has this name, or the name that a central Job gets in its place.

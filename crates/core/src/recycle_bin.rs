@@ -245,6 +245,8 @@ fn mark_floods(entries: &mut [Entry], remaining: &BTreeSet<i64>, rules: Rules) {
     history.extend(entries.iter().map(|entry| entry.backup.day()));
     let mut times: Vec<Timestamp> = lost.into_values().collect();
     times.sort_unstable();
+    // A loss ends a flood if the 24 hours up to it took several days of history, and these are more than half of the
+    // source's days or reach the threshold.
     let ends_flood = |(index, end): &(usize, &Timestamp)| {
         let days = index + 1 - times.partition_point(|at| end.duration_since(*at) >= DAY);
         days >= MIN_FLOOD_DAYS && (2 * days > history.len() || rules.is_reached_by(days))
@@ -291,6 +293,7 @@ impl Clock {
     /// When to check next. `next_expiry` is the earliest expiry among the entries that are neither held nor expired.
     #[must_use]
     pub fn next_check(self, next_expiry: Option<Timestamp>, window: SignedDuration) -> Timestamp {
+        // Check at most ten times per window, so that entries which expire close together share a delete Job.
         let earliest = after(self.checked_at, (window / 10).max(SignedDuration::from_secs(1)));
         let wanted = next_expiry.map_or(Timestamp::MAX, |at| at.max(earliest));
         let wanted = wanted.max(self.paused_until.unwrap_or(wanted));

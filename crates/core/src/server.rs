@@ -24,10 +24,9 @@ pub struct ServerPlan<'a> {
 /// Chooses the actions. Only the status changes while the feature is disabled.
 #[must_use]
 pub fn decide<'a>(facts: &ServerFacts<'a>) -> ServerPlan<'a> {
+    let must_remove = facts.enabled && facts.recorded != facts.desired;
     ServerPlan {
-        remove_from: facts
-            .recorded
-            .filter(|_| facts.enabled && facts.recorded != facts.desired),
+        remove_from: if must_remove { facts.recorded } else { None },
         record: facts.desired,
         deploy: facts.enabled && facts.desired.is_some(),
     }

@@ -23,7 +23,7 @@ use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use std::sync::Arc;
 
 /// The identity of a policy.
@@ -159,7 +159,7 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
         in_force,
         unique_id: wanted.unique_id,
         source_path: wanted.source_path,
-        allowed_by: allowed_by.filter(|_| changes),
+        allowed_by: if changes { allowed_by } else { None },
         repository_annotation: view
             .and_then(|view| Approval::IdentityChange.value(&view.metadata))
             .map(str::to_owned),
@@ -361,9 +361,11 @@ fn start_time(view: &SnapshotView) -> Option<jiff::Timestamp> {
 /// The identity of the finished snapshot or of the running backup.
 fn snapshot_identity(view: &SnapshotView) -> Option<Identity> {
     let status = view.status.as_ref()?;
-    let runs = view.phase() == Some(SnapshotPhase::Running);
     let of_snapshot = status.snapshot.as_ref().and_then(|s| s.identity.clone());
-    of_snapshot.or_else(|| status.resolved.as_ref().filter(|_| runs)?.identity.clone())
+    if of_snapshot.is_none() && view.phase() == Some(SnapshotPhase::Running) {
+        return status.resolved.as_ref()?.identity.clone();
+    }
+    of_snapshot
 }
 
 fn snapshot_name(view: &SnapshotView) -> Option<SourceIdentity> {
@@ -450,8 +452,8 @@ fn has_snapshots_at(
 
 /// The source under which the policy's PVC is backed up (`docs/identity.md#snapshot-identity`).
 #[must_use]
-pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> Source {
-    Source {
+pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> SnapshotSource {
+    SnapshotSource {
         username: named.username.clone(),
         hostname: named.hostname.clone(),
         path: path(policy).unwrap_or_default(),
@@ -461,7 +463,7 @@ pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> Source {
 /// The source that a policy requests, even if another policy uses it: in that case neither may adopt its snapshots.
 /// `None` if the policy has no PVC or no valid identity.
 #[must_use]
-pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<Source> {
+pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<SnapshotSource> {
     path(policy)?;
     let named = match of(cache, key, policy) {
         Ok(resolved) => resolved.in_force.named().clone(),
@@ -476,7 +478,7 @@ pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option
 pub fn backs_up(
     cache: &Cache,
     policy: &Arc<SnapshotPolicy>,
-    wanted: &Source,
+    wanted: &SnapshotSource,
     if_invalid: &dyn Fn() -> bool,
 ) -> bool {
     let key = ObjectKey::of(&**policy);

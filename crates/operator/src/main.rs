@@ -78,10 +78,12 @@ async fn main() -> anyhow::Result<()> {
             Arc::clone(&ctx.metrics.runtime),
         )
     });
-    let admission = quota_ctx
-        .as_ref()
-        .filter(|_| ctx.settings.quota.enforcement)
-        .map(|quota_ctx| start_webhook(&mut tasks, &ctx, quota_ctx, &end));
+    let admission = match &quota_ctx {
+        Some(quota_ctx) if ctx.settings.quota.enforcement => {
+            Some(start_webhook(&mut tasks, &ctx, quota_ctx, &end))
+        }
+        _ => None,
+    };
     serve(&mut tasks, &ctx, admission.as_ref(), &end)?;
     if ctx.settings.backup_enabled {
         start_backup(&mut tasks, &ctx, quota_ctx.clone(), &end);

@@ -48,10 +48,8 @@ pub fn selection_problem(cache: &Cache, policy: &SnapshotPolicy) -> Option<(Reas
 #[must_use]
 pub fn of_pvc(policy: &Arc<SnapshotPolicy>, pvc: &str) -> Vec<Target> {
     let index = policy.spec.source_index_of(pvc);
-    combine(
-        policy,
-        &Vec::from_iter(index.map(|index| (index, Some(pvc.to_owned())))),
-    )
+    let source = index.map(|index| (index, Some(pvc.to_owned())));
+    combine(policy, source.as_slice())
 }
 
 /// One target without a PVC for each repository, so that retention continues while nothing is selected.
@@ -61,7 +59,7 @@ pub(crate) fn placeholders(policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
         .sources
         .iter()
         .position(|source| source.pvc_selector.is_some());
-    combine(policy, &Vec::from_iter(index.map(|index| (index, None))))
+    combine(policy, index.map(|index| (index, None)).as_slice())
 }
 
 /// Whether the policy names the PVC, selects it, or has Snapshots of it.
@@ -109,7 +107,8 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
         .collect();
     let stores_repository = |pvc: &str| views.iter().any(|view| view.storage().pvc_name() == Some(pvc));
     let limit = MAX_TARGETS / spec.repositories.len().max(1);
-    // Named PVCs and repository volumes are skipped below, so they must not hide an excess.
+    // Ask for more PVCs than the limit, because the loop skips named PVCs and repository volumes and must still notice
+    // when too many remain.
     for (index, pvc) in cache.selected_pvcs(policy, limit + all.len() + views.len() + 1) {
         if is_named(policy, &pvc) || stores_repository(&pvc) {
             continue;
@@ -141,7 +140,10 @@ fn combine(policy: &Arc<SnapshotPolicy>, sources: &[Entry]) -> Vec<Target> {
                 policy: Arc::clone(policy),
                 source_index: *source_index,
                 repository_index,
-                pvc: pvc.clone().filter(|_| has_several).map(|name| LocalRef { name }),
+                pvc: match pvc {
+                    Some(name) if has_several => Some(LocalRef { name: name.clone() }),
+                    _ => None,
+                },
                 repository: spec.repositories.get(repository_index).cloned(),
             });
         }
@@ -280,10 +282,12 @@ impl Target {
 impl std::fmt::Display for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.policy.metadata.name.as_deref().unwrap_or_default())?;
-        match self.repository_key().filter(|_| !self.is_whole_policy()) {
-            Some(repository) => write!(f, " (PVC {}, {repository})", self.pvc_name()),
-            None => Ok(()),
+        if !self.is_whole_policy()
+            && let Some(repository) = self.repository_key()
+        {
+            write!(f, " (PVC {}, {repository})", self.pvc_name())?;
         }
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use holdfast_runtime::foreign::{self, Foreign, Presence};
 use holdfast_runtime::leader::{self, Leadership, Role};
 use holdfast_runtime::lease::Settings;
 use holdfast_runtime::lease_store::KubeLease;
-use holdfast_runtime::review::{KubeReviewer, Reviewer, Verdict};
+use holdfast_runtime::review::{Authentication, KubeReviewer, Reviewer};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
@@ -228,18 +228,18 @@ async fn token_review_requires_results_audience() {
             .await
             .expect("a token");
         let token = issued.status.expect("a status").token;
-        let verdict = reviewer.review(&token).await.expect("an answer");
+        let authentication = reviewer.review(&token).await.expect("an answer");
         let expected = format!("system:serviceaccount:{namespace}:holdfast-mover");
         assert_eq!(
-            verdict,
+            authentication,
             if accepted {
-                Verdict::User(expected)
+                Authentication::User(expected)
             } else {
-                Verdict::Refused
+                Authentication::Refused
             }
         );
     }
-    assert_eq!(reviewer.review("forged").await, Ok(Verdict::Refused));
+    assert_eq!(reviewer.review("forged").await, Ok(Authentication::Refused));
     delete_namespace(client, &namespace).await;
 }
 

@@ -154,7 +154,12 @@ fn metrics_reference_is_current() {
         let kind = types[name];
         let name = format!("{name}{}", if kind == "counter" { "_total" } else { "" });
         let labels = exported.get(&name).or(exported.get(&format!("{name}_count")));
-        let labels = Vec::from_iter(labels.into_iter().flatten().cloned()).join(", ");
+        let labels = labels
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(", ");
         page.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
     }
     // Tests run in their crate's directory.

@@ -71,17 +71,17 @@ pub struct Quota {
 impl Quota {
     /// The backup limits, sorted by key. Empty for a scoped quota.
     pub fn limits<'a>(&'a self, dimensions: Dimensions<'a>) -> impl Iterator<Item = Limit<'a>> {
-        self.hard
-            .iter()
-            .filter(|_| !self.scoped)
-            .filter_map(move |(key, value)| {
-                let dimension = dimensions.of(key)?;
-                Some(Limit {
-                    dimension,
-                    key,
-                    value,
-                })
+        self.hard.iter().filter_map(move |(key, value)| {
+            if self.scoped {
+                return None;
+            }
+            let dimension = dimensions.of(key)?;
+            Some(Limit {
+                dimension,
+                key,
+                value,
             })
+        })
     }
 }
 

@@ -184,9 +184,11 @@ impl Ledger {
         };
         if let Some(old) = self.records.take(change.name()) {
             self.index(&old, false);
-            for (uid, backup) in old.0.backups.iter().filter(|_| !old.0.is_snapshot()) {
-                if new.is_none_or(|new| !new.backups.contains_key(uid)) {
-                    self.recent_backups.remember(old.0.namespace(), backup);
+            if !old.0.is_snapshot() {
+                for (uid, backup) in old.0.backups.iter() {
+                    if new.is_none_or(|new| !new.backups.contains_key(uid)) {
+                        self.recent_backups.remember(old.0.namespace(), backup);
+                    }
                 }
             }
         }
@@ -472,7 +474,7 @@ impl Namespace {
             .applications
             .entry(Arc::clone(&record.application))
             .or_default();
-        if let Some(bytes) = record.expected_bytes().filter(|_| !is_partial) {
+        if !is_partial && let Some(bytes) = record.expected_bytes() {
             update_set(&mut self.sizes, (bytes, entry.clone()), add);
             update_set(
                 &mut application.sized,

@@ -76,6 +76,7 @@ impl References {
 
 impl FromIterator<(String, BackupEntry)> for References {
     fn from_iter<I: IntoIterator<Item = (String, BackupEntry)>>(entries: I) -> Self {
-        Self(BTreeMap::from_iter(entries).into_iter().collect())
+        let sorted: BTreeMap<_, _> = entries.into_iter().collect();
+        Self(sorted.into_iter().collect())
     }
 }

@@ -95,9 +95,9 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
             (Some(run), ResultLookup::Absent | ResultLookup::AbsentForNewJob) => {
                 end_without_backup(ledger, run, now)
             }
-            (None, ResultLookup::AbsentForNewJob) => {
-                Vec::from_iter(charge(ledger, &seen, Reason::NoBackupRecorded, now))
-            }
+            (None, ResultLookup::AbsentForNewJob) => charge(ledger, &seen, Reason::NoBackupRecorded, now)
+                .into_iter()
+                .collect(),
             // The Backup was deleted before tracking began.
             (None, ResultLookup::Absent) => Vec::new(),
         };
@@ -131,6 +131,7 @@ pub(super) fn settle(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> (V
         .runs_named(&backup.namespace, &backup.name)
         .filter(|run| created(run).is_none_or(|at| at <= backup.created_at))
         .collect();
+    // Creation times are in whole seconds. Within one second, a run whose BackupJob still exists is the newer one.
     runs.sort_by_key(|run| (created(run), run.reason != Reason::JobDeleted));
     let mut charges = Vec::new();
     let mut covered = Vec::new();

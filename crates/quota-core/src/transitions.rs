@@ -11,7 +11,6 @@ use super::ledger::{Change, Ledger};
 use super::record::{
     Application, BackupEntry, Reason, Record, RemoveReason, Size, SizeSource, State, Subject, Times,
 };
-use super::references::References;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
@@ -151,10 +150,12 @@ fn updated_record(
     };
     let mut renewed = Record {
         namespace_uid: fact.namespace_uid.clone().or(renewed.namespace_uid),
-        capabilities: renewed.capabilities.filter(|_| known).or(Some(fact.capabilities)),
+        capabilities: renewed.capabilities.or(Some(fact.capabilities)),
         ..renewed
     };
     if !known {
+        // A new Backup brings the driver's current capabilities. A known one keeps those that it was first seen with.
+        renewed.capabilities = Some(fact.capabilities);
         // Earlier listings saw the data of a previous run.
         renewed.listing = None;
         renewed.times.last_backup_at = Some(now);
@@ -199,7 +200,7 @@ fn new_record(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp)
     Record {
         size: with_reported(Size::UNKNOWN, None, fact),
         capabilities: Some(fact.capabilities),
-        backups: References::from_iter([(fact.uid.clone(), entry(None, fact))]),
+        backups: [(fact.uid.clone(), entry(None, fact))].into_iter().collect(),
         namespace_uid: fact.namespace_uid.clone(),
         storage: identity::storage(&fact.driver_metadata),
         times: Times {

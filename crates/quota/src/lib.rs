@@ -270,7 +270,8 @@ impl QuotaContext {
             let mut known = self.unaccounted.lock();
             std::mem::replace(&mut *known, all.clone())
         };
-        // A namespace in neither report can still change between zero and unknown.
+        // Also check every namespace with a quota. One that neither report names changes from unknown to zero when the
+        // first listing completes.
         let quotas = self.cache.namespaces_with_quotas();
         let named = before.namespaces().chain(all.namespaces()).map(str::to_owned);
         let candidates: BTreeSet<String> = named.chain(quotas).collect();

@@ -177,6 +177,7 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
         .writer
         .apply_status(&api, &write.quota, names::QUOTA_MANAGER, patch)
         .await?;
+    tracing::info!(quota = %write.quota, used = ?write.used, cause = ?write.reason, "published the backup usage");
     ctx.metrics.quota.written(write.reason);
     // Cache the response, so that the old value is not mistaken for drift before the watch catches up.
     ctx.observe(Change::Set(wire::quota(response)));

@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 
 /// Returns the cached Snapshots of a namespace, only those with the given names if any are given.
 /// Returns `None` until the cache has synced.
-pub type SnapshotSource =
+pub type SnapshotLookup =
     Box<dyn Fn(&str, Option<&BTreeSet<String>>) -> Option<Vec<SnapshotFact>> + Send + Sync>;
 
 /// Quota accounting as the backup controllers see it.
 pub trait SnapshotQuota: Send + Sync {
-    /// Starts charging the Snapshots of `source`. Call once, before the controllers start.
-    fn connect(&self, source: SnapshotSource);
+    /// Starts charging the Snapshots that `lookup` returns. Call once, before the controllers start.
+    fn connect(&self, lookup: SnapshotLookup);
 
     /// Reports the namespace and name of a Snapshot after each change in the cache, or `None` after a relist.
     /// Does not block.

@@ -7,7 +7,7 @@
 use super::cache::Kind;
 use super::ledger::{Item, persist};
 use super::{DIMENSIONS, QuotaContext};
-use crate::snapshot_quota::{SnapshotQuota, SnapshotSource};
+use crate::snapshot_quota::{SnapshotLookup, SnapshotQuota};
 use futures::future::BoxFuture;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, LedgerState};
@@ -29,7 +29,7 @@ const MAX_CHANGED: usize = 1_000;
 /// In-memory state, which is safe to lose.
 #[derive(Default)]
 pub(crate) struct Snapshots {
-    source: OnceLock<SnapshotSource>,
+    lookup: OnceLock<SnapshotLookup>,
     /// Taken before the cache and ledger locks.
     namespaces: Mutex<AllPending>,
 }
@@ -99,7 +99,7 @@ impl Pending {
 
 impl Snapshots {
     fn facts(&self, namespace: &str, only: Option<&BTreeSet<String>>) -> Option<Vec<SnapshotFact>> {
-        self.source.get()?(namespace, only)
+        self.lookup.get()?(namespace, only)
     }
 
     fn with<T>(&self, namespace: &str, change: impl FnOnce(&mut Pending) -> T) -> T {
@@ -121,7 +121,7 @@ impl Snapshots {
 /// The namespaces that may be charged for Snapshots. Empty if the backup controllers are disabled.
 pub(crate) fn namespaces(ctx: &QuotaContext) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
-    if ctx.snapshots.source.get().is_some() {
+    if ctx.snapshots.lookup.get().is_some() {
         let tenants = ctx.cache.tenants();
         all.extend(
             tenants
@@ -138,7 +138,7 @@ pub(crate) fn namespaces(ctx: &QuotaContext) -> BTreeSet<String> {
 
 /// Queues a comparison of the namespace's Snapshots with its Artifacts.
 pub(crate) fn queue(ctx: &QuotaContext, namespace: &str) {
-    if ctx.snapshots.source.get().is_some() && ctx.leadership.is_leader() {
+    if ctx.snapshots.lookup.get().is_some() && ctx.leadership.is_leader() {
         let item = Item::Snapshots(namespace.to_owned());
         ctx.backlog.track(&item, Some(namespace.to_owned()));
         ctx.items.add_after(item, DEBOUNCE);
@@ -215,8 +215,8 @@ async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), E
 }
 
 impl SnapshotQuota for QuotaContext {
-    fn connect(&self, source: SnapshotSource) {
-        self.snapshots.source.get_or_init(|| source);
+    fn connect(&self, lookup: SnapshotLookup) {
+        self.snapshots.lookup.get_or_init(|| lookup);
     }
 
     fn changed(&self, snapshot: Option<(&str, &str)>) {

@@ -29,6 +29,9 @@ pub enum Error {
     /// A Job or another object could not be built.
     #[error(transparent)]
     Build(Box<dyn std::error::Error + Send + Sync>),
+    /// The operator reached a state that its own logic rules out. The text describes the state.
+    #[error("internal error: {0}. Please report this bug")]
+    Internal(&'static str),
 }
 
 /// The API server's own message, if it sent one. The client's text repeats it in a dump of the whole response.
@@ -46,7 +49,7 @@ impl Error {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::NotLeader | Self::Conflict | Self::Api(_) => ErrorClass::Transient,
-            Self::Corrupt { .. } | Self::Build(_) => ErrorClass::Terminal,
+            Self::Corrupt { .. } | Self::Build(_) | Self::Internal(_) => ErrorClass::Terminal,
         }
     }
 
@@ -66,7 +69,9 @@ impl Error {
                 kube::Error::Api(status) if (400..500).contains(&status.code)
                     && !matches!(status.code, 401 | 404 | 408 | 409 | 429)
             ),
-            Self::NotLeader | Self::Conflict | Self::Corrupt { .. } | Self::Build(_) => false,
+            Self::NotLeader | Self::Conflict | Self::Corrupt { .. } | Self::Build(_) | Self::Internal(_) => {
+                false
+            }
         }
     }
 }

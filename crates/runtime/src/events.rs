@@ -123,7 +123,10 @@ async fn send(
     reason: Reason,
 ) -> Published {
     let error = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
-        Ok(Ok(())) => return Published::Yes,
+        Ok(Ok(())) => {
+            tracing::debug!(%reason, object = about.name, "published an event");
+            return Published::Yes;
+        }
         Ok(Err(error)) => error,
         Err(elapsed) => kube::Error::Service(elapsed.into()),
     };

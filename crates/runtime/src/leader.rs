@@ -146,7 +146,7 @@ impl Leadership {
     #[must_use]
     pub fn term(&self) -> Option<Term> {
         let term = *self.0.term.lock();
-        term.filter(|_| self.is_leader())
+        if self.is_leader() { term } else { None }
     }
 
     /// Lets the Lease expire at shutdown, which signals unfinished work to the next leader.

@@ -12,6 +12,7 @@ pub mod foreign;
 pub mod leader;
 pub mod lease;
 pub mod lease_store;
+pub mod log;
 pub mod metrics;
 pub mod progress;
 pub mod queue;

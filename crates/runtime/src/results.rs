@@ -8,7 +8,7 @@
 
 use super::leader::Leadership;
 use super::progress::ProgressTracker;
-use super::review::{Reviews, Verdict};
+use super::review::{Authentication, Reviews};
 use axum::body::{Body, to_bytes};
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -206,10 +206,10 @@ impl Results {
             .filter(|token| !token.is_empty())
             .ok_or_else(Rejection::no_token)?;
         match self.0.reviews.user(token).await {
-            Ok(Verdict::User(user)) => mover_namespace(&user, &self.0.other_accounts)
+            Ok(Authentication::User(user)) => mover_namespace(&user, &self.0.other_accounts)
                 .map(str::to_owned)
                 .ok_or_else(Rejection::no_mover),
-            Ok(Verdict::Refused) => Err(Rejection::bad_token()),
+            Ok(Authentication::Refused) => Err(Rejection::bad_token()),
             Err(error) => Err(Rejection(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("{error}; send the chunk again"),

@@ -6,8 +6,8 @@ use holdfast_protocol::chunks::digest;
 struct RejectAll;
 
 impl Reviewer for RejectAll {
-    fn review<'a>(&'a self, _token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>> {
-        Box::pin(async { Ok(Verdict::Refused) })
+    fn review<'a>(&'a self, _token: &'a str) -> BoxFuture<'a, Result<Authentication, Unavailable>> {
+        Box::pin(async { Ok(Authentication::Refused) })
     }
 }
 

@@ -22,7 +22,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a TokenReview.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Authentication {
     /// The token is valid and belongs to this user.
     User(String),
     /// The token is invalid or has another audience.
@@ -36,7 +36,7 @@ pub struct Unavailable(pub String);
 
 /// Authenticates tokens.
 pub trait Reviewer: Send + Sync + 'static {
-    fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>>;
+    fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Authentication, Unavailable>>;
 }
 
 /// A [`Reviewer`] with a cache and a concurrency limit.
@@ -57,26 +57,26 @@ impl Reviews {
     }
 
     /// Authenticates a token. Fails if the review fails or times out.
-    pub async fn user(&self, token: &str) -> Result<Verdict, Unavailable> {
+    pub async fn user(&self, token: &str) -> Result<Authentication, Unavailable> {
         let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
         if let Some(user) = self.cached(&hash, Instant::now()) {
-            return Ok(Verdict::User(user));
+            return Ok(Authentication::User(user));
         }
         let request = async {
             let slot = self.slots.acquire().await;
-            let verdict = self.reviewer.review(token).await;
+            let authentication = self.reviewer.review(token).await;
             drop(slot);
-            verdict
+            authentication
         };
         let since = Instant::now();
-        let verdict = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
-            Ok(verdict) => verdict?,
+        let authentication = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+            Ok(authentication) => authentication?,
             Err(_) => return Err(Unavailable("the TokenReview timed out".into())),
         };
-        if let Verdict::User(user) = &verdict {
+        if let Authentication::User(user) = &authentication {
             self.insert(hash, user, since);
         }
-        Ok(verdict)
+        Ok(authentication)
     }
 
     fn cached(&self, hash: &[u8; 32], now: Instant) -> Option<String> {
@@ -113,7 +113,7 @@ impl KubeReviewer {
 }
 
 impl Reviewer for KubeReviewer {
-    fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>> {
+    fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Authentication, Unavailable>> {
         Box::pin(async move {
             let review = TokenReview {
                 metadata: ObjectMeta::default(),
@@ -124,7 +124,7 @@ impl Reviewer for KubeReviewer {
                 status: None,
             };
             match self.api.create(&PostParams::default(), &review).await {
-                Ok(response) => Ok(verdict(response.status.unwrap_or_default())),
+                Ok(response) => Ok(authentication(response.status.unwrap_or_default())),
                 Err(error) => {
                     tracing::warn!(%error, "a token could not be reviewed");
                     Err(Unavailable("the TokenReview request failed".into()))
@@ -135,15 +135,17 @@ impl Reviewer for KubeReviewer {
 }
 
 /// An authenticator without audience support returns none, which is rejected.
-fn verdict(status: TokenReviewStatus) -> Verdict {
+fn authentication(status: TokenReviewStatus) -> Authentication {
     let ours = status
         .audiences
         .unwrap_or_default()
         .iter()
         .any(|audience| audience == TOKEN_AUDIENCE);
     match status.user.and_then(|user| user.username) {
-        Some(user) if status.authenticated == Some(true) && ours && !user.is_empty() => Verdict::User(user),
-        Some(_) | None => Verdict::Refused,
+        Some(user) if status.authenticated == Some(true) && ours && !user.is_empty() => {
+            Authentication::User(user)
+        }
+        Some(_) | None => Authentication::Refused,
     }
 }
 
@@ -168,29 +170,35 @@ mod tests {
     #[test]
     fn only_an_authenticated_token_for_our_audience_counts() {
         assert_eq!(
-            verdict(status(true, &[TOKEN_AUDIENCE])),
-            Verdict::User("user".into())
+            authentication(status(true, &[TOKEN_AUDIENCE])),
+            Authentication::User("user".into())
         );
-        assert_eq!(verdict(status(false, &[TOKEN_AUDIENCE])), Verdict::Refused);
         assert_eq!(
-            verdict(status(true, &["https://kubernetes.default.svc"])),
-            Verdict::Refused
+            authentication(status(false, &[TOKEN_AUDIENCE])),
+            Authentication::Refused
         );
-        assert_eq!(verdict(status(true, &[])), Verdict::Refused);
-        assert_eq!(verdict(TokenReviewStatus::default()), Verdict::Refused);
+        assert_eq!(
+            authentication(status(true, &["https://kubernetes.default.svc"])),
+            Authentication::Refused
+        );
+        assert_eq!(authentication(status(true, &[])), Authentication::Refused);
+        assert_eq!(
+            authentication(TokenReviewStatus::default()),
+            Authentication::Refused
+        );
     }
 
     #[derive(Default)]
     struct Counting(AtomicUsize);
 
     impl Reviewer for Counting {
-        fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>> {
+        fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Authentication, Unavailable>> {
             self.0.fetch_add(1, Ordering::SeqCst);
             Box::pin(async move {
                 Ok(if token == "good" {
-                    Verdict::User("user".into())
+                    Authentication::User("user".into())
                 } else {
-                    Verdict::Refused
+                    Authentication::Refused
                 })
             })
         }
@@ -201,11 +209,14 @@ mod tests {
         let counting = Arc::new(Counting::default());
         let reviews = Reviews::new(counting.clone());
         for _ in 0..5 {
-            assert_eq!(reviews.user("good").await, Ok(Verdict::User("user".into())));
+            assert_eq!(
+                reviews.user("good").await,
+                Ok(Authentication::User("user".into()))
+            );
         }
         assert_eq!(counting.0.load(Ordering::SeqCst), 1);
         for _ in 0..5 {
-            assert_eq!(reviews.user("bad").await, Ok(Verdict::Refused));
+            assert_eq!(reviews.user("bad").await, Ok(Authentication::Refused));
         }
         assert_eq!(counting.0.load(Ordering::SeqCst), 6);
         let hash: [u8; 32] = Sha256::digest(b"good").into();

@@ -46,7 +46,8 @@ impl Process {
         let held = Some("me".to_owned());
         assert_eq!(steps.try_recv(), Ok(("drain", false, held.clone())));
         assert_eq!(steps.try_recv(), Ok(("worker", true, held.clone())));
-        assert_eq!(self.lease.holder(), held.filter(|_| self.drain_times_out));
+        let holder = if self.drain_times_out { held } else { None };
+        assert_eq!(self.lease.holder(), holder);
         assert!(!leadership.is_leader());
         result
     }

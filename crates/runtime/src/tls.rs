@@ -210,7 +210,7 @@ pub fn renew(
     loop {
         let step = plan(material.as_ref(), names, now);
         if let CertificateStep::Keep(until) = step {
-            return Ok((material.filter(|_| changed), until));
+            return Ok((if changed { material } else { None }, until));
         }
         material = Some(apply_step(step, material, names, now)?);
         changed = true;
@@ -223,15 +223,18 @@ fn apply_step(
     names: &[String],
     now: Timestamp,
 ) -> Result<Material, TlsError> {
-    let Some(mut m) = material.filter(|_| step != CertificateStep::CreateAll) else {
-        let current = authority(now)?;
-        let leaf = leaf(&current, names, now)?;
-        return Ok(Material {
-            current,
-            next: None,
-            previous: None,
-            leaf,
-        });
+    let mut m = match material {
+        Some(material) if step != CertificateStep::CreateAll => material,
+        _ => {
+            let current = authority(now)?;
+            let leaf = leaf(&current, names, now)?;
+            return Ok(Material {
+                current,
+                next: None,
+                previous: None,
+                leaf,
+            });
+        }
     };
     match step {
         CertificateStep::CreateAll | CertificateStep::Keep(_) => {}

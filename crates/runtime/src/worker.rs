@@ -50,6 +50,7 @@ pub async fn work<K, F, Fut>(
             .instrument(span.clone())
             .await;
         let (next, failure) = span.in_scope(|| classify(result));
+        span.in_scope(|| tracing::debug!(?next, took = ?begin.elapsed(), "reconciled"));
         metrics.reconciled(kind, begin.elapsed(), failure);
         queue.done(key, next);
         // Most reconciles of a resync never wait, and would otherwise starve the renewal of the leader Lease.
@@ -85,8 +86,11 @@ fn classify(result: Result<Result<Next, Error>, Panicked>) -> (Next, Option<Erro
     match result {
         Ok(Ok(next)) => (next, None),
         // Expected with concurrent writes and leader changes.
-        Ok(Err(Error::Conflict | Error::NotLeader)) => (Next::After(Duration::from_millis(200)), None),
-        Ok(Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_)))) => {
+        Ok(Err(error @ (Error::Conflict | Error::NotLeader))) => {
+            tracing::debug!(%error, "reconcile interrupted; retrying");
+            (Next::After(Duration::from_millis(200)), None)
+        }
+        Ok(Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_) | Error::Internal(_)))) => {
             tracing::warn!(%error, "reconcile failed; retrying");
             (Next::Failed, Some(error.class()))
         }

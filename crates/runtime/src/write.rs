@@ -2,10 +2,12 @@
 //!
 //! Controllers send every create, patch and delete through [`Writer`], so they cannot forget the leadership check.
 //! A write without a resourceVersion is also cancelled when the leader Lease expires, because nothing else would stop
-//! it from arriving after another replica has taken over.
+//! it from arriving after another replica has taken over. Every successful write is [logged](super::log).
 
 use super::leader::{Leadership, NotLeader};
+use super::log;
 use super::read::{self, HttpRequest};
+use holdfast_api::conditions::HasConditions;
 use holdfast_api::decode::Decoded;
 use holdfast_api::names;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions, PropagationPolicy};
@@ -80,8 +82,10 @@ impl Writer {
 
     pub async fn create<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
         let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
-        self.send_fenced(api, |url| url.create(&post_params(), body))
-            .await
+        let create = self.send(api, |url| url.create(&post_params(), body));
+        let created = self.leadership.fence(create).await??;
+        log::Object::new(api, &created.name_any()).lifecycle("created");
+        Ok(created)
     }
 
     /// Returns the object as the API server would create it, after defaulting and admission. Stores nothing.
@@ -98,7 +102,7 @@ impl Writer {
     pub async fn replace<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
         let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
         let name = object.name_any();
-        self.send(api, |url| url.replace(&name, &post_params(), body))
+        self.send_update(api, &name, |url| url.replace(&name, &post_params(), body))
             .await
     }
 
@@ -112,11 +116,12 @@ impl Writer {
     ) -> Result<K> {
         patch["metadata"]["resourceVersion"] = json!(version);
         let params = PatchParams::apply(names::FIELD_MANAGER);
-        self.send(api, |url| url.patch(name, &params, &Patch::Merge(patch)))
+        self.send_update(api, name, |url| url.patch(name, &params, &Patch::Merge(patch)))
             .await
     }
 
-    /// Merge-patches a status, provided that the object's resourceVersion is still `version`.
+    /// Merge-patches a status, provided that the object's resourceVersion is still `version`. `status` has the fields
+    /// that change.
     pub async fn patch_status<K: Object>(
         &self,
         api: &Api<K>,
@@ -127,8 +132,13 @@ impl Writer {
         let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
         let params = PatchParams::apply(names::STATUS_MANAGER);
         let patch = Patch::Merge(patch);
-        self.send(api, |url| url.patch_subresource("status", name, &params, &patch))
-            .await
+        let updated = self
+            .send_update(api, name, |url| {
+                url.patch_subresource("status", name, &params, &patch)
+            })
+            .await?;
+        log::Object::new(api, name).phase(&status);
+        Ok(updated)
     }
 
     /// Patches an object regardless of its resourceVersion.
@@ -139,7 +149,8 @@ impl Writer {
         patch: &Patch<Value>,
     ) -> Result<K> {
         let params = PatchParams::apply(names::FIELD_MANAGER);
-        self.send_fenced(api, |url| url.patch(name, &params, patch)).await
+        let update = self.send_update(api, name, |url| url.patch(name, &params, patch));
+        self.leadership.fence(update).await?
     }
 
     /// Updates a status with server-side apply, taking ownership of the fields as `manager`.
@@ -152,8 +163,10 @@ impl Writer {
     ) -> Result<K> {
         let params = PatchParams::apply(manager).force();
         let patch = Patch::Apply(object);
-        self.send_fenced(api, |url| url.patch_subresource("status", name, &params, &patch))
-            .await
+        let update = self.send_update(api, name, |url| {
+            url.patch_subresource("status", name, &params, &patch)
+        });
+        self.leadership.fence(update).await?
     }
 
     /// Deletes the object with this UID and, if given, resourceVersion. Succeeds if the object does not exist.
@@ -175,6 +188,9 @@ impl Writer {
             ..DeleteParams::default()
         };
         let response = read::send::<K, IgnoredAny>(api, |url| url.delete(name, &params)).await;
+        if response.is_ok() {
+            log::Object::new(api, name).lifecycle("deleted");
+        }
         ignore_gone(response.map_err(WriteError::from))
     }
 
@@ -185,9 +201,11 @@ impl Writer {
     }
 
     /// [`Writer::patch_status`] with the namespace, name and resourceVersion of `object`.
-    pub async fn update_status<K: Namespaced>(&self, object: &K, status: Value) -> Result<K> {
+    pub async fn update_status<K: Namespaced + HasConditions>(&self, object: &K, status: Value) -> Result<K> {
         let (api, name, version) = self.locate(object);
-        self.patch_status(&api, &name, &version, status).await
+        let updated = self.patch_status(&api, &name, &version, status).await?;
+        log::Object::new(&api, &name).conditions(object.conditions(), updated.conditions());
+        Ok(updated)
     }
 
     /// Deletes `object` with background propagation, provided that it was not modified since it was read.
@@ -229,12 +247,15 @@ impl Writer {
         Ok(object.into_object().map_err(kube::Error::SerdeError)?)
     }
 
-    async fn send_fenced<K: Object>(
+    async fn send_update<K: Object>(
         &self,
         api: &Api<K>,
+        name: &str,
         build: impl FnOnce(&Request) -> HttpRequest,
     ) -> Result<K> {
-        self.leadership.fence(self.send(api, build)).await?
+        let updated = self.send(api, build).await?;
+        log::Object::new(api, name).updated();
+        Ok(updated)
     }
 
     fn locate<K: Namespaced>(&self, object: &K) -> (Api<K>, String, String) {

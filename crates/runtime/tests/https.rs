@@ -5,12 +5,12 @@ mod client;
 use client::{Client, answer};
 use futures::future::BoxFuture;
 use holdfast_protocol::chunks::{CHUNK_LIMIT, InvalidScan, ListedSnapshot, digest, path, split};
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use holdfast_runtime::certs::{self, Certs};
 use holdfast_runtime::foreign::Foreign;
 use holdfast_runtime::leader::Leadership;
 use holdfast_runtime::results::Results;
-use holdfast_runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
+use holdfast_runtime::review::{Authentication, Reviewer, Reviews, Unavailable};
 use holdfast_runtime::server;
 use holdfast_runtime::tls::{Material, renew};
 use std::net::SocketAddr;
@@ -23,17 +23,21 @@ use tokio_util::sync::CancellationToken;
 struct Tokens(AtomicUsize);
 
 impl Reviewer for Tokens {
-    fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>> {
+    fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Authentication, Unavailable>> {
         self.0.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
             match token {
-                "mover" => Ok(Verdict::User(
+                "mover" => Ok(Authentication::User(
                     "system:serviceaccount:tenant:holdfast-mover".into(),
                 )),
-                "neighbour" => Ok(Verdict::User("system:serviceaccount:other:holdfast-mover".into())),
-                "app" => Ok(Verdict::User("system:serviceaccount:tenant:default".into())),
+                "neighbour" => Ok(Authentication::User(
+                    "system:serviceaccount:other:holdfast-mover".into(),
+                )),
+                "app" => Ok(Authentication::User(
+                    "system:serviceaccount:tenant:default".into(),
+                )),
                 "outage" => Err(Unavailable("no answer".into())),
-                _ => Ok(Verdict::Refused),
+                _ => Ok(Authentication::Refused),
             }
         })
     }
@@ -99,7 +103,7 @@ fn listing(n: usize) -> Vec<ListedSnapshot> {
     (0..n)
         .map(|i| ListedSnapshot {
             snapshot_id: format!("{i:064x}"),
-            source: Source {
+            source: SnapshotSource {
                 username: "p".into(),
                 hostname: "tenant".into(),
                 path: "/pvc/data".into(),

@@ -380,7 +380,7 @@ mod tests {
             .map(|crd| crd.spec.names)
             .filter(|names| !names.categories.iter().flatten().any(|name| name == "holdfast"));
         assert_eq!(
-            Vec::from_iter(others.map(|names| names.kind)),
+            others.map(|names| names.kind).collect::<Vec<_>>(),
             ["ClusterRepository", "DeletedSnapshot", "Artifact", "BackupStore"]
         );
     }

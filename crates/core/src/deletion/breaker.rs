@@ -10,7 +10,7 @@
 use super::facts::{HeldCondition, RepositoryFacts, SnapshotFacts};
 use super::guard::is_own_prune;
 use super::settings::Settings;
-use super::verdict::{DeleteReason, HeldReason, Verdict};
+use super::verdict::{DeleteReason, DeletionVerdict, HeldReason};
 use jiff::Timestamp;
 
 /// Breaker state of one deletion queue.
@@ -49,20 +49,20 @@ pub fn strictest(thresholds: impl IntoIterator<Item = Option<u32>>, default: u32
 
 /// Applies rule 9. `covered` means that an acknowledgement approves the deletion.
 #[must_use]
-pub fn evaluate(breaker: Breaker, covered: bool, latched: bool) -> Verdict {
+pub fn evaluate(breaker: Breaker, covered: bool, latched: bool) -> DeletionVerdict {
     if covered {
-        return Verdict::Delete(DeleteReason::Acknowledged);
+        return DeletionVerdict::Delete(DeleteReason::Acknowledged);
     }
     if latched && breaker.latch_threshold != 0 {
-        return Verdict::Held(HeldReason::MassDeletionBreaker);
+        return DeletionVerdict::Held(HeldReason::MassDeletionBreaker);
     }
     if breaker.threshold == 0 {
-        return Verdict::Delete(DeleteReason::BreakerDisabled);
+        return DeletionVerdict::Delete(DeleteReason::BreakerDisabled);
     }
     if is_tripped(breaker) {
-        return Verdict::Held(HeldReason::MassDeletionBreaker);
+        return DeletionVerdict::Held(HeldReason::MassDeletionBreaker);
     }
-    Verdict::Delete(DeleteReason::BelowThreshold)
+    DeletionVerdict::Delete(DeleteReason::BelowThreshold)
 }
 
 /// Whether the pending count has reached the threshold.

@@ -9,7 +9,7 @@ use super::facts::{
     Cascade, JobNamespace, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, Resolution,
     Sharing, SnapshotFacts,
 };
-use super::verdict::{NoDataReason, OrphanReason, RetainReason, Rule, Verdict, Wait};
+use super::verdict::{DeletionVerdict, NoDataReason, OrphanReason, RetainReason, Rule, Wait};
 use jiff::SignedDuration;
 
 /// Maximum difference between `pruned-at` and `deletionTimestamp`, in either direction
@@ -33,7 +33,7 @@ pub struct Context {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guarded {
     /// A rule decided.
-    Decided(Verdict, Rule),
+    Decided(DeletionVerdict, Rule),
     /// Pruned by the operator; bypasses the breaker.
     Prune,
     /// External and destructive: rule 9 decides.
@@ -69,27 +69,28 @@ pub fn evaluate(member: &SnapshotFacts, context: &Context) -> Guarded {
 }
 
 /// Rule 1: the skip annotation overrides everything else.
-fn skip(member: &SnapshotFacts) -> Option<(Verdict, Rule)> {
+fn skip(member: &SnapshotFacts) -> Option<(DeletionVerdict, Rule)> {
     member
         .skip
-        .then_some((Verdict::Orphan(OrphanReason::Skip), Rule::Skip))
+        .then_some((DeletionVerdict::Orphan(OrphanReason::Skip), Rule::Skip))
 }
 
 /// Rule 2: uninstalling Holdfast must not delete backups.
-fn crd_terminating(context: &Context) -> Option<(Verdict, Rule)> {
-    context
-        .crd_terminating
-        .then_some((Verdict::Orphan(OrphanReason::ApiGoingAway), Rule::ApiGoingAway))
+fn crd_terminating(context: &Context) -> Option<(DeletionVerdict, Rule)> {
+    context.crd_terminating.then_some((
+        DeletionVerdict::Orphan(OrphanReason::ApiGoingAway),
+        Rule::ApiGoingAway,
+    ))
 }
 
 /// Rule 3: without a recorded id there is nothing to delete, unless a mover could still record one.
-fn nothing_recorded(member: &SnapshotFacts) -> Option<(Verdict, Rule)> {
+fn nothing_recorded(member: &SnapshotFacts) -> Option<(DeletionVerdict, Rule)> {
     if member.snapshot.is_some() {
         return None;
     }
     let verdict = match own_mover(member) {
-        None => Verdict::NoData(NoDataReason::NothingRecorded),
-        Some(wait) => Verdict::Wait(wait),
+        None => DeletionVerdict::NoData(NoDataReason::NothingRecorded),
+        Some(wait) => DeletionVerdict::Wait(wait),
     };
     Some((verdict, Rule::NothingRecorded))
 }
@@ -105,11 +106,11 @@ pub(crate) fn own_mover(member: &SnapshotFacts) -> Option<Wait> {
 }
 
 /// Rule 4: the Snapshot's namespace or the delete Job's namespace is terminating.
-fn namespace(member: &SnapshotFacts, context: &Context) -> Option<(Verdict, Rule)> {
+fn namespace(member: &SnapshotFacts, context: &Context) -> Option<(DeletionVerdict, Rule)> {
     match (member.namespace_state, context.on_namespace_delete) {
         (NamespaceState::Terminating, OnNamespaceDelete::Orphan | OnNamespaceDelete::Unknown) => {
             return Some((
-                Verdict::Orphan(OrphanReason::NamespaceTerminating),
+                DeletionVerdict::Orphan(OrphanReason::NamespaceTerminating),
                 Rule::Namespace,
             ));
         }
@@ -122,10 +123,12 @@ fn namespace(member: &SnapshotFacts, context: &Context) -> Option<(Verdict, Rule
         Resolution::Resolved(_) => match member.job_namespace {
             JobNamespace::Active => None,
             JobNamespace::Terminating | JobNamespace::NotSet => Some((
-                Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
+                DeletionVerdict::Orphan(OrphanReason::JobNamespaceUnavailable),
                 Rule::Namespace,
             )),
-            JobNamespace::Unknown => Some((Verdict::Wait(Wait::JobNamespaceUnknown), Rule::Namespace)),
+            JobNamespace::Unknown => {
+                Some((DeletionVerdict::Wait(Wait::JobNamespaceUnknown), Rule::Namespace))
+            }
         },
     }
 }
@@ -137,7 +140,7 @@ fn opted_in_teardown(member: &SnapshotFacts, context: &Context) -> bool {
 }
 
 enum AnnotationEffect {
-    Decided(Verdict, Rule),
+    Decided(DeletionVerdict, Rule),
     Prune,
     External,
 }
@@ -149,9 +152,9 @@ fn operator_requested(member: &SnapshotFacts, context: &Context) -> AnnotationEf
     }
     let by_policy = match member.policy {
         Policy::Delete => None,
-        Policy::Retain => Some(Verdict::Retain(RetainReason::Policy)),
-        Policy::Orphan => Some(Verdict::Orphan(OrphanReason::Policy)),
-        Policy::Unknown => Some(Verdict::Wait(Wait::UnknownDeletionPolicy)),
+        Policy::Retain => Some(DeletionVerdict::Retain(RetainReason::Policy)),
+        Policy::Orphan => Some(DeletionVerdict::Orphan(OrphanReason::Policy)),
+        Policy::Unknown => Some(DeletionVerdict::Wait(Wait::UnknownDeletionPolicy)),
     };
     match member.pruned_by {
         PrunedBy::None | PrunedBy::Unknown => AnnotationEffect::External,
@@ -162,23 +165,23 @@ fn operator_requested(member: &SnapshotFacts, context: &Context) -> AnnotationEf
         },
         // A cancelled prune keeps the data, whether or not it was held.
         PrunedBy::Unjustified => AnnotationEffect::Decided(
-            by_policy.unwrap_or(Verdict::Retain(RetainReason::PruneCancelled)),
+            by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::PruneCancelled)),
             Rule::PruneAnnotation,
         ),
         PrunedBy::PolicyCascade if opted_in_teardown(member, context) => AnnotationEffect::External,
         PrunedBy::PolicyCascade => AnnotationEffect::Decided(
-            by_policy.unwrap_or(Verdict::Retain(RetainReason::PolicyDelete)),
+            by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::PolicyDelete)),
             Rule::PruneAnnotation,
         ),
         PrunedBy::ReplacedRun => AnnotationEffect::Decided(
-            by_policy.unwrap_or(Verdict::Retain(RetainReason::ReplacedRun)),
+            by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::ReplacedRun)),
             Rule::PruneAnnotation,
         ),
     }
 }
 
 /// Rule 6: deleting a schedule keeps the data unless `onScheduleDelete` is Delete.
-fn schedule_guard(member: &SnapshotFacts, context: &Context) -> Option<(Verdict, Rule)> {
+fn schedule_guard(member: &SnapshotFacts, context: &Context) -> Option<(DeletionVerdict, Rule)> {
     if member.policy != Policy::Delete || opted_in_teardown(member, context) {
         return None;
     }
@@ -188,35 +191,35 @@ fn schedule_guard(member: &SnapshotFacts, context: &Context) -> Option<(Verdict,
             return None;
         }
         (Owner::Gone | Owner::Replaced | Owner::Terminating, Cascade::Retain) => {
-            Verdict::Retain(RetainReason::ScheduleDelete)
+            DeletionVerdict::Retain(RetainReason::ScheduleDelete)
         }
         (Owner::Gone | Owner::Replaced | Owner::Terminating, Cascade::Unknown) => {
-            Verdict::Wait(Wait::UnknownOnScheduleDelete)
+            DeletionVerdict::Wait(Wait::UnknownOnScheduleDelete)
         }
-        (Owner::Unknown, Cascade::Retain | Cascade::Unknown) => Verdict::Wait(Wait::OwnerUnknown),
+        (Owner::Unknown, Cascade::Retain | Cascade::Unknown) => DeletionVerdict::Wait(Wait::OwnerUnknown),
     };
     Some((verdict, Rule::ScheduleGuard))
 }
 
 /// Rule 7: the policy keeps the data.
-fn policy(member: &SnapshotFacts) -> Option<(Verdict, Rule)> {
+fn policy(member: &SnapshotFacts) -> Option<(DeletionVerdict, Rule)> {
     let verdict = match member.policy {
         Policy::Delete => return None,
-        Policy::Retain => Verdict::Retain(RetainReason::Policy),
-        Policy::Orphan => Verdict::Orphan(OrphanReason::Policy),
-        Policy::Unknown => Verdict::Wait(Wait::UnknownDeletionPolicy),
+        Policy::Retain => DeletionVerdict::Retain(RetainReason::Policy),
+        Policy::Orphan => DeletionVerdict::Orphan(OrphanReason::Policy),
+        Policy::Unknown => DeletionVerdict::Wait(Wait::UnknownDeletionPolicy),
     };
     Some((verdict, Rule::Policy))
 }
 
 /// Rule 8: another Snapshot still refers to the data, or the repository is unknown.
-fn shared_or_unknown(member: &SnapshotFacts, context: &Context) -> Option<(Verdict, Rule)> {
+fn shared_or_unknown(member: &SnapshotFacts, context: &Context) -> Option<(DeletionVerdict, Rule)> {
     let verdict = match &member.sharing {
-        Sharing::WithLive(_) => Verdict::Retain(RetainReason::SharedSnapshot),
-        Sharing::Unknown => Verdict::Wait(Wait::SharingUnknown),
+        Sharing::WithLive(_) => DeletionVerdict::Retain(RetainReason::SharedSnapshot),
+        Sharing::Unknown => DeletionVerdict::Wait(Wait::SharingUnknown),
         Sharing::Alone => match &member.repository {
-            Resolution::Gone => Verdict::Orphan(OrphanReason::RepositoryUnknown),
-            Resolution::Unreadable => Verdict::Wait(Wait::RepositoryUnreadable),
+            Resolution::Gone => DeletionVerdict::Orphan(OrphanReason::RepositoryUnknown),
+            Resolution::Unreadable => DeletionVerdict::Wait(Wait::RepositoryUnreadable),
             Resolution::Resolved(key)
                 if !context.in_queue
                     || member
@@ -224,7 +227,7 @@ fn shared_or_unknown(member: &SnapshotFacts, context: &Context) -> Option<(Verdi
                         .as_ref()
                         .is_some_and(|recorded| recorded != key) =>
             {
-                Verdict::Wait(Wait::RepositoryMismatch)
+                DeletionVerdict::Wait(Wait::RepositoryMismatch)
             }
             Resolution::Resolved(_) => return None,
         },
@@ -236,7 +239,8 @@ fn shared_or_unknown(member: &SnapshotFacts, context: &Context) -> Option<(Verdi
 /// counts toward the threshold (`docs/design/deletion.md#count`).
 #[must_use]
 pub fn could_be_destructive(member: &SnapshotFacts, context: &Context) -> bool {
-    let certain = member.skip
+    // In these cases the data stays, whatever the unknown inputs turn out to be.
+    let keeps_data = member.skip
         || context.crd_terminating
         || (member.snapshot.is_none() && member.mover == OwnMover::None)
         || matches!(member.policy, Policy::Retain | Policy::Orphan)
@@ -247,18 +251,20 @@ pub fn could_be_destructive(member: &SnapshotFacts, context: &Context) -> bool {
                 member.job_namespace,
                 JobNamespace::Terminating | JobNamespace::NotSet
             ));
-    if certain {
+    if keeps_data {
         return false;
     }
-    let torn_down = context.on_namespace_delete == OnNamespaceDelete::Delete
+    // Whether the data would be deleted if the namespace is terminating, and if it is live. Both answers count while
+    // the namespace cannot be read.
+    let if_terminating = context.on_namespace_delete == OnNamespaceDelete::Delete
         && !exempt_by_annotation(member, context, true);
     let kept_by_schedule = matches!(member.owner, Owner::Gone | Owner::Replaced | Owner::Terminating)
         && member.cascade == Cascade::Retain;
-    let stays = !kept_by_schedule && !exempt_by_annotation(member, context, false);
+    let if_live = !kept_by_schedule && !exempt_by_annotation(member, context, false);
     match member.namespace_state {
-        NamespaceState::Live => stays,
-        NamespaceState::Terminating => torn_down,
-        NamespaceState::Unreadable => stays || torn_down,
+        NamespaceState::Live => if_live,
+        NamespaceState::Terminating => if_terminating,
+        NamespaceState::Unreadable => if_live || if_terminating,
     }
 }
 

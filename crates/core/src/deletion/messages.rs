@@ -6,7 +6,7 @@
 use super::ack::{parse, render};
 use super::facts::{Owner, RepositoryKey, Sharing, SnapshotFacts};
 use super::plan::{Decision, RepositoryPlan};
-use super::verdict::{NoDataReason, OrphanReason, RetainReason, Verdict, Wait, Withdraw};
+use super::verdict::{DeletionVerdict, NoDataReason, OrphanReason, RetainReason, Wait, Withdraw};
 use jiff::Timestamp;
 
 /// Annotation keys used in messages. The caller supplies them from the API crate.
@@ -155,22 +155,24 @@ pub fn describe(
         return waiting(wait);
     }
     match decision.verdict {
-        Verdict::InFlight if member.skip => format!(
+        DeletionVerdict::InFlight if member.skip => format!(
             "The annotation {} was set too late: a delete Job that includes this Snapshot may already \
              have started, so the data may be deleted.",
             keys.skip_snapshot_cleanup
         ),
-        Verdict::InFlight => "A delete Job includes this Snapshot; waiting for the Job's result.".to_owned(),
-        Verdict::NoData(reason) => no_data(reason).to_owned(),
-        Verdict::Orphan(reason) => orphaned(keys, reason),
-        Verdict::Retain(reason) => retained(member, reason),
-        Verdict::Wait(wait) => waiting(wait),
-        Verdict::Held(_) => wave.and_then(|wave| held(keys, wave, member)).unwrap_or_else(|| {
+        DeletionVerdict::InFlight => {
+            "A delete Job includes this Snapshot; waiting for the Job's result.".to_owned()
+        }
+        DeletionVerdict::NoData(reason) => no_data(reason).to_owned(),
+        DeletionVerdict::Orphan(reason) => orphaned(keys, reason),
+        DeletionVerdict::Retain(reason) => retained(member, reason),
+        DeletionVerdict::Wait(wait) => waiting(wait),
+        DeletionVerdict::Held(_) => wave.and_then(|wave| held(keys, wave, member)).unwrap_or_else(|| {
             "Held by mass-deletion protection; see the repository's MassDeletionHeld condition for \
              how to approve the deletion."
                 .to_owned()
         }),
-        Verdict::Delete(reason) => {
+        DeletionVerdict::Delete(reason) => {
             format!(
                 "The snapshot is being deleted from the repository ({}).",
                 reason.reason()
@@ -182,7 +184,7 @@ pub fn describe(
 /// Event message for an expired bin entry that is removed without deleting its data.
 #[must_use]
 pub fn describe_entry(keys: AnnotationKeys<'_>, decision: &Decision) -> String {
-    if let Verdict::Orphan(reason) = decision.verdict {
+    if let DeletionVerdict::Orphan(reason) = decision.verdict {
         orphaned(keys, reason)
     } else {
         "The snapshot left the recycle bin with its data, which a scan will discover.".to_owned()

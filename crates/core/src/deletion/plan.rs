@@ -12,7 +12,7 @@
 
 use super::breaker::is_at;
 use super::facts::{QueueLatch, RecordedAcknowledgement, RepositoryKey};
-use super::verdict::{DeleteReason, Rule, Verdict, Wait, Withdraw};
+use super::verdict::{DeleteReason, DeletionVerdict, Rule, Wait, Withdraw};
 use crate::purge::names::job_name;
 use crate::reasons::Reason;
 use jiff::Timestamp;
@@ -115,7 +115,7 @@ pub struct Decision {
     /// `status.resolved.repository` is set. Otherwise the Snapshot never shares a batch.
     pub has_recorded_repository: bool,
     /// Whether the data is deleted, kept or held.
-    pub verdict: Verdict,
+    pub verdict: DeletionVerdict,
     /// The rule of `docs/design/deletion.md#deletion-rules` that matched.
     pub rule: Rule,
     /// Why the verdict is deferred. `None` means act now; for Delete, the Snapshot is in the submitted batch.
@@ -135,11 +135,12 @@ impl Decision {
     #[must_use]
     pub fn waits_for(&self) -> Option<Wait> {
         match self.verdict {
-            Verdict::Wait(wait) => Some(wait),
-            Verdict::Held(_) | Verdict::InFlight => None,
-            Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) | Verdict::Delete(_) => {
-                self.deferred_by
-            }
+            DeletionVerdict::Wait(wait) => Some(wait),
+            DeletionVerdict::Held(_) | DeletionVerdict::InFlight => None,
+            DeletionVerdict::NoData(_)
+            | DeletionVerdict::Orphan(_)
+            | DeletionVerdict::Retain(_)
+            | DeletionVerdict::Delete(_) => self.deferred_by,
         }
     }
 

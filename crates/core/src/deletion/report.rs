@@ -10,7 +10,7 @@ use super::plan::{
     AcknowledgementChange, Decision, DeletionPlan, HeldChange, Hold, LatchChange, QueueLatchChange,
     RepositoryPlan,
 };
-use super::verdict::{Rule, Verdict, Wait};
+use super::verdict::{DeletionVerdict, Rule, Wait};
 use super::wave::{Evaluation, QueueFacts};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub(super) fn undecided(
         uid: member.uid.clone(),
         repository: None,
         has_recorded_repository: member.recorded_repository.is_some(),
-        verdict: Verdict::Wait(wait),
+        verdict: DeletionVerdict::Wait(wait),
         rule: Rule::DeletionQueue,
         deferred_by: Some(wait),
         held_change: HeldChange::Keep,
@@ -93,7 +93,11 @@ impl QueueFacts<'_> {
             .map(|((facts, acknowledgement), hold)| RepositoryPlan {
                 key: facts.key.clone(),
                 acknowledgement: acknowledgement.change,
-                invalid_acknowledgement: facts.acknowledgement.clone().filter(|_| acknowledgement.invalid),
+                invalid_acknowledgement: if acknowledgement.invalid {
+                    facts.acknowledgement.clone()
+                } else {
+                    None
+                },
                 latest_held_deletion_at: match &hold {
                     Some(hold)
                         if facts
@@ -154,15 +158,17 @@ impl Evaluation<'_> {
             HeldCondition::NotHeld | HeldCondition::Unreadable => false,
         };
         let held_change = match self.verdict {
-            Verdict::Held(_) if !marked => HeldChange::Set,
-            Verdict::Delete(reason) if self.deferred_by.is_none() && marked => HeldChange::Clear(reason),
-            Verdict::Held(_)
-            | Verdict::Delete(_)
-            | Verdict::InFlight
-            | Verdict::NoData(_)
-            | Verdict::Orphan(_)
-            | Verdict::Retain(_)
-            | Verdict::Wait(_) => HeldChange::Keep,
+            DeletionVerdict::Held(_) if !marked => HeldChange::Set,
+            DeletionVerdict::Delete(reason) if self.deferred_by.is_none() && marked => {
+                HeldChange::Clear(reason)
+            }
+            DeletionVerdict::Held(_)
+            | DeletionVerdict::Delete(_)
+            | DeletionVerdict::InFlight
+            | DeletionVerdict::NoData(_)
+            | DeletionVerdict::Orphan(_)
+            | DeletionVerdict::Retain(_)
+            | DeletionVerdict::Wait(_) => HeldChange::Keep,
         };
         Decision {
             uid: self.member.uid.clone(),

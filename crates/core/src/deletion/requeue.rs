@@ -3,7 +3,7 @@
 //! Timed waits requeue when they expire and failed reads after a short interval. All other waits end with an
 //! event.
 
-use super::verdict::{Verdict, Wait};
+use super::verdict::{DeletionVerdict, Wait};
 use jiff::Timestamp;
 
 /// Tracks the earliest requeue time.
@@ -32,7 +32,7 @@ impl Requeue {
         }
     }
 
-    pub(crate) fn waits(&mut self, verdict: Verdict, deferred_by: Option<Wait>) {
+    pub(crate) fn waits(&mut self, verdict: DeletionVerdict, deferred_by: Option<Wait>) {
         match verdict.wait().or(deferred_by) {
             Some(Wait::QuietWindow(until) | Wait::BackingOff(until) | Wait::RepositoryBackingOff(until)) => {
                 self.at(until);

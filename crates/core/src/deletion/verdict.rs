@@ -6,7 +6,7 @@ use jiff::Timestamp;
 /// The outcome for a terminating Snapshot or an expired bin entry. Where a Snapshot loses its finalizer, an entry
 /// is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum DeletionVerdict {
     /// The Snapshot is in a delete Job that may have started; wait for the result.
     InFlight,
     /// There is no data to delete: remove the finalizer.
@@ -23,7 +23,7 @@ pub enum Verdict {
     Delete(DeleteReason),
 }
 
-impl Verdict {
+impl DeletionVerdict {
     /// The reason in conditions, events and metrics.
     #[must_use]
     pub fn reason(self) -> Reason {

@@ -15,7 +15,7 @@ use super::plan::{Decision, DeletionPlan, HeldChange};
 use super::report::undecided;
 use super::requeue::Requeue;
 use super::settings::Settings;
-use super::verdict::{DeleteReason, HeldReason, RetainReason, Rule, Verdict, Wait};
+use super::verdict::{DeleteReason, DeletionVerdict, HeldReason, RetainReason, Rule, Wait};
 use crate::purge::batch::{self, Candidate, after};
 use crate::purge::{self, ExpiredEntry};
 use jiff::Timestamp;
@@ -143,7 +143,7 @@ pub(super) struct Evaluation<'a> {
     pub(super) could_be_destructive: bool,
     pub(super) covered: bool,
     pub(super) guarded: Guarded,
-    pub(super) verdict: Verdict,
+    pub(super) verdict: DeletionVerdict,
     pub(super) rule: Rule,
     pub(super) deferred_by: Option<Wait>,
 }
@@ -203,7 +203,7 @@ impl<'a> QueueFacts<'a> {
         let context = self.context(member, repository);
         let in_flight = self.in_flight.contains(member.uid.as_str());
         let guarded = if in_flight {
-            Guarded::Decided(Verdict::InFlight, Rule::InFlight)
+            Guarded::Decided(DeletionVerdict::InFlight, Rule::InFlight)
         } else {
             guard::evaluate(member, &context)
         };
@@ -211,10 +211,13 @@ impl<'a> QueueFacts<'a> {
         let (verdict, rule) = match guarded {
             Guarded::Decided(verdict, rule) => (verdict, rule),
             Guarded::Prune => (
-                Verdict::Delete(DeleteReason::OperatorPrune),
+                DeletionVerdict::Delete(DeleteReason::OperatorPrune),
                 Rule::PruneAnnotation,
             ),
-            Guarded::External => (Verdict::Held(HeldReason::MassDeletionBreaker), Rule::Breaker),
+            Guarded::External => (
+                DeletionVerdict::Held(HeldReason::MassDeletionBreaker),
+                Rule::Breaker,
+            ),
         };
         Evaluation {
             member,
@@ -234,6 +237,8 @@ impl<'a> QueueFacts<'a> {
         }
     }
 
+    /// Reads each repository object's acknowledgement, which can cover at most that object's newest pending deletion or
+    /// the present time.
     fn acknowledgements(&self, evaluations: &[Evaluation<'_>], now: Timestamp) -> Vec<Acknowledgement> {
         let mut newest: Vec<Option<Timestamp>> = vec![None; self.repositories.len()];
         for member in evaluations.iter().filter(|member| member.could_be_destructive) {
@@ -263,11 +268,11 @@ impl<'a> QueueFacts<'a> {
                 (Some(_), Resolution::Gone | Resolution::Unreadable) => false,
                 (None, _) => true,
             };
-            member.covered = member
-                .repository
-                .filter(|_| recorded_here)
-                .and_then(|index| acknowledgements[index].in_force)
-                .is_some_and(|effective| member.member.deleted_at <= effective);
+            member.covered = recorded_here
+                && member
+                    .repository
+                    .and_then(|index| acknowledgements[index].in_force)
+                    .is_some_and(|effective| member.member.deleted_at <= effective);
             count += usize::from(member.could_be_destructive && !member.covered);
         }
         // Count unresolved Snapshots under the queue's least protective setting.
@@ -299,7 +304,7 @@ impl<'a> QueueFacts<'a> {
 
     /// `None` unless the rules allow deleting the Snapshot's data now.
     fn candidate(&self, evaluation: &Evaluation<'a>) -> Option<Candidate<'a>> {
-        let (Verdict::Delete(reason), None) = (evaluation.verdict, evaluation.deferred_by) else {
+        let (DeletionVerdict::Delete(reason), None) = (evaluation.verdict, evaluation.deferred_by) else {
             return None;
         };
         let snapshot = evaluation.member;
@@ -323,7 +328,7 @@ impl<'a> QueueFacts<'a> {
         blocked_ids: &HashSet<&str>,
     ) -> Decision {
         let (verdict, rule) = if self.in_flight.contains(entry.uid.as_str()) {
-            (Verdict::InFlight, Rule::InFlight)
+            (DeletionVerdict::InFlight, Rule::InFlight)
         } else {
             (entry.verdict(queue), Rule::Expiry)
         };
@@ -355,16 +360,17 @@ impl<'a> QueueFacts<'a> {
             };
             let verdict = evaluation.verdict;
             // An approver has seen only the deletions that were held.
-            let approved = evaluation.latched && verdict == Verdict::Delete(DeleteReason::Acknowledged);
+            let approved =
+                evaluation.latched && verdict == DeletionVerdict::Delete(DeleteReason::Acknowledged);
             if queue.undelete.contains(&member.uid) && (verdict.deletes() || verdict.is_held()) {
-                evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
+                evaluation.verdict = DeletionVerdict::Retain(RetainReason::MovedToBin);
                 let unconnected = (!own.connected).then_some(Wait::RepositoryNotConnected);
                 evaluation.deferred_by = guard::uncertainty(member).or(unconnected);
             } else if enabled && verdict.deletes() && !approved {
                 let stopped = batch::stopped(&queue.repositories, own, self.settings);
                 evaluation.deferred_by = evaluation.deferred_by.or(stopped);
                 let candidate = self.candidate(evaluation);
-                evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
+                evaluation.verdict = DeletionVerdict::Retain(RetainReason::MovedToBin);
                 if let Some(candidate) = candidate {
                     waiting.push(evaluation);
                     candidates.push(candidate);
@@ -402,9 +408,12 @@ fn block_shared_ids<'a>(
     let blocked_ids: HashSet<&str> = evaluations
         .iter()
         .filter(|member| match member.verdict {
-            Verdict::Held(_) | Verdict::Wait(_) => true,
-            Verdict::Delete(_) => member.deferred_by.is_some(),
-            Verdict::InFlight | Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) => false,
+            DeletionVerdict::Held(_) | DeletionVerdict::Wait(_) => true,
+            DeletionVerdict::Delete(_) => member.deferred_by.is_some(),
+            DeletionVerdict::InFlight
+            | DeletionVerdict::NoData(_)
+            | DeletionVerdict::Orphan(_)
+            | DeletionVerdict::Retain(_) => false,
         })
         .filter_map(|member| id(member.member))
         .chain(without_repository.iter().filter_map(id))

@@ -91,6 +91,8 @@ pub(crate) fn quiet_window(
         .iter()
         .filter(|candidate| candidate.waits() && !candidate.isolated)
     {
+        // The flag in the key means "external only". A prune may join the window of any older deletion, but an external
+        // deletion only that of another external one, so that a cascade has time to reach the threshold.
         let classes: &[bool] = if candidate.is_external() {
             &[true, false]
         } else {

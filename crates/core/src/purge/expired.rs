@@ -4,8 +4,8 @@
 
 use super::batch::Candidate;
 use crate::deletion::{
-    DeleteReason, DeletionQueue, JobNamespace, OrphanReason, RepositoryFacts, RepositoryKey, RetainReason,
-    Verdict, Wait,
+    DeleteReason, DeletionQueue, DeletionVerdict, JobNamespace, OrphanReason, RepositoryFacts, RepositoryKey,
+    RetainReason, Wait,
 };
 use jiff::Timestamp;
 
@@ -35,24 +35,24 @@ pub struct ExpiredEntry {
 
 impl ExpiredEntry {
     /// The verdict, unless a delete Job with this entry may have started.
-    pub(crate) fn verdict(&self, queue: &DeletionQueue) -> Verdict {
+    pub(crate) fn verdict(&self, queue: &DeletionQueue) -> DeletionVerdict {
         if queue.crd_terminating {
-            Verdict::Orphan(OrphanReason::ApiGoingAway)
+            DeletionVerdict::Orphan(OrphanReason::ApiGoingAway)
         } else if self.refused {
-            Verdict::Retain(RetainReason::PruneCancelled)
+            DeletionVerdict::Retain(RetainReason::PruneCancelled)
         } else if self.shared {
-            Verdict::Retain(RetainReason::SharedSnapshot)
+            DeletionVerdict::Retain(RetainReason::SharedSnapshot)
         } else if self.repository.is_none() {
-            Verdict::Orphan(OrphanReason::RepositoryUnknown)
+            DeletionVerdict::Orphan(OrphanReason::RepositoryUnknown)
         } else if self.repository_in(queue).is_none() {
-            Verdict::Wait(Wait::RepositoryMismatch)
+            DeletionVerdict::Wait(Wait::RepositoryMismatch)
         } else {
             match self.job_namespace {
-                JobNamespace::Active => Verdict::Delete(DeleteReason::Expired),
+                JobNamespace::Active => DeletionVerdict::Delete(DeleteReason::Expired),
                 JobNamespace::Terminating | JobNamespace::NotSet => {
-                    Verdict::Orphan(OrphanReason::JobNamespaceUnavailable)
+                    DeletionVerdict::Orphan(OrphanReason::JobNamespaceUnavailable)
                 }
-                JobNamespace::Unknown => Verdict::Wait(Wait::JobNamespaceUnknown),
+                JobNamespace::Unknown => DeletionVerdict::Wait(Wait::JobNamespaceUnknown),
             }
         }
     }

@@ -42,6 +42,7 @@ pub(crate) fn plan<'a>(
     });
 
     plan.submit = batch::cut(&candidates, settings, queue.max_batch_size);
+    // Give every ready candidate a reason to wait, and then remove it from those in the batch.
     plan.defer(&mut candidates, |candidate| Some(batch::left_behind(candidate)));
     for uid in plan.submit.iter().flat_map(|batch| &batch.members) {
         plan.waits.remove(uid.as_str());

@@ -58,26 +58,37 @@ impl Users {
         }
     }
 
-    /// The target is not visible before the Job starts. Only an application with one user cannot have left directories
-    /// of other users there, or rely on a volume that only root can write to.
+    /// Whether a restore could fail without root. The operator cannot look into the target volume, which may have
+    /// directories that other users own or a root directory that only root can write to. Both are ruled out only if the
+    /// whole application runs as one non-root user, who also owns every file to restore.
     fn may_need_root(&self) -> bool {
-        let is_one_user = self.access == Some(FileAccess::OneUser);
-        let user = self.application.filter(|user| is_one_user && *user > 0);
-        user.is_none_or(|user| self.owners.iter().any(|owner| *owner != user))
+        match (self.access, self.application) {
+            (Some(FileAccess::OneUser), Some(user)) if user > 0 => {
+                self.owners.iter().any(|owner| *owner != user)
+            }
+            _ => true,
+        }
     }
 
+    /// The non-root user who can own all restored files without locking the application out of any, if there is one.
     fn without_root(&self) -> Option<i64> {
         let application = self.application.filter(|user| *user > 0);
         let backup = Some(self.backup).filter(|user| *user > 0);
         let Some(&first) = self.owners.first() else {
-            return application.or(backup.filter(|_| self.access != Some(FileAccess::ByOwner)));
+            // The owners are unknown. The backups' user is a safe guess only if access does not depend on the owner.
+            if self.access == Some(FileAccess::ByOwner) {
+                return application;
+            }
+            return application.or(backup);
         };
         if first > 0 && self.owners.iter().all(|owner| *owner == first) {
             return Some(first);
         }
+        // The files belong to root or to several users, so the restore changes the owner of some.
         match self.access? {
             FileAccess::OneUser => application,
             FileAccess::Root => {
+                // Root can use files of any owner, so only the non-root users have to agree.
                 let owners = self.owners.iter().copied().filter(|owner| *owner > 0);
                 let mut users = owners.chain(application);
                 match users.next() {

@@ -75,8 +75,9 @@ impl SizeHistory {
         let Some((newest, earlier)) = existing.split_last() else {
             return;
         };
-        let oldest = self.recent.first().filter(|_| self.recent.len() == LOOKBACK);
-        let is_recent = |old: &Backup| oldest.is_none_or(|oldest| oldest.ended_at <= old.ended_at);
+        // Until the window is full, it reaches back to the first backup.
+        let is_recent =
+            |old: &Backup| self.recent.len() != LOOKBACK || self.recent[0].ended_at <= old.ended_at;
         let larger = earlier[earlier.len().saturating_sub(LOOKBACK)..]
             .iter()
             .filter(|old| is_recent(old) && shrank(old.bytes, newest.bytes));
@@ -94,6 +95,8 @@ impl SizeHistory {
         self.exempt.iter().any(|exemption| exemption.backup.id == id)
     }
 
+    /// Records a new backup. It can start or reset the recovery of each exemption, and exempts the largest recent
+    /// backup that is more than ten times its size.
     fn add(&mut self, new: &Backup, existing: &[Backup]) {
         for exemption in &mut self.exempt {
             let recovered = new.bytes.saturating_mul(2) >= exemption.backup.bytes;
@@ -108,6 +111,7 @@ impl SizeHistory {
         if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned()
             && !self.is_exempt(&backup.id)
         {
+            // Keep only the largest earlier exemption, so that a source whose size alternates cannot disable retention.
             let earlier = self.exempt.drain(..).filter(|e| exists(&e.backup));
             let largest = earlier.max_by_key(|e| e.backup.bytes);
             self.exempt.extend(largest);

@@ -234,8 +234,8 @@ fn renamed_policies_and_other_tools_prevent_an_empty_volume() {
             ..candidate("i", path, 1, None)
         });
         assert_eq!(
-            Vec::from_iter(other_names(&all, &query, &scope)),
-            Vec::from_iter(expected),
+            other_names(&all, &query, &scope).into_iter().collect::<Vec<_>>(),
+            expected.into_iter().collect::<Vec<_>>(),
             "{all:?}"
         );
     }

@@ -94,7 +94,11 @@ impl Bin {
         }
         let replaced = state.cached_snapshot == Snapshot::Undeleted;
         let ignored = |entry: Entry| entry.undelete && self.0 == Some(Bug::UndeleteIgnoresJob);
-        let job = state.job.filter(|_| !state.cached_entry.is_some_and(ignored));
+        let job = if state.cached_entry.is_some_and(ignored) {
+            None
+        } else {
+            state.job
+        };
         match (state.cached_entry, job) {
             (_, Some(Job::Done)) => vec![DeleteEntry, DeleteJob],
             (Some(entry), Some(Job::Waiting)) if entry.undelete || replaced => vec![DeleteJob],

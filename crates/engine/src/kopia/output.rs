@@ -3,7 +3,9 @@
 //! A listed snapshot that cannot be parsed counts as present. Incomplete snapshots (checkpoints, interrupted
 //! runs) are ignored; see [`super::incomplete`].
 
-use crate::{EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, Source, TAG_CLUSTER, TAG_SNAPSHOT};
+use crate::{
+    EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SnapshotSource, TAG_CLUSTER, TAG_SNAPSHOT,
+};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -172,7 +174,7 @@ impl Manifest {
         });
         SnapshotInfo {
             id: self.id,
-            source: Source {
+            source: SnapshotSource {
                 username: self.source.user_name,
                 hostname: self.source.host,
                 path: self.source.path,

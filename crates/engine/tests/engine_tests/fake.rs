@@ -3,7 +3,8 @@
 use crate::conformance::InDirectory;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{
-    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo, Source,
+    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo,
+    SnapshotSource,
 };
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -143,7 +144,7 @@ impl FakeKopia {
     pub fn request(&self) -> BackupRequest {
         BackupRequest {
             read_from: self.source(),
-            source: Source {
+            source: SnapshotSource {
                 username: "wiki".to_owned(),
                 hostname: "apps".to_owned(),
                 path: "/data".to_owned(),

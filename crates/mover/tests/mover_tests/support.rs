@@ -3,7 +3,8 @@
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSnapshot};
 use holdfast_protocol::work::{
-    BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, Source,
+    BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint,
+    SnapshotSource,
 };
 use std::collections::BTreeMap;
 use std::fs;
@@ -291,8 +292,8 @@ pub fn ids_in(repository: &Path) -> Vec<String> {
     ids
 }
 
-pub fn source() -> Source {
-    Source {
+pub fn source() -> SnapshotSource {
+    SnapshotSource {
         username: "policy".to_owned(),
         hostname: "namespace".to_owned(),
         path: "/pvc/data".to_owned(),

@@ -9,7 +9,9 @@ use crate::context::{Context, Error};
 use crate::identity;
 use crate::jobs::credentials::projection::Projection;
 use crate::jobs::pod::privileged;
-use crate::jobs::{self, Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name};
+use crate::jobs::{
+    self, BackupVolume, Blocked, Mover, MoverJob, Owner, Progress, StartError, backup, job_name,
+};
 use crate::repository_state::backups;
 use crate::repository_state::prune::missing_deletion_policy;
 use crate::repository_state::snapshot_status::{update, update_conditions};
@@ -82,7 +84,7 @@ pub async fn apply(
         }
         BackupStep::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
         BackupStep::Done { .. }
-            if Source::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) =>
+            if BackupVolume::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) =>
         {
             backup::cleanup(ctx, view).await?;
             backup::expire_job(ctx, view).await?;
@@ -181,7 +183,7 @@ async fn delete_job(ctx: &Context, job: &MoverJob) -> Result<Next, Error> {
 
 /// An earlier reconcile may have prepared resources for a Job that it never created.
 async fn cleanup_abandoned_start(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
-    if view.phase() == Some(SnapshotPhase::Running) || Source::is_staged(view) {
+    if view.phase() == Some(SnapshotPhase::Running) || BackupVolume::is_staged(view) {
         backup::cleanup(ctx, view).await?;
     }
     Ok(())
@@ -218,7 +220,8 @@ async fn report_blocked(
         backup::fail(ctx, view, reason, message, now).await?;
         return Ok(Next::Settled);
     }
-    // Backups that cannot start pass a slot around. If each turn changed their status, the events would never end.
+    // A backup that cannot start releases its slot to the next one, and then waits for a slot again. Reporting that
+    // wait would change its status, which requeues it, so two such backups would reconcile each other forever.
     if reason == Reason::ConcurrencyLimitReached && jobs::driver::limits::recently_released(ctx, &view.key())
     {
         return Ok(Next::After(Duration::from_secs(10)));
@@ -414,16 +417,19 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         );
         state = Some((Reason::RepositoryBusy, message));
     } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
-        if Source::has_moved(ctx, view, &job.job).await? {
+        if BackupVolume::has_moved(ctx, view, &job.job).await? {
             tracing::info!(job = %key, "the source volume moved to another node; re-creating the Job");
             backup::cleanup(ctx, view).await?;
             return delete_job(ctx, job).await;
         }
         let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
         let overrides = policy.as_ref().and_then(|policy| policy.spec.mover.as_ref());
-        // Without its policy, the Job could not be created again.
-        let repository = view.recorded_repository().filter(|_| policy.is_some());
-        let repository = repository.and_then(|key| ctx.cache.repository(&key));
+        // `monitor` replaces an outdated Job only if it is given the repository. Withhold that if the policy is gone,
+        // because no new Job could be built.
+        let repository = match (&policy, view.recorded_repository()) {
+            (Some(_), Some(key)) => ctx.cache.repository(&key),
+            _ => None,
+        };
         let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
             Progress::Replaced => return Ok(Next::After(Duration::from_secs(2))),
             Progress::Blocked(blocked) => blocked.reason,
@@ -435,7 +441,7 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
     update(ctx, view, |status| {
         progress::record(ctx, view, job, status);
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-        if Source::is_staged(view) {
+        if BackupVolume::is_staged(view) {
             backup::set_staged(&mut list);
         }
         match projection {

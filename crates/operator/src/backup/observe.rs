@@ -6,7 +6,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity::{self, IdentityError};
 use crate::jobs::pod::privileged;
-use crate::jobs::{self, Blocked, MoverJob, Source, StartError, Workloads, backup, blocked};
+use crate::jobs::{self, BackupVolume, Blocked, MoverJob, StartError, Workloads, backup, blocked};
 use crate::repository_state::access;
 use crate::targets;
 use crate::targets::{child_name, scheduled_name};
@@ -47,7 +47,7 @@ pub struct BackupInputs {
     /// The policy, reduced to this backup's source and repository.
     pub policy: Arc<SnapshotPolicy>,
     pub repository: Arc<RepositoryView>,
-    pub source: Source,
+    pub source: BackupVolume,
     pub identity: SourceIdentity,
     pub project_credentials: bool,
     /// The policy's pod settings, including inherited ones.
@@ -165,7 +165,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
     let project_credentials =
         !repository.central && policy.spec.credential_projection.iter().any(|c| c.enabled);
     jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await?;
-    let source = Source::from_policy(&policy.spec);
+    let source = BackupVolume::from_policy(&policy.spec);
     source.check(ctx, &view.key()).await?;
     if repository.central {
         Box::pin(jobs::central::source::check(ctx, &namespace, source.pvc())).await?;

@@ -104,8 +104,10 @@ fn replaced_snapshots(
     view: &SnapshotView,
     inputs: &BackupInputs,
 ) -> (BTreeSet<Location>, Option<Location>) {
-    let policy = view.policy().and_then(|key| Some((ctx.cache.policy(&key)?, key)));
-    let Some((policy, key)) = policy.filter(|_| !ctx.settings.deletions_paused) else {
+    if ctx.settings.deletions_paused {
+        return Default::default();
+    }
+    let Some((policy, key)) = view.policy().and_then(|key| Some((ctx.cache.policy(&key)?, key))) else {
         return Default::default();
     };
     let now = ctx.clock.now();

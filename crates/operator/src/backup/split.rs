@@ -28,16 +28,16 @@ pub fn applies_to(view: &SnapshotView) -> bool {
 
 /// Returns whether the Snapshot was split. Blocks if the API server rejects a new Snapshot.
 pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, StartError> {
-    let policy = view
-        .policy()
-        .filter(|_| applies_to(view))
-        .and_then(|key| ctx.cache.policy(&key));
+    if !applies_to(view) {
+        return Ok(false);
+    }
+    let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
     let policy =
         policy.filter(|p| p.metadata.deletion_timestamp.is_none() && validate::policy(&p.spec).is_empty());
     let all = policy
         .map(|policy| targets::requested(&ctx.cache, &policy, view))
         .unwrap_or_default();
-    let Some((first, others)) = all.split_first().filter(|_| all.len() > 1) else {
+    let Some((first, others)) = all.split_first().filter(|(_, others)| !others.is_empty()) else {
         return Ok(false);
     };
     let api = ctx.api::<Snapshot>(&view.key().namespace);

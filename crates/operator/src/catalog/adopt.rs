@@ -23,7 +23,7 @@ use holdfast_core::catalog::adopt::{
 use holdfast_core::deletion::Policy;
 use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 pub struct AdoptingPolicy {
     pub policy: Arc<SnapshotPolicy>,
     /// The user, host and path that the policy backs up.
-    pub source: Source,
+    pub source: SnapshotSource,
     /// The policy's existing Snapshots.
     pub snapshots: Vec<Arc<SnapshotView>>,
 }
@@ -142,11 +142,11 @@ pub fn decide<'a>(
     protection_of: impl Fn(&str) -> Protection,
     ambiguities: &Ambiguities,
 ) -> (Vec<Adoptee<'a>>, Vec<PolicyReport>) {
-    let mut by_source: HashMap<&Source, Vec<&ListedSnapshot>> = HashMap::new();
+    let mut by_source: HashMap<&SnapshotSource, Vec<&ListedSnapshot>> = HashMap::new();
     for listed in unowned {
         by_source.entry(&listed.source).or_default().push(listed);
     }
-    let mut policies: HashMap<&Source, Vec<ObjectKey>> = HashMap::new();
+    let mut policies: HashMap<&SnapshotSource, Vec<ObjectKey>> = HashMap::new();
     for adopter in inputs.adopters {
         policies.entry(&adopter.source).or_default().push(adopter.key());
     }
@@ -328,7 +328,8 @@ fn pruned_immediately(
         ));
     }
     let pruned: BTreeSet<String> = retain(&all, keep.as_ref()).prune.into_iter().collect();
-    // The acknowledgement asks for these prunes. A prune that keeps the data would only be adopted again.
+    // Adopt a snapshot that retention would prune at once only if an approver declared its cluster replaced, and the
+    // prune deletes the data. A prune that keeps the data would lead to another adoption.
     let may_prune = |entry: &Adoptee<'_>| {
         entry.deletion_policy == DeletionPolicy::Delete
             && tagged(inputs, entry.listed) == Tagged::ReplacedCluster
@@ -349,7 +350,7 @@ fn tagged(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Tagged {
     }
 }
 
-fn identity(source: &Source) -> Identity<'_> {
+fn identity(source: &SnapshotSource) -> Identity<'_> {
     Identity {
         username: &source.username,
         hostname: &source.hostname,

@@ -18,7 +18,8 @@ pub async fn delete_if_orphaned(ctx: &Context, view: &SnapshotView) -> Result<()
     {
         return Ok(());
     }
-    // The scans of other objects for the same storage skipped the snapshot, because it had this Snapshot.
+    // Other repository objects for the same storage did not discover the snapshot while this Snapshot recorded it. Ask
+    // them to scan again, so that the data keeps an object.
     for other in ctx
         .cache
         .repositories_of(&QueueKey::Physical(unique_id.to_owned()))

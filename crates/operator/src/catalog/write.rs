@@ -12,6 +12,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::adoption;
 use crate::repository_state::journal::stricter;
+use holdfast_api::conditions::HasConditions;
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::{Snapshot, names};
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -50,7 +51,7 @@ pub async fn create(
 pub async fn complete(
     ctx: &Context,
     view: &RepositoryView,
-    object: &impl Namespaced,
+    object: &(impl Namespaced + HasConditions),
     listed: &ListedSnapshot,
 ) -> Result<Change, Error> {
     let generation = object.meta().generation;

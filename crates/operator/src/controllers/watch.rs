@@ -153,7 +153,9 @@ fn update_cache(ctx: &Context, change: Change) -> BTreeSet<Dirty> {
         ));
     }
     let dirty = ctx.cache.apply(change, ctx.clock.now());
-    if let Some(quota) = ctx.quota.get().filter(|_| relisted || key.is_some()) {
+    if (relisted || key.is_some())
+        && let Some(quota) = ctx.quota.get()
+    {
         quota.changed(
             key.as_ref()
                 .map(|key| (key.namespace.as_str(), key.name.as_str())),

@@ -163,7 +163,7 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
         }
         match purge::gc::collect_garbage(&ctx, ctx.clock.now()).await {
             Ok(()) | Err(Error::Conflict | Error::NotLeader) => {}
-            Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_))) => {
+            Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_) | Error::Internal(_))) => {
                 tracing::warn!(%error, "cannot clean up leftover objects; retrying in an hour");
             }
         }
@@ -173,10 +173,12 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
 /// Reconciles a Snapshot's hooks, its backup and then its pin. A terminating Snapshot starts no Job.
 pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let _slot = limits::ReleaseOnDrop(ctx, key);
-    let view = ctx.cache.snapshot(key).filter(|_| ctx.cache.is_synced());
-    let Some(view) = view else {
-        ctx.hooks.forget(key);
-        return Ok(Next::Settled);
+    let view = match ctx.cache.snapshot(key) {
+        Some(view) if ctx.cache.is_synced() => view,
+        _ => {
+            ctx.hooks.forget(key);
+            return Ok(Next::Settled);
+        }
     };
     if let Some(next) = Box::pin(backup::hooks::reconcile(ctx, &view)).await? {
         return Ok(next);

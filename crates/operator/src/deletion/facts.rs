@@ -260,7 +260,8 @@ pub fn recorded(mut protection: DeletionProtectionStatus, plan: &RepositoryPlan)
         LatchChange::Raise(through) => protection.latest_held_deletion_at = Some(through),
         LatchChange::Keep | LatchChange::Clear => {}
     }
-    // A plan without a threshold did not evaluate the annotation.
+    // The threshold is unset if planning stopped early, for example on an unsynced cache. Such a plan has not read the
+    // annotation, so it must not clear an earlier rejection.
     if plan.threshold.is_some() {
         protection.invalid_acknowledgement = plan.invalid_acknowledgement.clone();
     }

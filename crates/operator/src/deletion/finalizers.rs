@@ -9,7 +9,7 @@ use crate::metrics::DeletionOutcome;
 use crate::recycle_bin;
 use crate::repository_state::binned;
 use holdfast_api::names;
-use holdfast_core::deletion::{Decision, DeletionPlan, RetainReason, Verdict};
+use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, RetainReason};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::{run_all, wait_until};
@@ -76,22 +76,25 @@ impl Reconciler<'_> {
             dropped_event = (published == Published::NamespaceTerminating).then_some(reason);
         }
         let written = remove(ctx, member).await?;
-        if let (Written::Yes, Some(outcome)) = (written, metric(decision.verdict)) {
-            ctx.metrics.deletion(member.tenant(), outcome);
+        if written == Written::Yes {
+            tracing::info!(object = %member.key(), reason = %decision.verdict.reason(), "removed the object without deleting data");
+            if let Some(outcome) = metric(decision.verdict) {
+                ctx.metrics.deletion(member.tenant(), outcome);
+            }
         }
         Ok((written, decision, dropped_event))
     }
 }
 
-fn event(member: &Member, verdict: Verdict, message: String) -> Option<(EventType, Reason, String)> {
+fn event(member: &Member, verdict: DeletionVerdict, message: String) -> Option<(EventType, Reason, String)> {
     let error = member.deletion().and_then(|d| d.last_error.as_deref());
     let error = error.unwrap_or_default();
     Some(match verdict {
-        Verdict::Orphan(_) if member.is_never_seen() => {
+        DeletionVerdict::Orphan(_) if member.is_never_seen() => {
             (Warning, Reason::SnapshotOrphaned, format!("{error} {message}"))
         }
-        Verdict::Orphan(_) => (Normal, Reason::SnapshotOrphaned, message),
-        Verdict::Retain(reason) => match reason {
+        DeletionVerdict::Orphan(_) => (Normal, Reason::SnapshotOrphaned, message),
+        DeletionVerdict::Retain(reason) => match reason {
             RetainReason::ScheduleDelete => (Warning, Reason::SnapshotRetainedOnScheduleDelete, message),
             RetainReason::PolicyDelete => (Warning, Reason::SnapshotRetainedOnPolicyDelete, message),
             RetainReason::PruneCancelled => (Warning, Reason::PruneCancelled, format!("{message} {error}")),
@@ -100,21 +103,27 @@ fn event(member: &Member, verdict: Verdict, message: String) -> Option<(EventTyp
             | RetainReason::SharedSnapshot
             | RetainReason::MovedToBin => return None,
         },
-        Verdict::NoData(_) | Verdict::InFlight | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {
+        DeletionVerdict::NoData(_)
+        | DeletionVerdict::InFlight
+        | DeletionVerdict::Wait(_)
+        | DeletionVerdict::Held(_)
+        | DeletionVerdict::Delete(_) => {
             return None;
         }
     })
 }
 
-fn metric(verdict: Verdict) -> Option<DeletionOutcome> {
+fn metric(verdict: DeletionVerdict) -> Option<DeletionOutcome> {
     match verdict {
-        Verdict::Orphan(_) => Some(DeletionOutcome::Orphaned),
-        Verdict::Retain(RetainReason::ScheduleDelete) => Some(DeletionOutcome::CascadeRetained),
-        Verdict::Retain(RetainReason::PolicyDelete) => Some(DeletionOutcome::PolicyCascadeRetained),
-        Verdict::Retain(_) => Some(DeletionOutcome::Retained),
-        Verdict::NoData(_) | Verdict::InFlight | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {
-            None
-        }
+        DeletionVerdict::Orphan(_) => Some(DeletionOutcome::Orphaned),
+        DeletionVerdict::Retain(RetainReason::ScheduleDelete) => Some(DeletionOutcome::CascadeRetained),
+        DeletionVerdict::Retain(RetainReason::PolicyDelete) => Some(DeletionOutcome::PolicyCascadeRetained),
+        DeletionVerdict::Retain(_) => Some(DeletionOutcome::Retained),
+        DeletionVerdict::NoData(_)
+        | DeletionVerdict::InFlight
+        | DeletionVerdict::Wait(_)
+        | DeletionVerdict::Held(_)
+        | DeletionVerdict::Delete(_) => None,
     }
 }
 

@@ -9,7 +9,7 @@ use holdfast_api::snapshot::DeletionStatus;
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::result_codes::ResultCode;
-use holdfast_protocol::work::{BatchMember, Source};
+use holdfast_protocol::work::{BatchMember, SnapshotSource};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::core::ObjectMeta;
@@ -92,7 +92,7 @@ impl Member {
         }
     }
 
-    pub fn source(&self) -> Option<Source> {
+    pub fn source(&self) -> Option<SnapshotSource> {
         match self {
             Self::Snapshot(view) => view.source(),
             Self::Entry { entry, .. } => Some(SourceKey::of(entry).source),

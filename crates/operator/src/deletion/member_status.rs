@@ -41,7 +41,10 @@ impl Written {
 
     /// Fails on a conflict, which a retry resolves, but not on a rejection, which would block the queue forever.
     pub fn or_retry(self) -> Result<(), Error> {
-        (self != Self::Conflict).then_some(()).ok_or(Error::Conflict)
+        match self {
+            Self::Conflict => Err(Error::Conflict),
+            Self::Yes | Self::Rejected => Ok(()),
+        }
     }
 }
 

@@ -30,6 +30,7 @@ use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use member_status::StatusUpdate;
 use queue::{ObservedQueue, QueueInputs, Uncached, queue};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Requeue delay for the cache to show a write.
@@ -107,6 +108,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
 impl Reconciler<'_> {
     fn plan(&mut self) -> DeletionPlan {
         let plan = wave(&self.observed.queue, &settings(self.ctx), self.now);
+        tracing::debug!(reasons = ?count_by_reason(&plan), batch = plan.submit.as_ref().map(|batch| batch.members.len()), withdraw = ?plan.withdraw, "planned the deletions");
         if let Some(at) = plan.wake_at {
             // Slightly late, so that the deadline has passed.
             self.requeue_after(
@@ -167,6 +169,15 @@ impl Reconciler<'_> {
             export(None);
         }
     }
+}
+
+/// How many members have each reason for their verdict. A line for each member would flood the log during a wave.
+fn count_by_reason(plan: &DeletionPlan) -> BTreeMap<&'static str, usize> {
+    let mut counts = BTreeMap::new();
+    for decision in &plan.decisions {
+        *counts.entry(decision.verdict.reason().as_str()).or_default() += 1;
+    }
+    counts
 }
 
 /// While another operator manages the same API group, only resumes backups that Holdfast suspended and reports the pause

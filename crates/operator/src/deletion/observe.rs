@@ -65,7 +65,7 @@ impl<'a> Reconciler<'a> {
                 // The Job was never created or has been deleted.
                 purge::release_repository(ctx, key, Some(lease), now).await?;
             }
-            if let Some(backups) = Backups::of(ctx, key).filter(|_| has_deletions) {
+            if has_deletions && let Some(backups) = Backups::of(ctx, key) {
                 uncached.writers = Some(backups.summarize(backups.cached(), lease).await?);
             }
         }

@@ -15,7 +15,7 @@ use crate::context::{Context, Error};
 use crate::repository_state::status;
 use holdfast_api::decode::Decoded;
 use holdfast_core::deletion::{DeletionPlan, wave};
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use holdfast_runtime::read::{self, find};
 use holdfast_runtime::tasks::wait_until;
 use k8s_openapi::api::core::v1::Namespace;
@@ -76,7 +76,9 @@ async fn read_related(
         let Some(view) = member.snapshot() else { continue };
         let owner = view.schedule_owner();
         schedules.extend(owner.map(|(_, name)| ObjectKey::new(namespace, name)));
-        policies.extend(view.policy().filter(|_| !view.has_recorded_repository()));
+        if !view.has_recorded_repository() {
+            policies.extend(view.policy());
+        }
     }
     for key in schedules {
         let schedule = find(&ctx.api(&key.namespace), &key.name).await?;
@@ -106,7 +108,8 @@ pub async fn synchronize_snapshots(
     written: &[Member],
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
-    // Whether an entry may expire depends on the Snapshots that the Job finds in the repository, not on their count.
+    // A current cache matters for the breaker's count. A batch of only bin entries does not depend on that count, and
+    // its Job checks the kept snapshots in the repository itself.
     let needs_barrier = members.iter().any(|member| member.snapshot().is_some());
     let written: Vec<_> = written.iter().filter_map(Member::snapshot).collect();
     let caught_up = || written.iter().any(|view| ctx.cache.has_caught_up_with(view));
@@ -117,8 +120,9 @@ pub async fn synchronize_snapshots(
     let starts: HashSet<_> = members.iter().filter_map(source_and_start).collect();
     for second in starts.iter().map(|(_, second)| *second).collect::<BTreeSet<_>>() {
         for view in ctx.cache.snapshots_with([Term::StartSecond(second)]) {
-            let id = confusable_id(&starts, &view).filter(|_| ctx.cache.could_belong_to(&view, key));
-            uncached.others.extend(id);
+            if ctx.cache.could_belong_to(&view, key) {
+                uncached.others.extend(confusable_id(&starts, &view));
+            }
         }
     }
     Ok(())
@@ -137,14 +141,16 @@ pub async fn synchronize_entries(ctx: &Context, written: &[Member]) -> bool {
 
 /// The snapshot ID that this object protects from deletion through another object.
 fn protected_id(view: &SnapshotView) -> Option<&str> {
+    if view.metadata.deletion_timestamp.is_some() || view.is_discovered() {
+        return None;
+    }
     view.snapshot_id()
-        .filter(|_| view.metadata.deletion_timestamp.is_none() && !view.is_discovered())
 }
 
 /// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
 /// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
 /// Does not check which repository the Snapshot uses; callers must skip Snapshots of other repositories.
-fn confusable_id(starts: &HashSet<(Source, i64)>, view: &SnapshotView) -> Option<String> {
+fn confusable_id(starts: &HashSet<(SnapshotSource, i64)>, view: &SnapshotView) -> Option<String> {
     let id = protected_id(view)?;
     let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
     starts
@@ -169,7 +175,9 @@ pub async fn read_snapshots(
     let mut terminating = Vec::new();
     for_each(ctx, |item: Decoded<SnapshotView>| {
         let in_queue = could_belong_to(ctx, key, &item);
-        terminating.extend(UnseenDeletion::of(item.meta()).filter(|_| in_queue));
+        if in_queue {
+            terminating.extend(UnseenDeletion::of(item.meta()));
+        }
         let Ok(view) = item.0 else { return };
         if protected_id(&view).is_some_and(|id| ids.contains(id)) {
             sharing.push(view);
@@ -196,7 +204,7 @@ fn could_belong_to(ctx: &Context, key: &QueueKey, item: &Decoded<SnapshotView>) 
     }
 }
 
-fn source_and_start(member: &Member) -> Option<(Source, i64)> {
+fn source_and_start(member: &Member) -> Option<(SnapshotSource, i64)> {
     Some((member.source()?, member.start_time()?.as_second()))
 }
 
@@ -204,8 +212,11 @@ fn source_and_start(member: &Member) -> Option<(Source, i64)> {
 pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bool, Error> {
     let mut complete = true;
     for_each(ctx, |item: Decoded<SnapshotView>| {
-        let deletion = UnseenDeletion::of(item.meta()).filter(|_| could_belong_to(ctx, key, &item));
-        complete &= deletion.is_none_or(|deletion| deletion.is_known(&ctx.cache));
+        if could_belong_to(ctx, key, &item)
+            && let Some(deletion) = UnseenDeletion::of(item.meta())
+        {
+            complete &= deletion.is_known(&ctx.cache);
+        }
     })
     .await?;
     Ok(complete)

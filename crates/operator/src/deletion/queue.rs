@@ -86,8 +86,10 @@ pub struct UnseenDeletion {
 impl UnseenDeletion {
     /// Returns `Some` if the object is terminating and has Holdfast's finalizer.
     pub fn of(meta: &ObjectMeta) -> Option<Self> {
-        let ours = meta.finalizers.iter().flatten().any(|f| f == names::FINALIZER);
-        let deleted_at = meta.deletion_timestamp.as_ref().filter(|_| ours)?.0;
+        let deleted_at = meta.deletion_timestamp.as_ref()?.0;
+        if !meta.finalizers.iter().flatten().any(|f| f == names::FINALIZER) {
+            return None;
+        }
         Some(Self {
             snapshot: ObjectKey::new(
                 meta.namespace.as_deref().unwrap_or_default(),
@@ -135,8 +137,10 @@ impl Uncached {
     /// Like [`Cache::resolve`], using the re-read policy.
     #[must_use]
     pub fn resolve(&self, cache: &Cache, view: &SnapshotView) -> ResolvedTo {
-        let policy = view.policy().filter(|_| !view.has_recorded_repository());
-        match policy.and_then(|key| self.policies.get(&key)) {
+        if view.has_recorded_repository() {
+            return cache.resolve(view);
+        }
+        match view.policy().and_then(|key| self.policies.get(&key)) {
             Some(Some(policy)) => cache.resolve_through(policy),
             // The cache will see the policy's deletion shortly.
             Some(None) => ResolvedTo::Unknown,

@@ -16,7 +16,7 @@ use crate::repository_state::scan;
 use holdfast_api::conditions;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_core::deletion::{
-    Decision, DeletionPlan, NoDataReason, OrphanReason, Policy, RetainReason, Verdict,
+    Decision, DeletionPlan, DeletionVerdict, NoDataReason, OrphanReason, Policy, RetainReason,
 };
 use holdfast_core::reasons::Reason;
 use jiff::SignedDuration;
@@ -51,7 +51,7 @@ impl Reconciler<'_> {
     /// A stopped backup may have committed a snapshot that its object never recorded.
     fn backup_was_stopped(&self, decision: &Decision) -> bool {
         let jobs = || self.ctx.cache.jobs_of(&decision.uid);
-        decision.verdict == Verdict::NoData(NoDataReason::NothingRecorded)
+        decision.verdict == DeletionVerdict::NoData(NoDataReason::NothingRecorded)
             && jobs().iter().any(|job| job.spec.suspend == Some(true))
     }
 
@@ -97,7 +97,7 @@ impl Reconciler<'_> {
                 policy: recorded_policy(deletion_policy, decision.verdict),
                 pinned,
                 policy_uid: policy.and_then(|policy| policy.metadata.uid.clone()),
-                cascade: decision.verdict == Verdict::Retain(RetainReason::ScheduleDelete),
+                cascade: decision.verdict == DeletionVerdict::Retain(RetainReason::ScheduleDelete),
                 snapshot_uid: member.uid().to_owned(),
                 at: Some(self.ctx.clock.now()),
                 fingerprint: start.map(|(source, start)| journal::fingerprint(&source, start)),
@@ -130,7 +130,7 @@ impl Reconciler<'_> {
                 continue;
             };
             let uninstalling =
-                namespace_gone || decision.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway);
+                namespace_gone || decision.verdict == DeletionVerdict::Orphan(OrphanReason::ApiGoingAway);
             let deleted = member.deleted_at();
             let timed_out = deleted.is_some_and(|at| self.now.duration_since(at) >= RETRY_PERIOD);
             if !(report.rejected.contains(uid) || timed_out || uninstalling) {
@@ -201,14 +201,18 @@ impl Reconciler<'_> {
 }
 
 /// Includes snapshots that no scan can find for now, because the Repository or the CRDs may be re-created.
-fn needs_entry(verdict: Verdict) -> bool {
-    scan::keeps_data(verdict) || matches!(verdict, Verdict::Orphan(_))
+fn needs_entry(verdict: DeletionVerdict) -> bool {
+    scan::keeps_data(verdict) || matches!(verdict, DeletionVerdict::Orphan(_))
 }
 
 /// The Snapshot's own policy, or Retain if a user skipped the cleanup or the prune was cancelled.
-fn recorded_policy(policy: Policy, verdict: Verdict) -> DeletionPolicy {
+fn recorded_policy(policy: Policy, verdict: DeletionVerdict) -> DeletionPolicy {
     match (verdict, policy) {
-        (Verdict::Orphan(OrphanReason::Skip) | Verdict::Retain(RetainReason::PruneCancelled), _)
+        (
+            DeletionVerdict::Orphan(OrphanReason::Skip)
+            | DeletionVerdict::Retain(RetainReason::PruneCancelled),
+            _,
+        )
         | (_, Policy::Retain | Policy::Unknown) => DeletionPolicy::Retain,
         (_, Policy::Delete) => DeletionPolicy::Delete,
         (_, Policy::Orphan) => DeletionPolicy::Orphan,
@@ -223,20 +227,24 @@ mod tests {
     fn every_snapshot_left_without_an_object_is_recorded() {
         for reason in RetainReason::ALL {
             let expected = !matches!(reason, RetainReason::SharedSnapshot | RetainReason::MovedToBin);
-            assert_eq!(needs_entry(Verdict::Retain(*reason)), expected, "{reason:?}");
+            assert_eq!(
+                needs_entry(DeletionVerdict::Retain(*reason)),
+                expected,
+                "{reason:?}"
+            );
         }
         for reason in OrphanReason::ALL {
-            assert!(needs_entry(Verdict::Orphan(*reason)), "{reason:?}");
+            assert!(needs_entry(DeletionVerdict::Orphan(*reason)), "{reason:?}");
         }
     }
 
     #[test]
     fn skipped_cleanup_and_cancelled_prune_are_recorded_as_retain() {
-        let skip = Verdict::Orphan(OrphanReason::Skip);
+        let skip = DeletionVerdict::Orphan(OrphanReason::Skip);
         assert_eq!(recorded_policy(Policy::Delete, skip), DeletionPolicy::Retain);
-        let cancelled = Verdict::Retain(RetainReason::PruneCancelled);
+        let cancelled = DeletionVerdict::Retain(RetainReason::PruneCancelled);
         assert_eq!(recorded_policy(Policy::Delete, cancelled), DeletionPolicy::Retain);
-        let cascade = Verdict::Retain(RetainReason::ScheduleDelete);
+        let cascade = DeletionVerdict::Retain(RetainReason::ScheduleDelete);
         assert_eq!(recorded_policy(Policy::Delete, cascade), DeletionPolicy::Delete);
         assert_eq!(recorded_policy(Policy::Orphan, cascade), DeletionPolicy::Orphan);
         assert_eq!(recorded_policy(Policy::Unknown, cascade), DeletionPolicy::Retain);

@@ -14,7 +14,7 @@ use crate::jobs::{self, NoResult};
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use holdfast_api::conditions::{self, DELETION_BLOCKED};
 use holdfast_api::names;
-use holdfast_core::deletion::{Decision, DeletionPlan, HeldChange, Verdict, Wait, messages};
+use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, HeldChange, Wait, messages};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::run_all;
@@ -99,7 +99,7 @@ impl Reconciler<'_> {
             }
             Some(_) => update,
             // The skip annotation was added after the Job may have started.
-            None if decision.verdict == Verdict::InFlight
+            None if decision.verdict == DeletionVerdict::InFlight
                 && self.observed.snapshot_facts(&decision.uid)?.skip =>
             {
                 update.condition(DELETION_BLOCKED, false, decision.reason(), &message())
@@ -119,11 +119,10 @@ impl Reconciler<'_> {
 
     /// Why a slow delete Job has not started.
     fn startup_obstacle(&self, wait: Wait) -> Option<String> {
-        let batch = self
-            .observed
-            .jobs
-            .first()
-            .filter(|_| wait == Wait::JobNotStarted && self.job_is_slow())?;
+        if wait != Wait::JobNotStarted || !self.job_is_slow() {
+            return None;
+        }
+        let batch = self.observed.jobs.first()?;
         let cause = batch.not_started.as_ref()?;
         // A rejection names a different pod on every attempt, which would rewrite every Snapshot of a large batch.
         if matches!(cause, NoResult::PodRejected(_)) && batch.members.len() > FEW {
@@ -235,8 +234,10 @@ async fn write(ctx: &Context, update: StatusUpdate) -> Result<(Written, Option<R
         &note,
         HELD_ACTION,
     );
-    let dropped = event.await == Published::NamespaceTerminating;
-    Ok((written, repository.filter(|_| dropped)))
+    if event.await == Published::NamespaceTerminating {
+        return Ok((written, repository));
+    }
+    Ok((written, None))
 }
 
 fn should_report(wait: Wait, view: &SnapshotView, report_short: bool) -> bool {

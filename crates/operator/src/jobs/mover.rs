@@ -111,8 +111,11 @@ impl Mover {
         operation: Operation,
     ) -> Self {
         let settings = &ctx.settings;
-        let central =
-            super::central::namespace(ctx, repository).filter(|_| super::central::applies_to(&operation));
+        let central = if super::central::applies_to(&operation) {
+            super::central::namespace(ctx, repository)
+        } else {
+            None
+        };
         let mut mover = Self::base(repository, owner, name.into(), operation);
         mover.central = central.map(str::to_owned);
         mover.mirror = super::credentials::mirror::name(ctx, repository, &mover.key().namespace);
@@ -282,7 +285,11 @@ impl Mover {
             metadata: ObjectMeta {
                 labels: Some(labels),
                 annotations: Some(self.job_annotations()),
-                owner_references: Some(Vec::from_iter(is_owned.then(|| self.owner.reference()))),
+                owner_references: Some(if is_owned {
+                    vec![self.owner.reference()]
+                } else {
+                    Vec::new()
+                }),
                 ..managed_metadata(&key.namespace, &key.name)
             },
             spec: Some(JobSpec {

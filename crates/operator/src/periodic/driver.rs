@@ -57,6 +57,7 @@ pub(super) trait PeriodicJob {
 }
 
 /// What an object is doing at the end of a reconcile.
+#[derive(Debug)]
 pub(super) enum Activity {
     /// No task is due before this time. `None` if nothing is scheduled.
     Idle(Option<Timestamp>),
@@ -79,7 +80,7 @@ pub(super) async fn reconcile<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Re
     let owner = Owner::of(periodic.object());
     let activity = match owner.find(ctx, Some(P::OPERATION), None).await? {
         Some(job) => match Box::pin(advance(ctx, periodic, &job)).await? {
-            // Recording changed the object, so the next reconcile reports.
+            // Recording the result changed the object's resourceVersion, so the conditions wait for the next reconcile.
             Progress::Finished => return Ok(P::POLL.into()),
             Progress::Blocked(blocked) => Activity::Blocked(blocked),
             Progress::Running if job.is_slow_to_start(ctx.clock.now()) => {
@@ -95,6 +96,7 @@ pub(super) async fn reconcile<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Re
             Err(StartError::Failed(error)) => return Err(error),
         },
     };
+    tracing::debug!(operation = P::OPERATION, ?activity, "checked the periodic Job");
     let next = match &activity {
         Activity::Idle(None) => Next::Settled,
         Activity::Idle(Some(at)) => at

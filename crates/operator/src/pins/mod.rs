@@ -33,7 +33,9 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
         return Box::pin(drive(ctx, view, &job, now)).await;
     }
     let duplicate = find_duplicate(ctx, view);
-    match decide(&observe(view, duplicate.is_some(), now), now) {
+    let step = decide(&observe(view, duplicate.is_some(), now), now);
+    tracing::debug!(?step, "chose a step for the pin");
+    match step {
         PinStep::Nothing => Ok(Next::Settled),
         PinStep::Settled(reason) => report_settled(ctx, view, reason, duplicate, now).await,
         PinStep::Wait(at) => Ok(at.duration_since(now).max(POLL_INTERVAL).into()),

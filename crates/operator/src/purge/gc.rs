@@ -36,7 +36,8 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
         return Ok(());
     }
     batch_log::expire(ctx, now).await?;
-    // No Job can delete their data. If the repository is connected again, a scan discovers it.
+    // These bin entries have no repository object, so no Job can delete their data. If the repository is connected
+    // again, a scan discovers the data.
     for entry in abandoned(&ctx.cache, now - ABANDONED_ENTRY_TTL) {
         delete(ctx, &*entry).await?;
     }

@@ -101,6 +101,9 @@ async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Opt
         return Ok((job, None));
     }
     let observed = jobs::driver::output::diagnose(ctx, job, pods).await?;
-    let cause = observed.output.outcome().err().filter(|_| !started).cloned();
+    if started {
+        return Ok((observed.job, None));
+    }
+    let cause = observed.output.outcome().err().cloned();
     Ok((observed.job, cause))
 }

@@ -61,7 +61,8 @@ impl Justifications {
         let shorten = |id: &str| short_id(id).to_owned();
         let ids: Vec<String> = match member {
             Member::Entry { kept_ids, .. } => {
-                // The review of the bin has just chosen these, and its holds protect the last snapshot.
+                // These IDs need no second check, because the review of the bin chose them in this reconcile. The list
+                // may be empty, because the bin's own hold protects a source's last snapshot.
                 kept_ids.iter().map(|id| shorten(id)).collect()
             }
             Member::Snapshot(view)
@@ -164,7 +165,7 @@ pub async fn mark_missing(
         let current = member
             .snapshot()
             .map(|view| last_policy.currently_kept(ctx, view));
-        let mut ids = BTreeSet::from_iter(current.unwrap_or_default());
+        let mut ids: BTreeSet<_> = current.unwrap_or_default().into_iter().collect();
         ids.extend(member.kept_ids().into_iter().map(str::to_owned));
         let mut lost = Vec::new();
         for id in ids.into_iter().filter(|id| missing.contains(short_id(id))) {

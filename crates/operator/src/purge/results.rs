@@ -160,6 +160,7 @@ impl Reconciler<'_> {
                     .await;
             }
             remove_deleted(ctx, update.deleted(code.outcome())).await?;
+            tracing::info!(object = %member.key(), snapshot_id = member.snapshot_id(), %job, outcome = code.outcome(), "the snapshot is deleted from the repository");
             ctx.metrics.deletion(namespace, DeletionOutcome::Deleted);
             ctx.metrics.batch_members(MemberOutcome::Deleted, 1);
             return Ok(());

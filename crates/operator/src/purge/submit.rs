@@ -22,7 +22,7 @@ use crate::repository_state::backups::Backups;
 use crate::repository_state::batch_log::{self, LogEntry};
 use crate::repository_state::lock::{self, Operation};
 use holdfast_api::names;
-use holdfast_core::deletion::{Batch, DeletionPlan, HeldCondition, Verdict};
+use holdfast_core::deletion::{Batch, DeletionPlan, DeletionVerdict, HeldCondition};
 use holdfast_core::purge::names::repository_label;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::{self, BatchMember};
@@ -35,6 +35,8 @@ use std::sync::Arc;
 const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 /// The Job's deadline, to which one second per snapshot is added.
 const BASE_DEADLINE_SECONDS: i64 = 600;
+/// A plan names only repositories of the queue that it was made from.
+const UNKNOWN_REPOSITORY: Error = Error::Internal("the repository of a batch is not in its queue");
 
 /// A batch confirmed by uncached reads.
 struct Submission {
@@ -97,7 +99,7 @@ impl Reconciler<'_> {
         if self.lease.is_none() || self.has_leftover_pod().await? || self.has_kopiur_job().await? {
             return Ok(None);
         }
-        let repository = self.repository(key).ok_or(Error::Conflict)?;
+        let repository = self.repository(key).ok_or(UNKNOWN_REPOSITORY)?;
         let result = lock::acquire(self.ctx, &repository, Operation::Delete).await?;
         if let Err(blocker) = &result {
             tracing::info!(queue = %self.key, holder = blocker.holder, "waiting for the repository lock");
@@ -139,7 +141,10 @@ impl Reconciler<'_> {
     ) -> Result<bool, Error> {
         let ctx = self.ctx;
         let key = self.key;
-        let first = submission.items.first().ok_or(Error::Conflict)?;
+        let first = submission
+            .items
+            .first()
+            .ok_or(Error::Internal("a confirmed batch is empty"))?;
         let first = first.assignment.member.clone();
         let assigned = match assign(ctx, std::mem::take(&mut submission.items)).await {
             Err(Error::Conflict) => return self.diagnose_conflict(&first, uncached).await.map(|()| false),
@@ -185,7 +190,8 @@ impl Reconciler<'_> {
         let Some(confirmed) = plan.confirm(&batch) else {
             return Ok(false);
         };
-        // The late events can also concern the kept snapshots that justify a prune.
+        // Select again, because the events that the cache has just received may have removed a kept snapshot that
+        // justifies a prune.
         let (current, _) = self.select(&observed, &plan, confirmed)?;
         Ok(current.justifications() == submission.justifications())
     }
@@ -218,14 +224,15 @@ impl Reconciler<'_> {
         batch: Batch,
     ) -> Result<(Submission, Vec<StatusUpdate>), Error> {
         let repository = observed.repositories.get(&batch.repository);
-        let repository = repository.cloned().ok_or(Error::Conflict)?;
+        let repository = repository.cloned().ok_or(UNKNOWN_REPOSITORY)?;
         let job_name = batch.job_name;
         let mut justifications = Justifications::default();
         let mut items = Vec::new();
         let mut cancelled = Vec::new();
         for uid in &batch.members {
             let verdict = plan.decision(uid).map(|decision| decision.verdict);
-            let (Some(member), Some(Verdict::Delete(reason))) = (observed.members.get(uid), verdict) else {
+            let (Some(member), Some(DeletionVerdict::Delete(reason))) = (observed.members.get(uid), verdict)
+            else {
                 continue;
             };
             let Some(mut spec) = member.job_spec() else {
@@ -300,7 +307,10 @@ impl Reconciler<'_> {
             repository.job_namespace(&ctx.settings.namespace),
             &submission.job_name,
         );
-        let lease = self.lease.as_mut().ok_or(Error::Conflict)?;
+        let lease = self
+            .lease
+            .as_mut()
+            .ok_or(Error::Internal("a batch was submitted without the Lease"))?;
         lease.set_job(ctx, &job).await?;
         if !Box::pin(self.assign_and_confirm(&mut submission, &mut uncached)).await? {
             return Ok(());
@@ -317,7 +327,6 @@ impl Reconciler<'_> {
         }
         match jobs::start(ctx, mover(ctx, submission, uncached.others)).await {
             Ok(uid) => {
-                tracing::info!(queue = %self.key, %job, "created a delete Job");
                 wait_until(2, || ctx.cache.job(&job).is_some_and(|j| j.uid() == uid)).await;
                 self.requeue_after(POLL_DELAY);
             }

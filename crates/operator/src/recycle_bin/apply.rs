@@ -21,7 +21,7 @@ use crate::repository_state::binned::{entry_of, policy_key};
 use crate::repository_state::snapshot_status::needs_pin_result;
 use holdfast_api::bin::Cause;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
-use holdfast_core::deletion::{Decision, DeletionPlan, RetainReason, Rule, Verdict};
+use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, RetainReason, Rule};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -49,7 +49,7 @@ const MANAGED: &str = "The snapshot was not deleted because it belongs to a Snap
 
 /// Whether the decision moves the Snapshot to the bin now.
 pub(crate) fn enters_bin(decision: &Decision) -> bool {
-    decision.finalizes() && decision.verdict == Verdict::Retain(RetainReason::MovedToBin)
+    decision.finalizes() && decision.verdict == DeletionVerdict::Retain(RetainReason::MovedToBin)
 }
 
 /// Reviews the bin of a deletion queue from the cache.
@@ -80,7 +80,10 @@ impl Reconciler<'_> {
             return Ok(());
         };
         // An entry leads to a deletion, so it needs the same uncached reads as a delete Job.
-        let uids = Vec::from_iter(planned().take(MOVES_PER_RECONCILE).map(|d| d.uid.clone()));
+        let uids: Vec<_> = planned()
+            .take(MOVES_PER_RECONCILE)
+            .map(|d| d.uid.clone())
+            .collect();
         let ctx = self.ctx;
         let mut uncached = Uncached::default();
         preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
@@ -179,7 +182,8 @@ impl Reconciler<'_> {
         let mut policies = BTreeSet::new();
         let mut pruned = BTreeSet::new();
         for (key, entries) in by_policy {
-            // Users restore the retention rules and undelete right afterwards.
+            // Read the policy uncached. A user often reverts a retention edit and undeletes right afterwards, and the
+            // old rules would pin snapshots that the new ones keep.
             let policy = read::find(&ctx.api::<SnapshotPolicy>(&key.namespace), &key.name).await?;
             if let Some(policy) = policy.filter(|policy| policy.metadata.deletion_timestamp.is_none()) {
                 pruned.extend(caused_prunes(&ctx.cache, &policy, &entries, self.now));

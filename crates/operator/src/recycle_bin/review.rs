@@ -164,9 +164,8 @@ impl Shared {
         let mut repositories = Vec::new();
         for (view, own) in views.iter().zip(&all) {
             let read = ack::read(own, None, inputs.now);
-            let in_force = read
-                .in_force
-                .filter(|_| read.change == AcknowledgementChange::Keep);
+            // A new acknowledgement counts for the bin only once the repository's status records it.
+            let is_recorded = read.in_force.is_some() && read.change == AcknowledgementChange::Keep;
             repositories.push(Repository {
                 key: view.key.clone(),
                 generation: view.metadata.generation,
@@ -174,7 +173,11 @@ impl Shared {
                 usable: view.status.phase == Some(RepositoryPhase::Ready)
                     && batch::stopped(&all, own, inputs.settings).is_none(),
                 clock: clock(view),
-                acknowledgement: in_force.and(own.recorded_acknowledgement.clone()),
+                acknowledgement: if is_recorded {
+                    own.recorded_acknowledgement.clone()
+                } else {
+                    None
+                },
                 deletes_with_namespace: own.on_namespace_delete == OnNamespaceDelete::Delete,
             });
         }
@@ -370,7 +373,7 @@ impl<'a> SourceReview<'a> {
             return self.entries.push((entry, repository));
         };
         // Leaving the entry out of the queue cancels its Job, which must be gone before the data counts as safe.
-        self.leaving.push((entry, action.filter(|_| !in_job)));
+        self.leaving.push((entry, if in_job { None } else { action }));
     }
 
     fn job_of(&self, entry: &DeletedSnapshot) -> Option<&BatchJob> {
@@ -406,7 +409,9 @@ impl<'a> SourceReview<'a> {
                 summary.totals.add_held(&repository.key, 1, hold.since);
             }
             let started = self.job_of(entry).filter(|job| job.may_have_started());
-            let action = if core.class != class(entry.spec.cause) {
+            let action = if started.is_some() {
+                None
+            } else if core.class != class(entry.spec.cause) {
                 Some(Action::Extend(core.expires_at))
             } else if entry.is_pinned() && entry.annotations().contains_key(names::DELETE_NOW) {
                 Some(Action::RefuseDeleteNow)
@@ -414,7 +419,6 @@ impl<'a> SourceReview<'a> {
                 let changed = status != entry.status.clone().unwrap_or_default();
                 changed.then(|| Action::SetStatus(Box::new(status)))
             };
-            let action = action.filter(|_| started.is_none());
             let through = match (started, repository) {
                 (Some(job), _) => Some(&job.repository),
                 (None, Some(repository)) if action.is_none() && self.is_due(entry, core, repository) => {
@@ -432,11 +436,13 @@ impl<'a> SourceReview<'a> {
             };
             summary.busy |= through.is_some() || action.is_some();
             actions.extend(action.map(|action| (entry, action)));
-            if let Some(repository) = through.filter(|_| findings.expired.len() < LIMIT || is_assigned(entry))
+            if let Some(repository) = through
+                && (findings.expired.len() < LIMIT || is_assigned(entry))
             {
                 let partial = core.backup.partial;
                 let kept = if entry.is_delete_now_requested() {
-                    // The snapshot itself is the only requirement, which still makes the Job check for a pin.
+                    // A delete Job refuses a pinned snapshot only if the deletion lists kept IDs. Listing the
+                    // snapshot's own ID turns on that check without requiring any other snapshot.
                     vec![entry.spec.snapshot.id.clone()]
                 } else if entry.is_pinned() {
                     Vec::new()

@@ -69,7 +69,8 @@ impl Reconciler<'_> {
             })
             .await?;
             for (kind, reason, message) in reports {
-                if let Some(message) = message.filter(|_| !conditions::is_true(&view.status.conditions, kind))
+                if let Some(message) = message
+                    && !conditions::is_true(&view.status.conditions, kind)
                 {
                     self.warn(&view.key, reason, &message, "ReviewDeletions").await;
                 }

@@ -41,7 +41,7 @@ pub fn caused_prunes(
 ) -> BTreeSet<String> {
     let mut all = retention::counted(&cache.snapshots_of_policy(&ObjectKey::of(policy)), now);
     let keep = policy.spec.retention.as_ref().map(retention::keep);
-    let before = BTreeSet::from_iter(retain(&all, keep.as_ref()).prune);
+    let before: BTreeSet<_> = retain(&all, keep.as_ref()).prune.into_iter().collect();
     // Retention ignores a failed backup.
     for entry in entries.iter().filter(|e| e.spec.snapshot.restarted_pod.is_none()) {
         let view = SnapshotView {
@@ -122,7 +122,7 @@ fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> Snapshot
 #[must_use]
 pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, now: Timestamp) -> Undeleted {
     let snapshot = &entry.spec.snapshot;
-    let policy = policy_ref(snapshot).filter(|_| has_policy);
+    let policy = if has_policy { policy_ref(snapshot) } else { None };
     let has_failed = has_policy && snapshot.restarted_pod.is_some();
     let message = match (&policy, pruned_again) {
         _ if has_failed => {

@@ -86,7 +86,8 @@ async fn connect(
         .unwrap_or(0);
     mover.annotate(names::CONNECTION_SETTINGS_HASH, &facts.inputs);
     mover.document.repository.kopia = kopia_format(view);
-    // Only in a probe, which backups do not wait for.
+    // Extending the locks can take long, so only a probe does it. Backups wait for a first connection, but not for a
+    // probe.
     if facts.is_probe()
         && object_lock::is_due(view, now)
         && let Some(kopia) = &mut mover.document.repository.kopia

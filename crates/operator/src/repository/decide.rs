@@ -140,7 +140,11 @@ fn check_spec(facts: &RepositoryFacts) -> Option<RepositoryStep> {
         let message = "spec.suspend is set, so backups, probes and deletions are paused. Unset it to resume.";
         return stop(RepositoryReason::Suspended, message);
     }
-    let overlap = facts.overlap_message().filter(|_| view.unique_id().is_none())?;
+    // An overlap stops only the first connection. A repository that is already in use keeps working.
+    if view.unique_id().is_some() {
+        return None;
+    }
+    let overlap = facts.overlap_message()?;
     Some(RepositoryStep::Report(
         RepositoryReason::InvalidSpec,
         overlap,

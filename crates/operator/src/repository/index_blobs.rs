@@ -21,8 +21,9 @@ pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: 
         .as_ref()
         .and_then(|stats| stats.index_blob_count);
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-    match count.filter(|_| threshold > 0) {
+    match count {
         None => list.clear(INDEX_BLOB_HEALTH),
+        Some(_) if threshold == 0 => list.clear(INDEX_BLOB_HEALTH),
         Some(count) if count > threshold => {
             let message = format!(
                 "The repository has {count} index blobs, more than spec.health.indexBlobWarnThreshold \

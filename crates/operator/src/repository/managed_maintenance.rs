@@ -143,9 +143,8 @@ async fn apply(
             object.metadata = managed_metadata(&key.namespace, &key.name);
             object.metadata.owner_references = Some(vec![Owner::repository(ctx, view).reference()]);
             match ctx.writer.create(&api, &object).await {
-                Ok(_) => tracing::info!(maintenance = %key, "created managed Maintenance"),
-                // The cache is behind. The watch event requeues the repository.
-                Err(WriteError::Conflict) => {}
+                // On a conflict the cache is behind, and the watch event requeues the repository.
+                Ok(_) | Err(WriteError::Conflict) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -162,7 +161,6 @@ async fn apply(
             ctx.writer
                 .delete(&api, &key.name, uid, None, PropagationPolicy::Background)
                 .await?;
-            tracing::info!(maintenance = %key, "deleted managed Maintenance");
         }
         (ManagedAction::Keep | ManagedAction::Update | ManagedAction::Remove, _) => {}
     }

@@ -55,6 +55,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let now = ctx.clock.now();
     let step = decide::decide(&facts, now);
     let step = Box::pin(sharing::check(ctx, &facts.view, step, now)).await?;
+    holdfast_runtime::log::step(&step);
     let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;
     // No watch event signals that a rejected Maintenance would now be accepted.
     Ok(match next {

@@ -10,7 +10,7 @@ use super::status;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::repository::{CatalogStatus, RepositoryStatus, ScanDue};
-use holdfast_core::deletion::{OrphanReason, RetainReason, Verdict};
+use holdfast_core::deletion::{DeletionVerdict, OrphanReason, RetainReason};
 use jiff::{SignedDuration, Timestamp};
 
 /// Maximum delay after the first request.
@@ -39,9 +39,9 @@ pub enum NextScan {
 
 /// Whether the verdict leaves a snapshot without an object that a scan could find.
 #[must_use]
-pub fn keeps_data(verdict: Verdict) -> bool {
+pub fn keeps_data(verdict: DeletionVerdict) -> bool {
     match verdict {
-        Verdict::Retain(reason) => match reason {
+        DeletionVerdict::Retain(reason) => match reason {
             RetainReason::Policy
             | RetainReason::ScheduleDelete
             | RetainReason::PolicyDelete
@@ -50,16 +50,18 @@ pub fn keeps_data(verdict: Verdict) -> bool {
             // Another Snapshot or a bin entry still refers to the data.
             RetainReason::SharedSnapshot | RetainReason::MovedToBin => false,
         },
-        Verdict::Orphan(reason) => match reason {
+        DeletionVerdict::Orphan(reason) => match reason {
             OrphanReason::Skip
             | OrphanReason::NamespaceTerminating
             | OrphanReason::JobNamespaceUnavailable
             | OrphanReason::Policy => true,
             OrphanReason::ApiGoingAway | OrphanReason::RepositoryUnknown => false,
         },
-        Verdict::InFlight | Verdict::NoData(_) | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {
-            false
-        }
+        DeletionVerdict::InFlight
+        | DeletionVerdict::NoData(_)
+        | DeletionVerdict::Wait(_)
+        | DeletionVerdict::Held(_)
+        | DeletionVerdict::Delete(_) => false,
     }
 }
 
@@ -308,15 +310,19 @@ mod tests {
     fn retaining_data_requests_a_scan() {
         for reason in RetainReason::ALL {
             let expected = !matches!(reason, RetainReason::SharedSnapshot | RetainReason::MovedToBin);
-            assert_eq!(keeps_data(Verdict::Retain(*reason)), expected, "{reason:?}");
+            assert_eq!(
+                keeps_data(DeletionVerdict::Retain(*reason)),
+                expected,
+                "{reason:?}"
+            );
         }
-        assert!(keeps_data(Verdict::Orphan(OrphanReason::Skip)));
-        assert!(!keeps_data(Verdict::Orphan(OrphanReason::ApiGoingAway)));
+        assert!(keeps_data(DeletionVerdict::Orphan(OrphanReason::Skip)));
+        assert!(!keeps_data(DeletionVerdict::Orphan(OrphanReason::ApiGoingAway)));
         for reason in NoDataReason::ALL {
-            assert!(!keeps_data(Verdict::NoData(*reason)));
+            assert!(!keeps_data(DeletionVerdict::NoData(*reason)));
         }
         for reason in DeleteReason::ALL {
-            assert!(!keeps_data(Verdict::Delete(*reason)));
+            assert!(!keeps_data(DeletionVerdict::Delete(*reason)));
         }
     }
 

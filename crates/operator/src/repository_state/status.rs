@@ -5,6 +5,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::diff;
 use holdfast_api::repository::RepositoryStatus;
+use holdfast_runtime::log;
 use holdfast_runtime::read::find;
 use kube::api::Api;
 use std::sync::Arc;
@@ -38,12 +39,18 @@ pub async fn update(
     };
     let name = view.key.name();
     let version = view.metadata.resource_version.as_deref().unwrap_or_default();
+    let log_conditions =
+        |object: log::Object<'_>| object.conditions(&view.status.conditions, &status.conditions);
     Ok(Arc::new(if let Some(namespace) = view.key.namespace() {
         let api = ctx.api(namespace);
-        RepositoryView::namespaced(ctx.writer.patch_status(&api, name, version, patch).await?)
+        let updated = ctx.writer.patch_status(&api, name, version, patch).await?;
+        log_conditions(log::Object::new(&api, name));
+        RepositoryView::namespaced(updated)
     } else {
         let api = Api::all(ctx.client.clone());
-        RepositoryView::cluster(ctx.writer.patch_status(&api, name, version, patch).await?)
+        let updated = ctx.writer.patch_status(&api, name, version, patch).await?;
+        log_conditions(log::Object::new(&api, name));
+        RepositoryView::cluster(updated)
     }))
 }
 

@@ -13,7 +13,7 @@ use holdfast_api::snapshot::{SnapshotPhase, Stats, Timing};
 use holdfast_api::{DeletedSnapshot, conditions};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::{MeasureBy, Source};
+use holdfast_protocol::work::{MeasureBy, SnapshotSource};
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, entry, location};
 use jiff::Timestamp;
@@ -107,7 +107,10 @@ fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
 /// The data that a Snapshot records, unless it has vanished.
 #[must_use]
 pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
-    let id = view.snapshot_id().filter(|_| !view.is_vanished())?;
+    if view.is_vanished() {
+        return None;
+    }
+    let id = view.snapshot_id()?;
     let repository = view.recorded_repository().and_then(|key| cache.repository(&key));
     let status = view.status.as_ref()?;
     describe(
@@ -124,7 +127,7 @@ fn describe(
     repository: Option<&RepositoryView>,
     unique_id: Option<&str>,
     id: &str,
-    source: Option<Source>,
+    source: Option<SnapshotSource>,
     timing: Option<&Timing>,
     stats: Option<&Stats>,
 ) -> Option<Stored> {
@@ -198,8 +201,10 @@ pub async fn listed(
     listing: &[ListedSnapshot],
     namespace_for: impl Fn(&ListedSnapshot) -> Option<String>,
 ) -> Result<(), Error> {
-    let unique_id = repository.unique_id().filter(|_| !shows_the_past(repository));
-    let (Some(quota), Some(unique_id)) = (ctx.quota.get(), unique_id) else {
+    if shows_the_past(repository) {
+        return Ok(());
+    }
+    let (Some(quota), Some(unique_id)) = (ctx.quota.get(), repository.unique_id()) else {
         return Ok(());
     };
     let queue = ctx.cache.queue_of(&repository.key);

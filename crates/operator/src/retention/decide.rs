@@ -90,14 +90,16 @@ impl TargetFacts {
 
     /// Like [`Self::problem`], but a namespace that may not use the repository learns nothing else about it.
     fn reported_problem(&self) -> Option<(Reason, String)> {
-        let Some(repository) = self.target.repository_key().filter(|_| self.namespace_excluded) else {
-            return self.problem();
-        };
-        let message = format!(
-            "This namespace may not use {repository}. Use a Repository in this namespace, or a ClusterRepository \
+        if self.namespace_excluded
+            && let Some(repository) = self.target.repository_key()
+        {
+            let message = format!(
+                "This namespace may not use {repository}. Use a Repository in this namespace, or a ClusterRepository \
              whose spec.allowedNamespaces includes this namespace."
-        );
-        Some((Reason::NamespaceNotAllowed, message))
+            );
+            return Some((Reason::NamespaceNotAllowed, message));
+        }
+        self.problem()
     }
 
     /// An identity conflict blocks new backups, but retention of the existing ones continues.
@@ -310,7 +312,8 @@ impl Causes {
     fn new(policy: &SnapshotPolicy, completed: &[Completed]) -> Self {
         let status = policy.status.as_ref();
         let stored = status.and_then(|status| status.retention.as_ref());
-        // An adoption clears the generation, because the earlier rules never kept the adopted snapshots.
+        // Ignore the stored rules after an adoption, which clears `completedGeneration`. Those rules never kept the
+        // adopted snapshots, so pruning these is not routine.
         let stored = stored.filter(|stored| stored.completed_generation.is_some());
         let adopted =
             status.is_some_and(|s| s.adoption.as_ref().is_some_and(|a| a.last_adopted_at.is_some()));
@@ -330,7 +333,8 @@ impl Causes {
     }
 
     fn of(&self, view: &SnapshotView) -> Cause {
-        // The pin kept the snapshot last, unless the rules have kept it from the unpinning until a later backup.
+        // A prune that follows an unpinning is the result of an edit, and so not routine. It becomes routine again once
+        // the rules alone have kept the snapshot until a later backup.
         let list = view.status.as_ref().map(|status| status.conditions.as_slice());
         let was_pinned = conditions::get(list.unwrap_or_default(), conditions::PINNED).is_some_and(|pin| {
             pin.status != "False" || Some(pin.last_transition_time.0.as_second()) >= self.newest

@@ -36,12 +36,13 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let status = policy.as_ref().and_then(|p| p.status.as_ref());
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);
-    if policy.is_none() {
+    let Some(policy) = policy else {
         ctx.metrics.policy(key, None);
-    }
-    let Some(policy) = policy.filter(|_| ctx.cache.is_synced()) else {
         return Ok(Next::Settled);
     };
+    if !ctx.cache.is_synced() {
+        return Ok(Next::Settled);
+    }
     let has_finalizer = policy.finalizers().iter().any(|f| f == POLICY_FINALIZER);
     match (policy.metadata.deletion_timestamp.is_some(), has_finalizer) {
         (true, true) => return cleanup::finalize(ctx, key, &policy).await,
@@ -71,6 +72,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let facts = observe(&ctx.cache, key, policy);
     ctx.metrics.policy(key, Some(metrics::summarize(&facts)));
     let decision = decide(&facts, now);
+    tracing::debug!(reason = %decision.reason, backups = decision.active, prunes = decision.prune.len(), "evaluated retention");
     let next = act::apply(ctx, facts, decision, now).await?;
     Ok(if next == Next::Settled { when_idle } else { next })
 }

@@ -28,7 +28,7 @@ pub async fn update(
     let mut status = before.clone();
     status.observed_generation = policy.metadata.generation;
     let selected = facts.targets.iter().filter(|t| t.target.is_selected());
-    let selected = BTreeSet::from_iter(selected.map(|t| t.target.pvc_name().to_owned()));
+    let selected: BTreeSet<_> = selected.map(|t| t.target.pvc_name().to_owned()).collect();
     status.selected_pvcs = selected.into_iter().collect();
     let retention = status.retention.get_or_insert_default();
     // Avoid one status update for each of thousands of adopted Snapshots.
@@ -99,7 +99,7 @@ fn identities(facts: &PolicyFacts, before: &SnapshotPolicyStatus) -> Vec<PolicyR
             entries.push(resolved(identity, previous.cloned().unwrap_or_default()));
         }
     }
-    // Any earlier entry may belong to a repository that is unavailable now.
+    // Keep earlier entries while a repository is unresolved, because it is unknown which of them is that repository's.
     if entries.len() < facts.policy.spec.repository_refs().count().max(1) {
         for old in before
             .resolved
@@ -118,10 +118,10 @@ fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
     let name = identity.in_force.named();
     let used = identity.allowed_by.as_ref();
     // A repository annotation that predates the policy's first identity must not allow a later change.
-    let preexisting = identity
-        .repository_annotation
-        .clone()
-        .filter(|_| before.identity.is_none());
+    let preexisting = match before.identity {
+        None => identity.repository_annotation.clone(),
+        Some(_) => None,
+    };
     PolicyResolved {
         identity: Some(ResolvedIdentity {
             username: name.username.clone(),

@@ -37,8 +37,9 @@ pub fn set_condition(ctx: &Context, facts: &PolicyFacts, conditions: &mut Vec<Co
 
 /// For each PVC, the start of its newest backup and whether restoring that needs root.
 fn newest_backups(facts: &PolicyFacts) -> BTreeMap<&str, (Timestamp, bool)> {
-    let backups = facts.snapshots.iter().filter_map(|view| {
-        let status = view.status.as_ref().filter(|_| !view.is_safety_backup())?;
+    let regular = facts.snapshots.iter().filter(|view| !view.is_safety_backup());
+    let backups = regular.filter_map(|view| {
+        let status = view.status.as_ref()?;
         let start = status.timing.as_ref()?.start_time?;
         Some((
             view.recorded_pvc()?,
@@ -57,7 +58,10 @@ fn problem(ctx: &Context, facts: &TargetFacts) -> Option<String> {
     let target = &facts.target;
     let repository = ctx.cache.repository(&target.repository_key()?)?;
     let own = target.policy.metadata.namespace.as_deref();
-    let mut missing = Vec::from_iter(own.into_iter().chain(central::namespace(ctx, &repository)));
+    let mut missing: Vec<_> = own
+        .into_iter()
+        .chain(central::namespace(ctx, &repository))
+        .collect();
     missing.retain(|name| {
         !ctx.cache
             .namespace_view(name)

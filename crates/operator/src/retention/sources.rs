@@ -3,7 +3,7 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::context::Context;
-use crate::jobs::{Blocked, Source, StartError};
+use crate::jobs::{BackupVolume, Blocked, StartError};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::conditions::{self, SOURCES_READY};
@@ -49,7 +49,7 @@ pub async fn check(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> Sources {
         if is_ready || pvc.is_empty() || !seen.insert(pvc.to_owned()) {
             continue;
         }
-        let source = Source::from_policy(&target.reduced().spec);
+        let source = BackupVolume::from_policy(&target.reduced().spec);
         match source.check_volume(ctx, &key.namespace).await {
             Ok(()) => {}
             Err(StartError::Blocked(blocked)) => return Sources::Blocked(blocked),
@@ -68,7 +68,7 @@ impl Sources {
             Self::Ready => (true, Reason::AsExpected, "Every source PVC can be backed up."),
             Self::Blocked(blocked) => (false, blocked.reason, blocked.message.as_str()),
             Self::Unknown => {
-                // A stale True would keep the next reconcile from checking again.
+                // Remove the condition, because the check is skipped while it is True.
                 conditions::clear(list, SOURCES_READY);
                 return;
             }

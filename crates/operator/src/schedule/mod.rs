@@ -43,6 +43,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let timetable = observed.timetable.as_ref().map_err(String::clone);
     let plan =
         timetable.and_then(|times| decide(&observed.facts, times, now).map_err(|e| e.at("spec.schedule")));
+    tracing::debug!(?plan, "planned the schedule");
     match plan {
         Ok(plan) => act::apply(ctx, key, &observed, plan, now).await,
         Err(message) => report::invalid(ctx, &observed, &message, now).await,

@@ -18,7 +18,10 @@ use holdfast_runtime::queue::Next;
 
 /// Reconciles the web UI of one Repository or ClusterRepository.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
-    let cached = ctx.cache.repository(key).filter(|_| ctx.cache.is_synced());
+    if !ctx.cache.is_synced() {
+        return Ok(Next::Settled);
+    }
+    let cached = ctx.cache.repository(key);
     if !cached.is_some_and(|v| v.spec.server.is_some() || v.status.server.is_some() || has_finalizer(&v)) {
         return Ok(Next::Settled);
     }
@@ -27,15 +30,19 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         return Ok(Next::Settled);
     };
     let plan = decide(&observe(ctx, &view));
+    tracing::debug!(
+        deploy = plan.deploy,
+        remove_from = plan.remove_from,
+        "planned the web UI"
+    );
     Box::pin(act::apply(ctx, &view, plan)).await
 }
 
 fn observe<'a>(ctx: &'a Context, view: &'a RepositoryView) -> ServerFacts<'a> {
-    let server = view
-        .spec
-        .server
-        .as_deref()
-        .filter(|_| view.metadata.deletion_timestamp.is_none());
+    let server = match view.metadata.deletion_timestamp {
+        None => view.spec.server.as_deref(),
+        Some(_) => None,
+    };
     let default_namespace = view.job_namespace(&ctx.settings.namespace);
     ServerFacts {
         enabled: ctx.settings.kopia_ui,

@@ -270,8 +270,10 @@ impl Tenant {
                 .listing
                 .as_ref()
                 .is_none_or(|entry| entry.store == scope.store);
-        let is_keyless = record.size.source != SizeSource::Measured && !released_here;
-        let Some(time) = record.backup_time().filter(|_| is_keyless) else {
+        if record.size.source == SizeSource::Measured || released_here {
+            return;
+        }
+        let Some(time) = record.backup_time() else {
             return;
         };
         // A run without a Backup can be recorded a day after it started, so it also matches the window that opens at

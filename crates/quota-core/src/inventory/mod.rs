@@ -72,11 +72,11 @@ fn observe(record: &Record, complete: &CompletedListing, now: Timestamp) -> Opti
 
 /// The size to charge for a record, or `None` if its data was not listed.
 fn listed_size(record: &Record, complete: &CompletedListing) -> Option<Size> {
-    let before = record
-        .size
-        .bytes
-        .filter(|_| record.state != State::Released)
-        .unwrap_or(0);
+    let before = if record.state == State::Released {
+        0
+    } else {
+        record.size.bytes.unwrap_or(0)
+    };
     if record.is_prefix() {
         let directory = complete
             .directories
@@ -122,6 +122,7 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
         last_started_at: started,
         consecutive_misses: 0,
     };
+    // An unchanged record is rewritten only once per `SEEN_REFRESH`, or each listing would write every Artifact.
     let known = record
         .listing
         .as_ref()

@@ -217,8 +217,10 @@ impl Scope {
                 Some(("blobstore", host)) if preset => {
                     let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
                     let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
-                    let is_here = self.base_uri.strip_prefix("s3://") == Some(bucket.unwrap_or(host));
-                    return by_key(self.foundationdb_keys(name)).filter(|_| is_here);
+                    if self.base_uri.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
+                        return None;
+                    }
+                    return by_key(self.foundationdb_keys(name));
                 }
                 // The data is in another bucket or cannot be recognized, whatever is declared.
                 Some(("s3" | "gs" | "velero" | "blobstore", _)) => return None,

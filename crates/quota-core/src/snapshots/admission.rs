@@ -96,6 +96,8 @@ impl Runs {
         self.refresh(tenant.snapshots);
         self.running.remove(&run.snapshot.uid);
         let records = desired_records(ledger, tenant, now);
+        // The ledger is written a moment after a backup ends. Add the difference, so that the next backup cannot use
+        // the same room.
         let mut unrecorded = Usage::default();
         for record in records.values() {
             if let Some(before) = ledger.get(&record.name) {
@@ -141,13 +143,14 @@ impl Runs {
         });
         let freed_bytes = freed_bytes(&replaced, previous);
         let freed_count = i64::try_from(replaced.len()).unwrap_or(0);
+        // With `up_to_limit`, at most one limit's worth of the bin is left out of the usage (step 2). Without it, the
+        // whole bin is (step 3).
         let decide = |up_to_limit: bool| {
             let mut states = states.clone();
             for state in &mut states {
-                let cap = |dimension| {
-                    lowest_limit(dimensions, state.quotas.iter(), dimension)
-                        .filter(|_| up_to_limit)
-                        .unwrap_or(i64::MAX)
+                let cap = |dimension| match lowest_limit(dimensions, state.quotas.iter(), dimension) {
+                    Some(limit) if up_to_limit => limit,
+                    _ => i64::MAX,
                 };
                 if let LedgerState::Current(usage) = &mut state.ledger_state {
                     // A replaced snapshot keeps its bytes in the bin, but not its count.

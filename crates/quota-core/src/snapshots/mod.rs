@@ -86,8 +86,11 @@ impl Stored {
     /// The estimated stored bytes of the snapshot on its own. The added bytes of a later snapshot omit the data that
     /// its predecessor had, so its logical size is used.
     fn bytes_alone(&self) -> Option<i64> {
-        let added = self.snapshot.added_bytes.filter(|_| self.first_of_source);
-        added.or(self.snapshot.logical_bytes)
+        if self.first_of_source {
+            self.snapshot.added_bytes.or(self.snapshot.logical_bytes)
+        } else {
+            self.snapshot.logical_bytes
+        }
     }
 }
 
@@ -238,9 +241,9 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
     let mut by_uid = BTreeMap::new();
     let strategy = strategy();
     for record in tenant.records(ledger) {
-        if let Some(at) = record
-            .location()
-            .filter(|_| record.is_snapshot() && record.state != State::Unknown)
+        if record.is_snapshot()
+            && record.state != State::Unknown
+            && let Some(at) = record.location()
         {
             let mut next = record.clone();
             next.backups
@@ -407,7 +410,8 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
                 return record;
             }
             Some(bytes) => Size::measured(bytes),
-            // Without a measurement, the estimate stands unless it rests on a false report.
+            // The scan has no stored size. Keep the estimate, unless the listed logical size differs from the reported
+            // one that the estimate was based on.
             None if snapshot.logical_bytes.is_none() || snapshot.logical_bytes == before.logical_bytes => {
                 record.size
             }

@@ -50,14 +50,16 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
         },
         snapshot: Some(Box::default()),
         capabilities: Some(crate::support::capabilities("Velero")),
-        backups: References::from_iter([(
+        backups: [(
             "uid-a".into(),
             BackupEntry {
                 name: "a".into(),
                 created_at: Some(t(1)),
                 reported: Some(50 << 20),
             },
-        )]),
+        )]
+        .into_iter()
+        .collect::<References>(),
         application: Application {
             group: "apps.cozystack.io".into(),
             kind: "Etcd".into(),

@@ -805,8 +805,10 @@ fn check_history(steps: Vec<(u8, usize)>) {
                     fact.uri = Some(format!("s3://elsewhere/{}", fact.name));
                 }
                 // Only a Backup with a URI can report a size. The report may be wrong.
-                fact.size_bytes =
-                    [None, Some(MI), Some(GI)][usize::from(step)].filter(|_| fact.uri.is_some());
+                fact.size_bytes = match fact.uri {
+                    Some(_) => [None, Some(MI), Some(GI)][usize::from(step)],
+                    None => None,
+                };
                 named.retain(|key| {
                     !["Altinity", "CNPG", "Job", "MariaDB"].contains(&kind)
                         && !key.ends_with(".pbm.json")

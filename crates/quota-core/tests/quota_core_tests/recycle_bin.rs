@@ -86,7 +86,10 @@ fn tenant(snapshots: &[SnapshotFact]) -> Tenant<'_> {
 }
 
 fn blocks<'a>(backups: impl Iterator<Item = &'a Backup>) -> usize {
-    BTreeSet::from_iter(backups.flat_map(|backup| &backup.blocks)).len()
+    backups
+        .flat_map(|backup| &backup.blocks)
+        .collect::<BTreeSet<_>>()
+        .len()
 }
 
 /// A namespace with two volumes.
@@ -136,15 +139,17 @@ impl World {
     /// The IDs that retention prunes, optionally after another backup at the time `next`.
     fn prunes(&self, source: usize, next: Option<i64>) -> Vec<String> {
         let times = self.live(source).map(|backup| backup.time).chain(next);
-        let completed = Vec::from_iter(times.map(|time| Completed {
-            uid: time.to_string(),
-            id: time.to_string(),
-            group: String::new(),
-            ended_at: t(time),
-            pinned: false,
-            supplementary: false,
-            vanished: false,
-        }));
+        let completed: Vec<_> = times
+            .map(|time| Completed {
+                uid: time.to_string(),
+                id: time.to_string(),
+                group: String::new(),
+                ended_at: t(time),
+                pinned: false,
+                supplementary: false,
+                vanished: false,
+            })
+            .collect();
         retain(&completed, Some(&self.keep)).prune
     }
 
@@ -169,13 +174,13 @@ impl World {
     }
 
     fn assess(&mut self, source: usize, tripped: bool) -> recycle_bin::Loss {
-        let kept = Vec::from_iter(self.live(source).map(Backup::for_bin));
+        let kept: Vec<_> = self.live(source).map(Backup::for_bin).collect();
         let of_source = self
             .repository
             .iter_mut()
             .filter(|backup| backup.source == source);
-        let slots = Vec::from_iter(of_source.filter_map(|backup| backup.bin_entry.as_mut()));
-        let mut entries = Vec::from_iter(slots.iter().map(|entry| **entry));
+        let slots: Vec<_> = of_source.filter_map(|backup| backup.bin_entry.as_mut()).collect();
+        let mut entries: Vec<_> = slots.iter().map(|entry| **entry).collect();
         let loss = recycle_bin::assess(&mut entries, &kept, RULES, tripped, || true);
         for (slot, entry) in slots.into_iter().zip(entries) {
             *slot = entry;
@@ -189,7 +194,7 @@ impl World {
         let now = t(self.now);
         let is_expired =
             |backup: &mut Backup| backup.bin_entry.is_some_and(|entry| entry.is_expired(Some(now)));
-        let expired = Vec::from_iter(self.repository.extract_if(.., is_expired));
+        let expired: Vec<_> = self.repository.extract_if(.., is_expired).collect();
         for backup in &expired {
             let entry = backup.bin_entry.unwrap();
             let promised = if entry.class == Class::Routine { DAY } else { WEEK };

@@ -295,9 +295,8 @@ impl World {
         let any = pick(self.repository.clone(), n);
         self.now += 1;
         match (step, owned, any) {
-            (HistoryStep::Start, owned, _) => {
-                _ = self.start(owned.filter(|_| bytes % 2 == 0).map(|(_, at)| at))
-            }
+            (HistoryStep::Start, Some((_, at)), _) if bytes % 2 == 0 => _ = self.start(Some(at)),
+            (HistoryStep::Start, ..) => _ = self.start(None),
             (HistoryStep::Finish, ..) => {
                 self.finish(n, [Some(bytes), Some(bytes), Some(0), None][n % 4], bytes)
             }

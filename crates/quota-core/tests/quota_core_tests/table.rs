@@ -76,7 +76,7 @@ fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
                 .collect()
         }
         Event::LastBackupDeleted => backup_deleted(&ledger, &fact.uid, t(10)),
-        Event::Evidence(request, driver_object) => Vec::from_iter(report(
+        Event::Evidence(request, driver_object) => report(
             &ledger,
             &record.name,
             DriverFacts {
@@ -84,7 +84,9 @@ fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
                 driver_object,
             },
             10,
-        )),
+        )
+        .into_iter()
+        .collect::<Vec<_>>(),
         Event::WriteOff => match write_off(&ledger, &record.name, "jane", t(10)) {
             WriteOff::Done(change) => vec![change],
             WriteOff::Already(_) | WriteOff::Rejected(_) => Vec::new(),

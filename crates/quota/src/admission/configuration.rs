@@ -129,15 +129,17 @@ fn changes(
     tenants: Option<&Tenants>,
 ) -> Vec<Value> {
     let webhooks = configuration.webhooks.as_deref().unwrap_or_default();
-    let limited: Option<Vec<&String>> = tenants
-        .filter(|_| webhooks.iter().any(|webhook| webhook.name == UNLIMITED_WEBHOOK))
-        .map(|tenants| {
+    let has_unlimited_webhook = webhooks.iter().any(|webhook| webhook.name == UNLIMITED_WEBHOOK);
+    let limited: Option<Vec<&String>> = match tenants {
+        Some(tenants) if has_unlimited_webhook => Some(
             tenants
                 .live
                 .iter()
                 .filter(|name| tenants.is_limited(name))
-                .collect()
-        });
+                .collect(),
+        ),
+        _ => None,
+    };
     let mut patch = Vec::new();
     for (index, webhook) in webhooks.iter().enumerate() {
         let mut set = |field: &str, current: Value, value: Value| {

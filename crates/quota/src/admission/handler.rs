@@ -96,11 +96,8 @@ pub(super) async fn handle(
             });
         }
     }
-    if let Some(plan) = job
-        .spec
-        .plan_ref
-        .as_ref()
-        .filter(|_| decision.reserves(&quota_request))
+    if decision.reserves(&quota_request)
+        && let Some(plan) = &job.spec.plan_ref
     {
         admission
             .plans

@@ -41,7 +41,11 @@ pub async fn update(
         };
         let version = object.metadata.resource_version.as_deref().unwrap_or_default();
         match ctx.writer.patch_status(&api, name, version, patch).await {
-            Ok(written) => return Ok(written),
+            Ok(written) => {
+                holdfast_runtime::log::Object::new(&api, name)
+                    .conditions(&before.conditions, &after.conditions);
+                return Ok(written);
+            }
             Err(WriteError::Conflict) => {}
             Err(error) => return Err(error.into()),
         }

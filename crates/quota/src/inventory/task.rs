@@ -288,9 +288,9 @@ async fn list(
     });
     // Restart after every third failure, in case the continuation token is the cause.
     let failures = store.status.as_ref().map_or(0, |status| status.failures);
-    let mut listing = match resumed.filter(|_| !failures.is_multiple_of(3)) {
-        Some(interrupted) => interrupted.listing,
-        None => {
+    let mut listing = match resumed {
+        Some(interrupted) if !failures.is_multiple_of(3) => interrupted.listing,
+        _ => {
             let mut namespaces = (*ctx.cache.namespaces()).clone();
             ctx.ledger.read(|ledger| {
                 // A deleted namespace stays chargeable while it has records.

@@ -264,11 +264,11 @@ impl Inner {
         let name = change.name();
         LedgerWrite {
             version: self.versions.get(name).cloned(),
-            before: self
-                .ledger
-                .get(name)
-                .filter(|_| !self.unwritten.contains(name))
-                .cloned(),
+            before: if self.unwritten.contains(name) {
+                None
+            } else {
+                self.ledger.get(name).cloned()
+            },
             change,
         }
     }

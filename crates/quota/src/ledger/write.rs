@@ -19,6 +19,7 @@ use kube::api::{Api, PropagationPolicy};
 /// Persists changes in order, stopping at the first error without rolling back.
 pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(), Error> {
     for write in writes {
+        holdfast_runtime::log::step(&write.change);
         let version = match &write.change {
             Change::Write(record) => write_record(ctx, record, &write).await?,
             Change::Remove { name, reason } => {
@@ -48,7 +49,7 @@ async fn report_removal(ctx: &QuotaContext, write: &LedgerWrite, reason: RemoveR
     let job = before.and_then(|run| run.job.as_ref());
     let name = job.map(|job| job.name.as_str());
     if reason != RemoveReason::BackupJobNotStarted {
-        tracing::debug!(namespace, job = name, ?reason, "deleted Artifact");
+        tracing::debug!(namespace, job = name, ?reason, "the Artifact is no longer needed");
         return;
     }
     tracing::warn!(
@@ -91,8 +92,10 @@ async fn write_record(
         Some(version) => {
             // The cached record of an object without a status holds defaults, so diff against an empty
             // status.
-            let before = write.before.as_ref().filter(|_| version.has_status);
-            let before = before.map(convert::status).unwrap_or_default();
+            let before = match &write.before {
+                Some(before) if version.has_status => convert::status(before),
+                _ => Default::default(),
+            };
             change(ctx, &record.name, version, &before, &convert::status(record)).await
         }
     }

@@ -121,14 +121,16 @@ fn record(name: &str, key: &str) -> Record {
         size: Size::UNKNOWN,
         snapshot: None,
         capabilities: None,
-        backups: References::from_iter([(
+        backups: [(
             format!("uid-{name}"),
             BackupEntry {
                 name: name.to_owned(),
                 created_at: Some(at(1)),
                 reported: None,
             },
-        )]),
+        )]
+        .into_iter()
+        .collect::<References>(),
         application: Application::default().into(),
         job: None,
         namespace_uid: None,

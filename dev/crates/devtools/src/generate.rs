@@ -60,7 +60,11 @@ pub fn run(args: &Args) -> Result<()> {
     };
     changed.extend(update(&workspace, snapshots, args)?);
 
-    let names = Vec::from_iter(changed.iter().map(|path| path.display().to_string())).join(", ");
+    let names = changed
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
     if changed.is_empty() {
         print_line("all generated files are up to date");
     } else if args.check {

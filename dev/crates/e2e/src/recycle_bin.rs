@@ -24,10 +24,10 @@ impl Scenario {
         let api = self.lab.api::<DeletedSnapshot>(&self.namespace);
         eventually(&format!("{count} snapshots in the bin"), || async {
             let all = api.list(&Default::default()).await?.items;
-            let seen = Vec::from_iter(
-                all.iter()
-                    .map(|entry| (&entry.spec.snapshot.name, entry.spec.cause, &entry.status)),
-            );
+            let seen: Vec<_> = all
+                .iter()
+                .map(|entry| (&entry.spec.snapshot.name, entry.spec.cause, &entry.status))
+                .collect();
             ensure!(all.len() == count && all.iter().all(&wanted), "{seen:?}");
             Ok(all)
         })

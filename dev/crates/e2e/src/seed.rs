@@ -11,7 +11,9 @@ use holdfast_api::repository::Engine;
 use holdfast_api::{Snapshot, names};
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::TakenSnapshot;
-use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, RepositoryAccess, Source};
+use holdfast_protocol::work::{
+    BackupItem, EngineKind, MoverJobSpec, Operation, RepositoryAccess, SnapshotSource,
+};
 use holdfast_protocol::{JOB_SPEC_ANNOTATION, REPOSITORY_DIR, SECRET_DIR, SOURCE_DIR, WORK_LIMIT, WORK_PATH};
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::gvk::GroupVersionKind;
@@ -119,8 +121,8 @@ impl Set {
         self.location.kind == "ClusterRepository"
     }
 
-    fn source(&self) -> Source {
-        Source {
+    fn source(&self) -> SnapshotSource {
+        SnapshotSource {
             username: self.policy.clone(),
             hostname: self.namespace.clone(),
             path: format!("/pvc/{}", self.claim),

@@ -15,7 +15,7 @@ fn acknowledgement_covers_deletions_up_to_its_second() {
     assert!(decision_for(&plan, "m0010").verdict.is_held());
     assert_eq!(
         decision_for(&plan, "m0000").verdict,
-        Verdict::Delete(DeleteReason::Acknowledged)
+        DeletionVerdict::Delete(DeleteReason::Acknowledged)
     );
 }
 

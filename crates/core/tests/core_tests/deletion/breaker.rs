@@ -4,7 +4,7 @@ use crate::deletion::support::*;
 use holdfast_core::deletion::*;
 use holdfast_core::reasons::Reason;
 
-const HELD: Verdict = Verdict::Held(HeldReason::MassDeletionBreaker);
+const HELD: DeletionVerdict = DeletionVerdict::Held(HeldReason::MassDeletionBreaker);
 
 /// Returns the queue after the plan's status updates are applied.
 fn marked(mut queue: DeletionQueue) -> DeletionQueue {
@@ -37,7 +37,7 @@ fn threshold_zero_allows_any_number() {
     assert!(
         plan.decisions
             .iter()
-            .all(|d| d.verdict == Verdict::Delete(DeleteReason::BreakerDisabled))
+            .all(|d| d.verdict == DeletionVerdict::Delete(DeleteReason::BreakerDisabled))
     );
     assert_eq!(submitted(&plan).len(), 200);
 }
@@ -112,7 +112,7 @@ fn unsynced_cache_waits_and_requeues_in_15_seconds() {
     assert!(
         plan.decisions
             .iter()
-            .all(|d| d.verdict == Verdict::Wait(Wait::CacheNotSynced))
+            .all(|d| d.verdict == DeletionVerdict::Wait(Wait::CacheNotSynced))
     );
     assert!(plan.is_settled());
     assert_eq!(plan.repositories[0].condition(), None, "unknown, never zero");
@@ -141,7 +141,7 @@ fn other_operator_blocks_all_decisions() {
     assert!(
         plan.decisions
             .iter()
-            .all(|d| d.verdict == Verdict::Wait(Wait::ConflictingOperator))
+            .all(|d| d.verdict == DeletionVerdict::Wait(Wait::ConflictingOperator))
     );
 }
 
@@ -167,7 +167,7 @@ fn in_flight_deletions_count() {
     let plan = decide(&queue);
     assert_eq!(plan.repositories[0].count, 3);
     assert_eq!(decision_for(&plan, "m0002").verdict, HELD);
-    assert_eq!(decision_for(&plan, "m0000").verdict, Verdict::InFlight);
+    assert_eq!(decision_for(&plan, "m0000").verdict, DeletionVerdict::InFlight);
     // The running Job may delete them despite these edits.
     queue.snapshots[0].skip = true;
     queue.snapshots[1].policy = Policy::Retain;

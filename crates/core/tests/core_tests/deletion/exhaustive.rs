@@ -192,7 +192,7 @@ fn the_skip_annotation_is_absolute_in_every_combination() {
     every_combination(&[true], &[Owner::None, Owner::Gone], |m, c| {
         assert_eq!(
             evaluate(m, c),
-            Guarded::Decided(Verdict::Orphan(OrphanReason::Skip), Rule::Skip)
+            Guarded::Decided(DeletionVerdict::Orphan(OrphanReason::Skip), Rule::Skip)
         );
         assert!(!could_be_destructive(m, c));
     });
@@ -205,7 +205,10 @@ fn crd_deletion_orphans_every_combination() {
             crd_terminating: true,
             ..*c
         };
-        let expected = Guarded::Decided(Verdict::Orphan(OrphanReason::ApiGoingAway), Rule::ApiGoingAway);
+        let expected = Guarded::Decided(
+            DeletionVerdict::Orphan(OrphanReason::ApiGoingAway),
+            Rule::ApiGoingAway,
+        );
         assert_eq!(evaluate(m, &context), expected);
     });
 }

@@ -5,8 +5,8 @@ use crate::deletion::support::*;
 use holdfast_core::deletion::guard::{Origin, effective_cascade, effective_policy};
 use holdfast_core::deletion::*;
 
-const KEPT_BY_SCHEDULE: Verdict = Verdict::Retain(RetainReason::ScheduleDelete);
-const BELOW: Verdict = Verdict::Delete(DeleteReason::BelowThreshold);
+const KEPT_BY_SCHEDULE: DeletionVerdict = DeletionVerdict::Retain(RetainReason::ScheduleDelete);
+const BELOW: DeletionVerdict = DeletionVerdict::Delete(DeleteReason::BelowThreshold);
 
 fn owned(owner: Owner, cascade: Cascade) -> SnapshotFacts {
     SnapshotFacts {
@@ -50,7 +50,7 @@ fn retention_prune_is_deleted_but_not_counted() {
     assert_eq!(plan.repositories[0].count, 0);
     assert_eq!(
         decision_for(&plan, "a").verdict,
-        Verdict::Delete(DeleteReason::OperatorPrune)
+        DeletionVerdict::Delete(DeleteReason::OperatorPrune)
     );
 }
 
@@ -63,7 +63,7 @@ fn finalizer_is_removed_without_snapshot_id() {
     assert_eq!(plan.repositories[0].count, 0);
     assert_eq!(
         decision_for(&plan, "a").verdict,
-        Verdict::NoData(NoDataReason::NothingRecorded)
+        DeletionVerdict::NoData(NoDataReason::NothingRecorded)
     );
     assert!(decision_for(&plan, "a").finalizes());
 }
@@ -80,7 +80,7 @@ fn unfinished_backup_job_waits_and_counts() {
             mover,
             ..member("a", 100)
         }]));
-        assert_eq!(decision_for(&plan, "a").verdict, Verdict::Wait(wait));
+        assert_eq!(decision_for(&plan, "a").verdict, DeletionVerdict::Wait(wait));
         assert_eq!(plan.repositories[0].count, 1);
     }
 }
@@ -113,7 +113,7 @@ fn unresolved_snapshot_counts_in_every_candidate_queue() {
     };
     assert_eq!(
         verdict_of(&decide(&unresolved_queue), 0),
-        Verdict::Wait(Wait::RepositoryUnreadable)
+        DeletionVerdict::Wait(Wait::RepositoryUnreadable)
     );
 }
 
@@ -203,8 +203,8 @@ fn manual_deletion_with_existing_schedule_deletes_data() {
 fn unowned_snapshot_follows_deletion_policy() {
     for (policy, verdict) in [
         (Policy::Delete, BELOW),
-        (Policy::Retain, Verdict::Retain(RetainReason::Policy)),
-        (Policy::Orphan, Verdict::Orphan(OrphanReason::Policy)),
+        (Policy::Retain, DeletionVerdict::Retain(RetainReason::Policy)),
+        (Policy::Orphan, DeletionVerdict::Orphan(OrphanReason::Policy)),
     ] {
         assert_eq!(
             verdict_alone(SnapshotFacts {
@@ -222,62 +222,62 @@ fn operator_deletions_follow_prune_table_and_are_not_held() {
         (
             PrunedBy::Retention,
             Policy::Delete,
-            Verdict::Delete(DeleteReason::OperatorPrune),
+            DeletionVerdict::Delete(DeleteReason::OperatorPrune),
         ),
         (
             PrunedBy::Retention,
             Policy::Retain,
-            Verdict::Retain(RetainReason::Policy),
+            DeletionVerdict::Retain(RetainReason::Policy),
         ),
         (
             PrunedBy::Retention,
             Policy::Orphan,
-            Verdict::Orphan(OrphanReason::Policy),
+            DeletionVerdict::Orphan(OrphanReason::Policy),
         ),
         (
             PrunedBy::FailedHistory,
             Policy::Delete,
-            Verdict::Delete(DeleteReason::OperatorPrune),
+            DeletionVerdict::Delete(DeleteReason::OperatorPrune),
         ),
         (
             PrunedBy::FailedHistory,
             Policy::Retain,
-            Verdict::Retain(RetainReason::Policy),
+            DeletionVerdict::Retain(RetainReason::Policy),
         ),
         (
             PrunedBy::FailedHistory,
             Policy::Orphan,
-            Verdict::Orphan(OrphanReason::Policy),
+            DeletionVerdict::Orphan(OrphanReason::Policy),
         ),
         (
             PrunedBy::PolicyCascade,
             Policy::Delete,
-            Verdict::Retain(RetainReason::PolicyDelete),
+            DeletionVerdict::Retain(RetainReason::PolicyDelete),
         ),
         (
             PrunedBy::PolicyCascade,
             Policy::Retain,
-            Verdict::Retain(RetainReason::Policy),
+            DeletionVerdict::Retain(RetainReason::Policy),
         ),
         (
             PrunedBy::PolicyCascade,
             Policy::Orphan,
-            Verdict::Orphan(OrphanReason::Policy),
+            DeletionVerdict::Orphan(OrphanReason::Policy),
         ),
         (
             PrunedBy::ReplacedRun,
             Policy::Delete,
-            Verdict::Retain(RetainReason::ReplacedRun),
+            DeletionVerdict::Retain(RetainReason::ReplacedRun),
         ),
         (
             PrunedBy::ReplacedRun,
             Policy::Retain,
-            Verdict::Retain(RetainReason::Policy),
+            DeletionVerdict::Retain(RetainReason::Policy),
         ),
         (
             PrunedBy::ReplacedRun,
             Policy::Orphan,
-            Verdict::Orphan(OrphanReason::Policy),
+            DeletionVerdict::Orphan(OrphanReason::Policy),
         ),
     ];
     for (pruned_by, policy, verdict) in table {
@@ -317,7 +317,7 @@ fn unknown_prune_annotation_is_external() {
     );
     assert_eq!(
         verdict_alone(annotated(PrunedBy::parse(Some("retention")))),
-        Verdict::Delete(DeleteReason::OperatorPrune)
+        DeletionVerdict::Delete(DeleteReason::OperatorPrune)
     );
 }
 
@@ -329,7 +329,7 @@ fn prune_annotation_is_valid_within_60_seconds() {
             ..prune("a", 100)
         };
         let expected = if counts {
-            Verdict::Delete(DeleteReason::OperatorPrune)
+            DeletionVerdict::Delete(DeleteReason::OperatorPrune)
         } else {
             BELOW
         };
@@ -358,7 +358,7 @@ fn upgrade_prune_annotation_never_expires() {
     };
     assert_eq!(
         verdict_alone(reannotated),
-        Verdict::Delete(DeleteReason::OperatorPrune)
+        DeletionVerdict::Delete(DeleteReason::OperatorPrune)
     );
 }
 
@@ -374,7 +374,7 @@ fn skip_overrides_prune_hold_and_namespace_deletion() {
     let plan = decide(&torn_down(OnNamespaceDelete::Delete, all));
     assert_eq!(
         decision_for(&plan, "a").verdict,
-        Verdict::Orphan(OrphanReason::Skip)
+        DeletionVerdict::Orphan(OrphanReason::Skip)
     );
     assert!(decision_for(&plan, "a").finalizes());
 }
@@ -387,12 +387,12 @@ fn crd_deletion_keeps_data() {
     assert!(
         plan.decisions
             .iter()
-            .all(|d| d.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway))
+            .all(|d| d.verdict == DeletionVerdict::Orphan(OrphanReason::ApiGoingAway))
     );
     assert_eq!(plan.repositories[0].count, 0);
     assert_eq!(
         plan.decisions[0].verdict,
-        Verdict::Orphan(OrphanReason::ApiGoingAway)
+        DeletionVerdict::Orphan(OrphanReason::ApiGoingAway)
     );
 }
 
@@ -413,7 +413,7 @@ fn terminating_namespace_without_repository_orphans() {
             };
             assert_eq!(
                 verdict_of(&decide(&unresolved_queue), 0),
-                Verdict::Orphan(OrphanReason::NamespaceTerminating)
+                DeletionVerdict::Orphan(OrphanReason::NamespaceTerminating)
             );
         }
     }
@@ -426,7 +426,7 @@ fn namespace_orphan_overrides_cascade_and_prune() {
             let plan = decide(&torn_down(on_namespace_delete, m));
             assert_eq!(
                 decision_for(&plan, "a").verdict,
-                Verdict::Orphan(OrphanReason::NamespaceTerminating)
+                DeletionVerdict::Orphan(OrphanReason::NamespaceTerminating)
             );
         }
     }
@@ -513,7 +513,7 @@ fn completed_replaced_run_keeps_snapshot() {
     };
     assert_eq!(
         verdict_alone(replaced),
-        Verdict::Retain(RetainReason::ReplacedRun)
+        DeletionVerdict::Retain(RetainReason::ReplacedRun)
     );
 }
 
@@ -522,13 +522,16 @@ fn unusable_job_namespace_orphans_and_unreadable_waits() {
     for (job_namespace, verdict) in [
         (
             JobNamespace::Terminating,
-            Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
+            DeletionVerdict::Orphan(OrphanReason::JobNamespaceUnavailable),
         ),
         (
             JobNamespace::NotSet,
-            Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
+            DeletionVerdict::Orphan(OrphanReason::JobNamespaceUnavailable),
         ),
-        (JobNamespace::Unknown, Verdict::Wait(Wait::JobNamespaceUnknown)),
+        (
+            JobNamespace::Unknown,
+            DeletionVerdict::Wait(Wait::JobNamespaceUnknown),
+        ),
         (JobNamespace::Active, BELOW),
     ] {
         assert_eq!(
@@ -571,21 +574,21 @@ fn shared_snapshot_is_retained() {
     };
     assert_eq!(
         verdict_alone(shared.clone()),
-        Verdict::Retain(RetainReason::SharedSnapshot)
+        DeletionVerdict::Retain(RetainReason::SharedSnapshot)
     );
     assert_eq!(
         verdict_alone(SnapshotFacts {
             sharing: shared.sharing,
             ..prune("a", 100)
         }),
-        Verdict::Retain(RetainReason::SharedSnapshot)
+        DeletionVerdict::Retain(RetainReason::SharedSnapshot)
     );
     assert_eq!(
         verdict_alone(SnapshotFacts {
             sharing: Sharing::Unknown,
             ..member("a", 100)
         }),
-        Verdict::Wait(Wait::SharingUnknown)
+        DeletionVerdict::Wait(Wait::SharingUnknown)
     );
 }
 
@@ -625,11 +628,11 @@ fn missing_repository_orphans_and_unreadable_waits() {
     };
     assert_eq!(
         verdict_of(&decide(&unresolved_queue(Resolution::Gone)), 0),
-        Verdict::Orphan(OrphanReason::RepositoryUnknown)
+        DeletionVerdict::Orphan(OrphanReason::RepositoryUnknown)
     );
     assert_eq!(
         verdict_of(&decide(&unresolved_queue(Resolution::Unreadable)), 0),
-        Verdict::Wait(Wait::RepositoryUnreadable)
+        DeletionVerdict::Wait(Wait::RepositoryUnreadable)
     );
 }
 
@@ -639,13 +642,19 @@ fn repository_mismatch_waits() {
         recorded_repository: Some(other()),
         ..member("a", 100)
     };
-    assert_eq!(verdict_alone(mismatched), Verdict::Wait(Wait::RepositoryMismatch));
+    assert_eq!(
+        verdict_alone(mismatched),
+        DeletionVerdict::Wait(Wait::RepositoryMismatch)
+    );
     let foreign = SnapshotFacts {
         recorded_repository: Some(other()),
         repository: Resolution::Resolved(other()),
         ..member("a", 100)
     };
-    assert_eq!(verdict_alone(foreign), Verdict::Wait(Wait::RepositoryMismatch));
+    assert_eq!(
+        verdict_alone(foreign),
+        DeletionVerdict::Wait(Wait::RepositoryMismatch)
+    );
 }
 
 #[test]
@@ -653,7 +662,7 @@ fn unreadable_owner_waits() {
     let plan = decide(&queue(vec![owned(Owner::Unknown, Cascade::Retain)]));
     assert_eq!(
         decision_for(&plan, "a").verdict,
-        Verdict::Wait(Wait::OwnerUnknown)
+        DeletionVerdict::Wait(Wait::OwnerUnknown)
     );
     assert_eq!(plan.repositories[0].count, 1);
     let plan = decide(&queue(vec![owned(Owner::Unknown, Cascade::Delete)]));
@@ -671,18 +680,18 @@ fn unrecognized_values_wait() {
             policy: Policy::Unknown,
             ..member("a", 100)
         }),
-        Verdict::Wait(Wait::UnknownDeletionPolicy)
+        DeletionVerdict::Wait(Wait::UnknownDeletionPolicy)
     );
     assert_eq!(
         verdict_alone(SnapshotFacts {
             policy: Policy::Unknown,
             ..prune("a", 100)
         }),
-        Verdict::Wait(Wait::UnknownDeletionPolicy)
+        DeletionVerdict::Wait(Wait::UnknownDeletionPolicy)
     );
     assert_eq!(
         verdict_alone(owned(Owner::Gone, Cascade::Unknown)),
-        Verdict::Wait(Wait::UnknownOnScheduleDelete)
+        DeletionVerdict::Wait(Wait::UnknownOnScheduleDelete)
     );
 }
 

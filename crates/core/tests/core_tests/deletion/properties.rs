@@ -148,14 +148,14 @@ fn any_repository(key: RepositoryKey) -> impl Strategy<Value = RepositoryFacts> 
     )
         .prop_map(
             move |(threshold, on_namespace_delete, suspend, connected, ack, recorded, through, backoff)| {
-                let recorded = ack
-                    .as_ref()
-                    .filter(|_| recorded)
-                    .map(|value| RecordedAcknowledgement {
+                let recorded = match &ack {
+                    Some(value) if recorded => Some(RecordedAcknowledgement {
                         value: value.clone(),
                         effective: t(520),
                         seen_at: t(600),
-                    });
+                    }),
+                    _ => None,
+                };
                 RepositoryFacts {
                     key: key.clone(),
                     threshold,
@@ -398,9 +398,9 @@ proptest! {
     fn breaker_counts_every_destructive_external_deletion(queue in any_queue()) {
         let plan = decide(&queue);
         let destructive = plan.decisions.iter().filter(|d| match d.verdict {
-            Verdict::Held(_) => true,
-            Verdict::Delete(reason) => reason == DeleteReason::BelowThreshold,
-            Verdict::InFlight | Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) | Verdict::Wait(_) => false,
+            DeletionVerdict::Held(_) => true,
+            DeletionVerdict::Delete(reason) => reason == DeleteReason::BelowThreshold,
+            DeletionVerdict::InFlight | DeletionVerdict::NoData(_) | DeletionVerdict::Orphan(_) | DeletionVerdict::Retain(_) | DeletionVerdict::Wait(_) => false,
         }).count();
         prop_assert!(plan.repositories[0].count >= destructive, "the count is too low");
     }
@@ -462,7 +462,7 @@ proptest! {
 
             let ends = decision.finalizes();
             let in_batch = plan.submit.iter().any(|b| b.members.contains(&decision.uid));
-            let explained = decision.waits_for().is_some() || decision.verdict.is_held() || decision.verdict == Verdict::InFlight;
+            let explained = decision.waits_for().is_some() || decision.verdict.is_held() || decision.verdict == DeletionVerdict::InFlight;
             prop_assert!(u8::from(ends) + u8::from(in_batch) + u8::from(explained) == 1, "{:?}", decision);
         }
     }

@@ -66,7 +66,7 @@ fn recreated_schedule_removes_objects_and_keeps_data() {
         assert!(
             plan.decisions
                 .iter()
-                .all(|d| d.finalizes() && d.verdict == Verdict::Retain(RetainReason::ScheduleDelete))
+                .all(|d| d.finalizes() && d.verdict == DeletionVerdict::Retain(RetainReason::ScheduleDelete))
         );
     }
 }

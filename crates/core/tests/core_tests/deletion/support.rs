@@ -1,10 +1,9 @@
 //! Builders for deletion test inputs. By default a Snapshot's data is eligible for deletion.
 
 use holdfast_core::deletion::{
-    CacheSync, Cascade, Decision, DeletionPlan, DeletionQueue, HeldCondition, JobNamespace, LiveBatch,
-    NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, RecordedAcknowledgement,
-    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, SnapshotFacts, Verdict,
-    wave,
+    CacheSync, Cascade, Decision, DeletionPlan, DeletionQueue, DeletionVerdict, HeldCondition, JobNamespace,
+    LiveBatch, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, RecordedAcknowledgement,
+    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, SnapshotFacts, wave,
 };
 use jiff::Timestamp;
 
@@ -138,7 +137,7 @@ pub fn decide(queue: &DeletionQueue) -> DeletionPlan {
 }
 
 /// The verdict when `member` is the only pending deletion.
-pub fn verdict_alone(member: SnapshotFacts) -> Verdict {
+pub fn verdict_alone(member: SnapshotFacts) -> DeletionVerdict {
     verdict_of(&decide(&queue(vec![member])), 0)
 }
 
@@ -150,7 +149,7 @@ pub fn torn_down(on_namespace_delete: OnNamespaceDelete, mut member: SnapshotFac
     queue
 }
 
-pub fn verdict_of(plan: &DeletionPlan, index: usize) -> Verdict {
+pub fn verdict_of(plan: &DeletionPlan, index: usize) -> DeletionVerdict {
     plan.decisions[index].verdict
 }
 

@@ -109,11 +109,11 @@ pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
             );
             continue;
         }
-        let waits = decision
-            .waits_for()
-            .filter(|_| decision.verdict.wait().is_none())
+        let waits = match (decision.verdict.wait(), decision.waits_for()) {
             // The variant's name, because several waits share a reason.
-            .and_then(|wait| format!("{wait:?}").split('(').next().map(str::to_owned));
+            (None, Some(wait)) => format!("{wait:?}").split('(').next().map(str::to_owned),
+            _ => None,
+        };
         let submitted = plan
             .submit
             .as_ref()

@@ -4,15 +4,15 @@
 use super::columns::{Columns, NamespaceEffect, Requester, certain, covered, latched, resolved};
 use super::rows::{Outcome, matching_row};
 use holdfast_core::deletion::{
-    CacheSync, DeleteReason, DeletionQueue, HeldReason, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
-    RepositoryKey, Rule, Settings, SnapshotFacts, Verdict, Wait,
+    CacheSync, DeleteReason, DeletionQueue, DeletionVerdict, HeldReason, NamespaceState, OnNamespaceDelete,
+    OwnMover, Owner, RepositoryKey, Rule, Settings, SnapshotFacts, Wait,
 };
 use jiff::Timestamp;
 
 /// The expected decision for one Snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expected {
-    pub verdict: Verdict,
+    pub verdict: DeletionVerdict,
     pub rule: Rule,
     /// Every reason that defers the verdict; empty means act now.
     pub obstacles: Vec<&'static str>,
@@ -22,7 +22,7 @@ pub struct Expected {
 pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Vec<Expected>, usize) {
     if let Some(wait) = nothing_is_decided(queue) {
         let undecided = Expected {
-            verdict: Verdict::Wait(wait),
+            verdict: DeletionVerdict::Wait(wait),
             rule: Rule::DeletionQueue,
             obstacles: Vec::new(),
         };
@@ -36,7 +36,7 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
             let row = matching_row(&Columns::of(member, queue, member.namespace_state));
             let verdict = match row.outcome {
                 Outcome::Is(verdict) => verdict,
-                Outcome::Prune => Verdict::Delete(DeleteReason::OperatorPrune),
+                Outcome::Prune => DeletionVerdict::Delete(DeleteReason::OperatorPrune),
                 Outcome::AskBreaker => breaker(member, queue, settings, count),
             };
             Expected {
@@ -150,18 +150,23 @@ fn latch_applies(queue: &DeletionQueue, settings: &Settings) -> bool {
         })
 }
 
-fn breaker(member: &SnapshotFacts, queue: &DeletionQueue, settings: &Settings, count: usize) -> Verdict {
+fn breaker(
+    member: &SnapshotFacts,
+    queue: &DeletionQueue,
+    settings: &Settings,
+    count: usize,
+) -> DeletionVerdict {
     let threshold = threshold(queue, settings);
     if covered(member, queue) {
-        Verdict::Delete(DeleteReason::Acknowledged)
+        DeletionVerdict::Delete(DeleteReason::Acknowledged)
     } else if latched(member, queue) && latch_applies(queue, settings) {
-        Verdict::Held(HeldReason::MassDeletionBreaker)
+        DeletionVerdict::Held(HeldReason::MassDeletionBreaker)
     } else if threshold == 0 {
-        Verdict::Delete(DeleteReason::BreakerDisabled)
+        DeletionVerdict::Delete(DeleteReason::BreakerDisabled)
     } else if count >= threshold {
-        Verdict::Held(HeldReason::MassDeletionBreaker)
+        DeletionVerdict::Held(HeldReason::MassDeletionBreaker)
     } else {
-        Verdict::Delete(DeleteReason::BelowThreshold)
+        DeletionVerdict::Delete(DeleteReason::BelowThreshold)
     }
 }
 
@@ -219,7 +224,7 @@ const OBSTACLES: &[Obstacle] = &[
 ];
 
 /// Whether this Snapshot blocks other deletions of the same snapshot ID.
-fn is_uncertain(member: &SnapshotFacts, verdict: Verdict) -> bool {
+fn is_uncertain(member: &SnapshotFacts, verdict: DeletionVerdict) -> bool {
     let undecided = verdict.is_held() || verdict.wait().is_some();
     let doubt = |(_, applies): &Obstacle| {
         // These predicates read only the Snapshot.
@@ -249,7 +254,7 @@ fn bound(member: &SnapshotFacts, queue: &DeletionQueue) -> bool {
 }
 
 fn obstacles(
-    verdict: Verdict,
+    verdict: DeletionVerdict,
     member: &SnapshotFacts,
     queue: &DeletionQueue,
     settings: &Settings,
@@ -278,11 +283,12 @@ fn add_batch_waits(all: &mut [Expected], queue: &DeletionQueue, settings: &Setti
         ready.sort_by_key(|index| (queue.snapshots[*index].deleted_at, &queue.snapshots[*index].uid));
         ready
     };
-    let external = |expected: &Expected| expected.verdict != Verdict::Delete(DeleteReason::OperatorPrune);
+    let external =
+        |expected: &Expected| expected.verdict != DeletionVerdict::Delete(DeleteReason::OperatorPrune);
     let object = |index: usize| resolved(&queue.snapshots[index], queue).map(|r| &r.key);
     let fresh = |all: &[Expected], index: usize| {
         queue.snapshots[index].attempts == 0
-            && all[index].verdict != Verdict::Delete(DeleteReason::Acknowledged)
+            && all[index].verdict != DeletionVerdict::Delete(DeleteReason::Acknowledged)
     };
     let candidates = ready(all);
     let mut quiet = Vec::new();

@@ -4,7 +4,9 @@
 //! value.
 
 use super::columns::{Columns, JobPlacement, NamespaceEffect, Others, Requester, Run, Schedule, Store};
-use holdfast_core::deletion::{NoDataReason, OrphanReason, Policy, RetainReason, Rule, Verdict, Wait};
+use holdfast_core::deletion::{
+    DeletionVerdict, NoDataReason, OrphanReason, Policy, RetainReason, Rule, Wait,
+};
 
 /// A condition on one column.
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +46,7 @@ impl Is {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// A final verdict.
-    Is(Verdict),
+    Is(DeletionVerdict),
     /// Delete, bypassing the breaker.
     Prune,
     /// The breaker decides.
@@ -58,7 +60,7 @@ pub struct Row {
     pub when: &'static [&'static [&'static [Is]]],
 }
 
-const fn row(rule: Rule, verdict: Verdict, when: &'static [&'static [&'static [Is]]]) -> Row {
+const fn row(rule: Rule, verdict: DeletionVerdict, when: &'static [&'static [&'static [Is]]]) -> Row {
     Row {
         rule,
         outcome: Outcome::Is(verdict),
@@ -122,40 +124,44 @@ macro_rules! reaches_rule_8 {
 const NOT_SHARED: &[Is] = &[Is::Others(Others::None)];
 
 pub const ROWS: &[Row] = &[
-    row(Rule::InFlight, Verdict::InFlight, &[&[&[Is::InFlight(true)]]]),
+    row(
+        Rule::InFlight,
+        DeletionVerdict::InFlight,
+        &[&[&[Is::InFlight(true)]]],
+    ),
     row(
         Rule::Skip,
-        Verdict::Orphan(OrphanReason::Skip),
+        DeletionVerdict::Orphan(OrphanReason::Skip),
         &[&[&[Is::InFlight(false), Is::Skip(true)]]],
     ),
     row(
         Rule::ApiGoingAway,
-        Verdict::Orphan(OrphanReason::ApiGoingAway),
+        DeletionVerdict::Orphan(OrphanReason::ApiGoingAway),
         &[&[&[Is::InFlight(false), Is::Skip(false), Is::Uninstall(true)]]],
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::NoData(NoDataReason::NothingRecorded),
+        DeletionVerdict::NoData(NoDataReason::NothingRecorded),
         &[&[OPEN, &[Is::Run(Run::Nothing)]]],
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::Wait(Wait::BackupJobRunning),
+        DeletionVerdict::Wait(Wait::BackupJobRunning),
         &[&[OPEN, &[Is::Run(Run::Running)]]],
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::Wait(Wait::BackupResultPending),
+        DeletionVerdict::Wait(Wait::BackupResultPending),
         &[&[OPEN, &[Is::Run(Run::Unread)]]],
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::Wait(Wait::BackupJobUnknown),
+        DeletionVerdict::Wait(Wait::BackupJobUnknown),
         &[&[OPEN, &[Is::Run(Run::Unknown)]]],
     ),
     row(
         Rule::Namespace,
-        Verdict::Orphan(OrphanReason::NamespaceTerminating),
+        DeletionVerdict::Orphan(OrphanReason::NamespaceTerminating),
         &[&[
             OPEN,
             WRITTEN,
@@ -164,7 +170,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::Namespace,
-        Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
+        DeletionVerdict::Orphan(OrphanReason::JobNamespaceUnavailable),
         &[&[
             OPEN,
             WRITTEN,
@@ -174,7 +180,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::Namespace,
-        Verdict::Wait(Wait::JobNamespaceUnknown),
+        DeletionVerdict::Wait(Wait::JobNamespaceUnknown),
         &[&[
             OPEN,
             WRITTEN,
@@ -184,22 +190,22 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::PruneAnnotation,
-        Verdict::Retain(RetainReason::Policy),
+        DeletionVerdict::Retain(RetainReason::Policy),
         &[&[OPEN, DELETABLE, BY_OPERATOR, &[Is::Policy(Policy::Retain)]]],
     ),
     row(
         Rule::PruneAnnotation,
-        Verdict::Orphan(OrphanReason::Policy),
+        DeletionVerdict::Orphan(OrphanReason::Policy),
         &[&[OPEN, DELETABLE, BY_OPERATOR, &[Is::Policy(Policy::Orphan)]]],
     ),
     row(
         Rule::PruneAnnotation,
-        Verdict::Wait(Wait::UnknownDeletionPolicy),
+        DeletionVerdict::Wait(Wait::UnknownDeletionPolicy),
         &[&[OPEN, DELETABLE, BY_OPERATOR, &[Is::Policy(Policy::Unknown)]]],
     ),
     row(
         Rule::PruneAnnotation,
-        Verdict::Retain(RetainReason::PolicyDelete),
+        DeletionVerdict::Retain(RetainReason::PolicyDelete),
         &[&[
             OPEN,
             DELETABLE,
@@ -209,17 +215,17 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::PruneAnnotation,
-        Verdict::Retain(RetainReason::PruneCancelled),
+        DeletionVerdict::Retain(RetainReason::PruneCancelled),
         &[&[OPEN, DELETABLE, DELETE, &[Is::Requester(&[Requester::VoidPrune])]]],
     ),
     row(
         Rule::PruneAnnotation,
-        Verdict::Retain(RetainReason::ReplacedRun),
+        DeletionVerdict::Retain(RetainReason::ReplacedRun),
         &[&[OPEN, DELETABLE, DELETE, &[Is::Requester(&[Requester::Replaced])]]],
     ),
     row(
         Rule::ScheduleGuard,
-        Verdict::Retain(RetainReason::ScheduleDelete),
+        DeletionVerdict::Retain(RetainReason::ScheduleDelete),
         &[&[
             OPEN,
             DELETABLE,
@@ -229,7 +235,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::ScheduleGuard,
-        Verdict::Wait(Wait::OwnerUnknown),
+        DeletionVerdict::Wait(Wait::OwnerUnknown),
         &[&[
             OPEN,
             DELETABLE,
@@ -239,7 +245,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::ScheduleGuard,
-        Verdict::Wait(Wait::UnknownOnScheduleDelete),
+        DeletionVerdict::Wait(Wait::UnknownOnScheduleDelete),
         &[&[
             OPEN,
             DELETABLE,
@@ -249,42 +255,42 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::Policy,
-        Verdict::Retain(RetainReason::Policy),
+        DeletionVerdict::Retain(RetainReason::Policy),
         &[&[OPEN, DELETABLE, EXTERNAL, &[Is::Policy(Policy::Retain)]]],
     ),
     row(
         Rule::Policy,
-        Verdict::Orphan(OrphanReason::Policy),
+        DeletionVerdict::Orphan(OrphanReason::Policy),
         &[&[OPEN, DELETABLE, EXTERNAL, &[Is::Policy(Policy::Orphan)]]],
     ),
     row(
         Rule::Policy,
-        Verdict::Wait(Wait::UnknownDeletionPolicy),
+        DeletionVerdict::Wait(Wait::UnknownDeletionPolicy),
         &[&[OPEN, DELETABLE, EXTERNAL, &[Is::Policy(Policy::Unknown)]]],
     ),
     row(
         Rule::SharedOrUnknown,
-        Verdict::Retain(RetainReason::SharedSnapshot),
+        DeletionVerdict::Retain(RetainReason::SharedSnapshot),
         reaches_rule_8!(&[Is::Others(Others::Live)]),
     ),
     row(
         Rule::SharedOrUnknown,
-        Verdict::Wait(Wait::SharingUnknown),
+        DeletionVerdict::Wait(Wait::SharingUnknown),
         reaches_rule_8!(&[Is::Others(Others::Unknown)]),
     ),
     row(
         Rule::SharedOrUnknown,
-        Verdict::Orphan(OrphanReason::RepositoryUnknown),
+        DeletionVerdict::Orphan(OrphanReason::RepositoryUnknown),
         reaches_rule_8!(NOT_SHARED, &[Is::Store(Store::Gone)]),
     ),
     row(
         Rule::SharedOrUnknown,
-        Verdict::Wait(Wait::RepositoryUnreadable),
+        DeletionVerdict::Wait(Wait::RepositoryUnreadable),
         reaches_rule_8!(NOT_SHARED, &[Is::Store(Store::Unreadable)]),
     ),
     row(
         Rule::SharedOrUnknown,
-        Verdict::Wait(Wait::RepositoryMismatch),
+        DeletionVerdict::Wait(Wait::RepositoryMismatch),
         reaches_rule_8!(NOT_SHARED, &[Is::Store(Store::Other)]),
     ),
     Row {

@@ -26,7 +26,7 @@ fn in_flight_precedes_every_rule() {
     let plan = decide(&queue);
     assert_eq!(
         (decision_for(&plan, "a").verdict, decision_for(&plan, "a").rule),
-        (Verdict::InFlight, Rule::InFlight)
+        (DeletionVerdict::InFlight, Rule::InFlight)
     );
     assert!(!decision_for(&plan, "a").finalizes());
     assert_eq!(plan.withdraw, None);

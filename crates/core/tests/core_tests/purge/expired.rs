@@ -63,6 +63,6 @@ fn entry_that_may_not_be_purged_keeps_its_data_and_cancels_an_unstarted_job() {
         assert!(!plan.decisions[0].finalizes(), "{queue:?}");
 
         queue.live = Some(live("job", &["a"], true));
-        assert_eq!(verdict_of(&decide(&queue), 0), Verdict::InFlight);
+        assert_eq!(verdict_of(&decide(&queue), 0), DeletionVerdict::InFlight);
     }
 }

@@ -8,7 +8,7 @@ use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Ent
 use jiff::SignedDuration;
 
 const DAY: i64 = 86_400;
-const BINNED: Verdict = Verdict::Retain(RetainReason::MovedToBin);
+const BINNED: DeletionVerdict = DeletionVerdict::Retain(RetainReason::MovedToBin);
 const RULES: Rules = Rules {
     threshold: 10,
     window: DEFAULT_WINDOW,
@@ -69,8 +69,8 @@ fn flood_takes_three_days_within_a_day_and_most_or_a_threshold_of_the_history() 
         (9, 50, 1, false),
         (10, 50, 1, true),
     ] {
-        let mut entries = Vec::from_iter((0..lost).map(|n| entry(n, Class::Routine, n * apart)));
-        let kept = Vec::from_iter((100..100 + kept).map(backup));
+        let mut entries: Vec<_> = (0..lost).map(|n| entry(n, Class::Routine, n * apart)).collect();
+        let kept: Vec<_> = (100..100 + kept).map(backup).collect();
         recycle_bin::assess(&mut entries, &kept, RULES, false, || true);
         for entry in entries {
             let waits = entry.expires_at.duration_since(entry.deleted_at) == DEFAULT_WINDOW;

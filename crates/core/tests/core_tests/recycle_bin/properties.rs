@@ -126,7 +126,7 @@ fn expire(
 ) {
     for index in 0..sources.len() {
         let source = &sources[index];
-        let expired = Vec::from_iter(source.entries.iter().filter(|e| e.is_expired(cutoff)));
+        let expired: Vec<_> = source.entries.iter().filter(|e| e.is_expired(cutoff)).collect();
         for entry in &expired {
             let promised = if entry.class == Class::Routine { 24 } else { 7 * 24 };
             assert!(now.duration_since(entry.deleted_at).as_hours() >= promised);

@@ -9,7 +9,7 @@ use crate::backup::act::has_reason;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::volumes::staging::{self, Capture, CsiCopy};
-use crate::jobs::{Owner, Source, StartError};
+use crate::jobs::{BackupVolume, Owner, StartError};
 use crate::repository_state::snapshot_status::update;
 use crate::targets;
 use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
@@ -37,8 +37,11 @@ impl Group {
     /// Finds the group. `hooks` holds the commands of both lists.
     pub fn of(ctx: &Context, view: &SnapshotView, hooks: &[WorkloadExec], running: &[Pod]) -> Self {
         let mut group = Self::default();
-        let can_share = Source::uses_volume_snapshot(view) && view.label(RUN_LABEL).is_some();
-        let Some(key) = view.policy().filter(|_| can_share) else {
+        let can_share = BackupVolume::uses_volume_snapshot(view) && view.label(RUN_LABEL).is_some();
+        if !can_share {
+            return group;
+        }
+        let Some(key) = view.policy() else {
             return group;
         };
         let Some(policy) = ctx.cache.policy(&key) else {
@@ -46,7 +49,7 @@ impl Group {
         };
         let pods_for = |pvc: &str| {
             let pod = |hook| pods::choose(running, hook, pvc, &BTreeMap::new()).map(Pod::name_any);
-            Vec::from_iter(hooks.iter().map(pod))
+            hooks.iter().map(pod).collect::<Vec<_>>()
         };
         let own_pods = pods_for(view.recorded_pvc().unwrap_or_default());
         let mut run = ctx.cache.snapshots_of_policy(&key);
@@ -88,7 +91,7 @@ impl Group {
 fn is_waiting(view: &SnapshotView) -> bool {
     view.phase() == Some(SnapshotPhase::Running)
         && view.metadata.deletion_timestamp.is_none()
-        && Source::uses_volume_snapshot(view)
+        && BackupVolume::uses_volume_snapshot(view)
         && status(view).is_some_and(|state| state.waiting_since.is_some())
 }
 

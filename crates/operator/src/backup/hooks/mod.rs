@@ -23,7 +23,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::volumes::staging::Capture;
-use crate::jobs::{Owner, Source, StartError, backup, blocked, job_name};
+use crate::jobs::{BackupVolume, Owner, StartError, backup, blocked, job_name};
 use crate::repository_state::lock::get_job;
 use crate::repository_state::snapshot_status::update;
 use holdfast_api::SnapshotPolicySpec;
@@ -117,7 +117,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Option<Next
         }
         (Progress::Finished(failures), None) => record(ctx, view, &failures, now).await?,
         (_, Some(paused_at)) => {
-            let taken = Source::is_volume_snapshot_taken(ctx, view).await?;
+            let taken = BackupVolume::is_volume_snapshot_taken(ctx, view).await?;
             let paused = now.duration_since(paused_at);
             if !taken && is_progressing(ctx, view, paused).await? {
                 return Ok(None);
@@ -186,7 +186,12 @@ async fn after(
     }
     let any_taken = volume_snapshot_taken || members.values().any(|taken| *taken);
     let running = pods::running(ctx, &view.key().namespace).await?;
-    let restarted = pods::restarted(state, &running).filter(|_| any_taken && is_paused);
+    // A restart matters only if it may have undone the pause while a VolumeSnapshot was being taken.
+    let restarted = if any_taken && is_paused {
+        pods::restarted(state, &running)
+    } else {
+        None
+    };
     let repeats = restarted.is_some() && state.pre_attempts < MAX_ATTEMPTS_AFTER_RESTART;
     if repeats {
         members.values_mut().for_each(|taken| *taken = false);
@@ -210,7 +215,7 @@ async fn after(
     })
     .await?;
     ctx.hooks.spawn(ctx, view.key(), id, run);
-    if let Some(pod) = restarted.filter(|_| repeats) {
+    if repeats && let Some(pod) = restarted {
         let message =
             format!("Pod {pod} restarted or stopped after the beforeSnapshot hooks, so they run again.");
         ctx.events
@@ -244,7 +249,8 @@ async fn record(
     } else if unset && state.pre_completed_at.is_some() && state.post_completed_at.is_some() {
         list.set(HOOKS_SUCCEEDED, true, Reason::Succeeded, "All hooks succeeded.");
     }
-    // The members come first, because nothing repeats this step once the leader has recorded it.
+    // Tell the group's other Snapshots before recording the result here. Once it is recorded, this step never runs
+    // again, so a crash in between would leave them waiting.
     if state.post_completed_at.is_some() {
         group::share_result(ctx, view, &status).await?;
     }
@@ -259,8 +265,13 @@ async fn remove_finalizer(ctx: &Context, view: &SnapshotView) -> Result<Option<N
     if !view.has_hooks_finalizer() {
         return Ok(None);
     }
-    // Versioned, because a stale view can show the finalizer without the status that was written next.
-    let kept = Vec::from_iter(view.finalizers().iter().filter(|f| *f != HOOKS_FINALIZER));
+    // Use a write that fails on a stale view. Such a view can show the finalizer but not the status that says that
+    // hooks are running, and the finalizer is then still needed.
+    let kept: Vec<_> = view
+        .finalizers()
+        .iter()
+        .filter(|f| *f != HOOKS_FINALIZER)
+        .collect();
     ctx.writer
         .update(view, json!({ "metadata": { "finalizers": kept } }))
         .await?;

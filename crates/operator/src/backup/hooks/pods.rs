@@ -93,7 +93,7 @@ pub fn instance(pod: &Pod) -> String {
         let running = container.state.iter().any(|state| state.running.is_some());
         format!("{}/{running} ", container.restart_count)
     });
-    short_hash(&(String::from_iter(states) + &pod.uid().unwrap_or_default()))
+    short_hash(&(states.collect::<String>() + &pod.uid().unwrap_or_default()))
 }
 
 /// The name of a pod of the `beforeSnapshot` hooks that has restarted or stopped since.

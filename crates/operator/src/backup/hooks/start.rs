@@ -5,7 +5,7 @@ use super::{pods, run_id, status, unfinished};
 use crate::backup::exec::Placement;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs::{self, Mover, Source, StartError, blocked};
+use crate::jobs::{self, BackupVolume, Mover, StartError, blocked};
 use crate::repository_state::snapshot_status::update;
 use holdfast_api::conditions::HOOKS_SUCCEEDED;
 use holdfast_api::hooks::{Hook, Hooks, HooksStatus, WorkloadExec};
@@ -27,14 +27,14 @@ pub async fn before(
     ctx: &Context,
     view: &SnapshotView,
     hooks: &Hooks,
-    source: &Source,
+    source: &BackupVolume,
     mover: &Mover,
     now: Timestamp,
 ) -> Result<Option<Next>, StartError> {
     // `reconcile` lets a Snapshot with unfinished hooks through only while the application is paused.
     if let Some(state) = unfinished(view) {
-        if let Source::Copy(copy) = source
-            && Source::uses_volume_snapshot(view)
+        if let BackupVolume::Copy(copy) = source
+            && BackupVolume::uses_volume_snapshot(view)
         {
             group::take_volume_snapshots(ctx, view, state, copy).await?;
             // The VolumeSnapshot has just become ready. The `afterSnapshot` hooks precede the Job.
@@ -43,12 +43,13 @@ pub async fn before(
         return Ok(None);
     }
     let previous = status(view).cloned().unwrap_or_default();
-    if previous.volume_snapshot_taken && Source::is_volume_snapshot_taken(ctx, view).await? {
+    if previous.volume_snapshot_taken && BackupVolume::is_volume_snapshot_taken(ctx, view).await? {
         return Ok(None);
     }
-    // An existing copy may have been made while the application was running. That of a waiting Snapshot is its leader's.
+    // Discard an existing copy, because it may have been made while the application was running. A Snapshot that waits
+    // for its group keeps its copy: the group's leader takes that one during the pause.
     if previous.waiting_since.is_none() {
-        Source::cleanup(ctx, view).await?;
+        BackupVolume::cleanup(ctx, view).await?;
     }
     let delay = SignedDuration::from_secs(15 << previous.pre_attempts.min(8));
     if let Some(remaining) = previous
@@ -58,7 +59,7 @@ pub async fn before(
     {
         return Ok(Some(remaining.into()));
     }
-    if !Source::uses_volume_snapshot(view) {
+    if !BackupVolume::uses_volume_snapshot(view) {
         jobs::check_capacity(ctx, mover).await?;
     }
     let running = pods::running(ctx, &view.key().namespace).await?;
@@ -106,7 +107,9 @@ async fn join_group(ctx: &Context, view: &SnapshotView, now: Timestamp) -> Resul
 
 /// Adds the finalizer, or blocks if another Snapshot of the policy has it.
 async fn take_turn(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, StartError> {
-    let policy = view.policy().ok_or(Error::Conflict)?;
+    let policy = view
+        .policy()
+        .ok_or(Error::Internal("a Snapshot with hooks has no policy"))?;
     let mut last_started = ctx.hooks.last_started.lock().await;
     let mut others = ctx.cache.snapshots_of_policy(&policy);
     if let Some(name) = last_started.get(&policy) {
@@ -142,7 +145,7 @@ async fn pause(
     let members = group::members(ctx, view, group.ready.iter()).await?;
     // A leader whose finalizer was removed by force leaves VolumeSnapshots of an unknown time.
     for member in members.iter().chain([view]) {
-        Source::cleanup(ctx, member).await?;
+        BackupVolume::cleanup(ctx, member).await?;
     }
     let pvc = view.recorded_pvc().unwrap_or_default();
     let run = pods::place(running, &commands(&hooks.before_snapshot), pvc, &BTreeMap::new());

@@ -10,7 +10,7 @@ pub use unrecorded::{abandoned, request_scan};
 
 use super::credentials::projection::{Consumer, ProjectedSecret};
 use super::volumes::recorded;
-use super::{MoverJob, Output, Owner, Source, UNEXPECTED_RESULT, job_name};
+use super::{BackupVolume, MoverJob, Output, Owner, UNEXPECTED_RESULT, job_name};
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
@@ -81,7 +81,7 @@ pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
     let owner = Owner::of(view);
     let name = job_name(&view.key().name);
     ProjectedSecret::new(&owner, &name).delete(ctx).await?;
-    Source::cleanup(ctx, view).await
+    BackupVolume::cleanup(ctx, view).await
 }
 
 /// Sets the TTL of a finished backup's Job, and stops the Job, if [`record`] was interrupted before it did.
@@ -224,7 +224,9 @@ pub async fn record(
         return Ok(());
     }
     if let Err(Failure { reason, message }) = &outcome {
-        if let Some(repository) = view.recorded_repository().filter(|_| RETRYABLE.contains(reason)) {
+        if RETRYABLE.contains(reason)
+            && let Some(repository) = view.recorded_repository()
+        {
             access::request_probe(ctx, &repository, now).await?;
         }
         if let Some(retry) = retry {
@@ -294,7 +296,7 @@ fn set_succeeded(
     let reason = Reason::SnapshotCreated;
     list.set_state(State::Ready, reason, &success_message(taken));
     list.clear(conditions::STATUS_LOST);
-    if Source::is_staged(view) {
+    if BackupVolume::is_staged(view) {
         set_staged(&mut list);
     }
     if let Some(text) = skipped_files(taken) {
@@ -320,7 +322,7 @@ fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Fa
         status.phase = Some(SnapshotPhase::Pending);
         status.job = None;
         let user = retry.user.as_ref().and_then(|user| user.uid);
-        // The mover advises users to set the user, which this retry does for them.
+        // The mover's message advises setting another user. Replace that advice if this retry changes the user anyway.
         let changes_user = user.is_some() && super::pod::security::retry_user(view).is_none();
         let cause = if changes_user {
             "The Job's user lacks access to some files"

@@ -87,7 +87,7 @@ async fn collect_job(ctx: &Context, job: &JobView) -> Result<(), Error> {
             let cached = ctx.cache.policy(&key).map(|owner| owner.metadata.clone());
             has_owner::<SnapshotPolicy>(ctx, job, &key, cached).await?
         }
-        // Of a newer version.
+        // An operation that a newer release added. Its owner is unknown, so the Job stays.
         _ => true,
     };
     if has_owner {

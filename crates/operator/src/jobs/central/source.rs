@@ -10,7 +10,7 @@ use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
 use crate::jobs::owner::controller_reference;
 use crate::jobs::pod::colocation;
 use crate::jobs::volumes::staging;
-use crate::jobs::{Mover, Source, StartError, Workloads, blocked, managed_metadata};
+use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked, managed_metadata};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::workload::is_block;
@@ -53,13 +53,13 @@ pub async fn check(ctx: &Context, namespace: &str, pvc: &str) -> Result<Persiste
 /// Takes the tenant's VolumeSnapshot, and adds the PVC that [`provide`] will create to the Job.
 pub(in crate::jobs) async fn prepare(
     ctx: &Context,
-    source: &Source,
+    source: &BackupVolume,
     workloads: &Workloads,
     mover: &mut Mover,
 ) -> Result<(), StartError> {
     let copy = match source {
-        Source::Copy(copy) if copy.method == CopyMethod::Snapshot => copy,
-        Source::Copy(_) | Source::Direct(_) => {
+        BackupVolume::Copy(copy) if copy.method == CopyMethod::Snapshot => copy,
+        BackupVolume::Copy(_) | BackupVolume::Direct(_) => {
             return Err(blocked(
                 Reason::StagingFailed,
                 "Central movers need copyMethod: Snapshot.",
@@ -139,9 +139,11 @@ async fn verified_content(
 
 /// What [`prepare`] recorded in a central backup Job.
 fn plan_of(ctx: &Context, job: &JobView) -> Option<(String, Value)> {
-    let text = job
-        .annotation(names::CENTRAL_SOURCE)
-        .filter(|_| super::is_central(ctx, job))?;
+    // A tenant can put this annotation on a Job in its own namespace.
+    if !super::is_central(ctx, job) {
+        return None;
+    }
+    let text = job.annotation(names::CENTRAL_SOURCE)?;
     let plan: Value = serde_json::from_str(text).ok()?;
     Some((plan["name"].as_str()?.to_owned(), plan))
 }
@@ -154,7 +156,10 @@ pub(super) fn name_of(ctx: &Context, job: &JobView) -> Option<String> {
 /// Creates the VolumeSnapshotContent, VolumeSnapshot and PVC that the pod of a central backup Job waits for. Does
 /// nothing for other Jobs. The Job owns the last two; [`super::gc`] covers the first.
 pub async fn provide(ctx: &Context, job: &JobView) -> Result<(), StartError> {
-    let Some((name, plan)) = plan_of(ctx, job).filter(|_| job.metadata.deletion_timestamp.is_none()) else {
+    if job.metadata.deletion_timestamp.is_some() {
+        return Ok(());
+    }
+    let Some((name, plan)) = plan_of(ctx, job) else {
         return Ok(());
     };
     let key = job.key();

@@ -79,7 +79,10 @@ pub(crate) async fn provide(
     let key = mover.key();
     let namespace = key.namespace.as_str();
     let other = fallback(ctx, &mover.repository).filter(|other| *other != namespace);
-    let Some(reference) = mover.repository.storage().ca_bundle().filter(|_| other.is_some()) else {
+    if other.is_none() {
+        return Ok(());
+    }
+    let Some(reference) = mover.repository.storage().ca_bundle() else {
         return Ok(());
     };
     let Some(pem) = read(ctx, reference, namespace, other).await?.inline else {

@@ -41,7 +41,10 @@ pub(crate) fn name(ctx: &Context, view: &RepositoryView, namespace: &str) -> Opt
 
 /// Creates or refreshes the copy that the mover mounts.
 pub(crate) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
-    let Some(name) = mover.mirror.as_ref().filter(|_| !mover.project_credentials) else {
+    if mover.project_credentials {
+        return Ok(());
+    }
+    let Some(name) = &mover.mirror else {
         return Ok(());
     };
     let namespace = &ctx.settings.namespace;

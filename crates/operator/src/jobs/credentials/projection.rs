@@ -85,7 +85,7 @@ impl<'a> ProjectedSecret<'a> {
         let annotations = [
             (
                 names::PROJECTED_FROM,
-                Vec::from_iter(credentials.sources).join(","),
+                credentials.sources.into_iter().collect::<Vec<_>>().join(","),
             ),
             (names::PROJECTED_AT, ctx.clock.now().to_string()),
             (names::JOB_OWNER, name_repository(&repository.key)),

@@ -52,10 +52,10 @@ fn reached_id(output: &Output) -> Option<String> {
         outcome.result,
         OperationResult::None | OperationResult::Bootstrapped { .. }
     );
-    outcome
-        .unique_id
-        .clone()
-        .filter(|_| outcome.error.is_none() && !is_ignored)
+    if is_ignored || outcome.error.is_some() {
+        return None;
+    }
+    outcome.unique_id.clone()
 }
 
 fn completed_at(job: &JobView, now: Timestamp) -> Option<Timestamp> {

@@ -52,7 +52,9 @@ pub async fn start_if(
     };
     // Boxed because these futures are large: inlined into every caller, they overflow the stack in debug builds.
     let created = Box::pin(with_credentials(ctx, &mover, create)).await;
-    if let Some(guard) = slot.filter(|_| created.is_ok()) {
+    if created.is_ok()
+        && let Some(guard) = slot
+    {
         drop(guard);
         // The grant ends with this reconcile. From then on, only the cached Job marks the slot as occupied.
         let key = mover.key();
@@ -175,7 +177,10 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     };
     let (reason, cause) = match created.await {
         Ok(job) => {
-            tracing::info!(job = %key, operation = mover.profile.label, "created Job");
+            // Health probes also run on an idle cluster. The repository's conditions report what they find.
+            if mover.profile.label != names::OP_BOOTSTRAP {
+                tracing::info!(job = %key, operation = %mover.profile.label, "created Job");
+            }
             return Ok(job.metadata.uid.unwrap_or_default());
         }
         Err(WriteError::Conflict) => {

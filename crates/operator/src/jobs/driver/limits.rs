@@ -164,8 +164,9 @@ impl Drop for ReleaseOnDrop<'_> {
         };
         let runs_hooks = ctx.cache.snapshot(key).is_some_and(|view| {
             let hooks = view.status.as_ref().and_then(|status| status.hooks.as_ref());
-            // A terminating Snapshot creates no Job, and is not reconciled again once the finalizer is removed.
-            // The finalizer reaches the cache before the status of this attempt does.
+            // A Snapshot keeps its slot while its `beforeSnapshot` hooks run, so that it does not pause the application
+            // and then wait. The finalizer marks that time, because it reaches the cache before the status does. A
+            // terminating Snapshot is excluded: it creates no Job, and no later reconcile would release the slot.
             view.metadata.deletion_timestamp.is_none()
                 && view.has_hooks_finalizer()
                 && hooks.is_none_or(|hooks| hooks.post_attempts == 0 || hooks.post_completed_at.is_some())
@@ -207,7 +208,8 @@ pub(crate) async fn acquire<'a>(
         request_slot(ctx, mover).inspect_err(|_| keep(ctx, key))?;
     }
     let guard = ctx.locks.backup_job_limit.lock().await;
-    // A Job, such as a restore, has taken the slot. No second grant will requeue this Snapshot.
+    // A Job that needs no grant, such as a restore, can take the slot after it was granted. The Snapshot keeps its
+    // grant, so the wait list does not requeue it again, and it has to poll.
     let retry = |_: &StartError| {
         if waits {
             keep(ctx, key);
@@ -227,7 +229,7 @@ pub(crate) async fn acquire<'a>(
     let counted = operation::ALL
         .iter()
         .filter(|p| p.concurrency != Concurrency::Exempt);
-    let labels = Vec::from_iter(counted.map(|profile| profile.label)).join(",");
+    let labels = counted.map(|profile| profile.label).collect::<Vec<_>>().join(",");
     let selector = format!("{} in ({labels})", names::OP_LABEL);
     // Succeeded Jobs stay for an hour, and would make each list longer than the last.
     let params = ListParams::default()

@@ -77,7 +77,10 @@ pub async fn follow_volume(
     pvc: &str,
     volume: &PersistentVolume,
 ) -> Result<(), kube::Error> {
-    let spec = volume.spec.as_ref().filter(|_| is_enabled(mover));
+    if !is_enabled(mover) {
+        return Ok(());
+    }
+    let spec = volume.spec.as_ref();
     let Some(nodes) = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref()) else {
         return Ok(());
     };

@@ -201,7 +201,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         crate::jobs::volumes::block::attach(&mut container, &mut pod_context);
     }
     let pull_secrets = mover.pull_secrets.iter().cloned();
-    let pull_secrets = Vec::from_iter(pull_secrets.map(|name| LocalObjectReference { name }));
+    let pull_secrets: Vec<_> = pull_secrets.map(|name| LocalObjectReference { name }).collect();
     Ok(PodSpec {
         image_pull_secrets: Some(pull_secrets).filter(|secrets| !secrets.is_empty()),
         restart_policy: Some("Never".into()),

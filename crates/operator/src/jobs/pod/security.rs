@@ -67,7 +67,8 @@ pub fn choose_fallback_user(
     if retry_user(snapshot).is_some() {
         return owned(retry_user(snapshot));
     }
-    // With an outdated user, such a backup would skip files instead of failing and changing its user.
+    // A remembered user is dropped when a backup fails. A backup that ignores read errors never fails, so it would skip
+    // files silently once that user is outdated.
     if policy
         .error_handling
         .iter()
@@ -75,7 +76,8 @@ pub fn choose_fallback_user(
     {
         return None;
     }
-    // A changed choice would discard the copy of the source.
+    // A running backup keeps the user it started with. Changing it would replace the Job and discard the copy of the
+    // source.
     if snapshot.phase() == Some(SnapshotPhase::Running) {
         return owned(fallback_user(snapshot));
     }
@@ -91,15 +93,21 @@ pub fn choose_fallback_user(
         let created = other.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (created, other.metadata.name.clone())
     })?;
-    owned(fallback_user(&previous)).filter(|_| previous.phase() == Some(SnapshotPhase::Succeeded))
+    // After a failure, the next backup starts again with the default user.
+    if previous.phase() != Some(SnapshotPhase::Succeeded) {
+        return None;
+    }
+    owned(fallback_user(&previous))
 }
 
 /// Returns the default mover UID if the backup may be retried as another user after a permission error. Otherwise
 /// returns `None`.
 #[must_use]
 pub fn default_user(snapshot: &SnapshotView, spec: &MoverSpec, repository: &RepositoryView) -> Option<u32> {
-    let may_change = is_automatic(spec, repository) && retry_user(snapshot).is_none();
-    u32::try_from(MOVER_UID).ok().filter(|_| may_change)
+    if !is_automatic(spec, repository) || retry_user(snapshot).is_some() {
+        return None;
+    }
+    u32::try_from(MOVER_UID).ok()
 }
 
 /// Adds the application's non-root user and groups to the result of [`backup_settings`], unless a user is configured
@@ -287,7 +295,8 @@ fn context_of(pod: &Pod, name: Option<&String>) -> Option<PodSecurityContext> {
         .iter()
         .chain(spec.init_containers.iter().flatten());
     let container = containers.find(|container| name.is_none_or(|name| container.name == *name))?;
-    // Without the status, an image that runs as root does not make the mover privileged.
+    // Pass no container status, so that only the pod's spec counts. Otherwise an image whose default user is root would
+    // make the mover privileged.
     Some(from_recorded(&container_user(spec, container, None)))
 }
 

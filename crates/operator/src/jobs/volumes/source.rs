@@ -22,14 +22,14 @@ use kube::ResourceExt as _;
 
 /// How a backup reads its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum BackupVolume {
     /// Mounts the workload's own PVC read-only.
     Direct(String),
     /// Mounts a temporary copy, by default read-only, which keeps the kubelet from changing groups and modes.
     Copy(CsiCopy),
 }
 
-impl Source {
+impl BackupVolume {
     /// The source that a valid policy specifies.
     #[must_use]
     pub fn from_policy(policy: &SnapshotPolicySpec) -> Self {
@@ -47,7 +47,7 @@ impl Source {
         })
     }
 
-    /// The value of `status.staged`, which must be recorded before [`Source::prepare`] is called.
+    /// The value of `status.staged`, which must be recorded before [`BackupVolume::prepare`] is called.
     #[must_use]
     pub fn staged(&self, owner: &Owner) -> Option<Staged> {
         let Self::Copy(copy) = self else {
@@ -173,7 +173,7 @@ impl Source {
             && staging::capture(ctx, &Owner::of(view)).await? == Capture::Taken)
     }
 
-    /// Deletes the objects that [`Source::prepare`] created, even if the policy has changed since.
+    /// Deletes the objects that [`BackupVolume::prepare`] created, even if the policy has changed since.
     pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
         if Self::is_staged(view) {
             staging::cleanup(ctx, &Owner::of(view)).await?;

@@ -201,7 +201,8 @@ impl CsiCopy {
         let name = snapshot.name_any();
         let status = &snapshot.data["status"];
         if status["readyToUse"] == true {
-            // Now, because the garbage collector deletes the VolumeSnapshot if the Snapshot is deleted.
+            // Do not leave this to the cleanup. If the Snapshot is deleted first, the garbage collector deletes the
+            // VolumeSnapshot, and its retained content would leak.
             stop_retaining_content_of(ctx, &snapshot).await?;
             return Ok(status["restoreSize"].clone());
         }

@@ -21,7 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Releases the cache's terminating PVCs periodically, until `end` is cancelled.
 pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken) {
-    // The count at the last two passes. A deletion gets two, because the first can come before the volume is released.
+    // How many temporary PVCs had been deleted at each of the last two passes. Comparing with the older count gives
+    // each deletion two passes, because the first can come before the volume is released.
     let mut counts = [0, 0];
     while end
         .run_until_cancelled(tokio::time::sleep(INTERVAL))
@@ -59,7 +60,8 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
                 .as_deref()
                 .is_some_and(|own| namespaces.contains(own))
     });
-    for namespace in BTreeSet::from_iter(finished.iter().map(|job| job.key().namespace)) {
+    let namespaces: BTreeSet<_> = finished.iter().map(|job| job.key().namespace).collect();
+    for namespace in namespaces {
         let movers = ListParams::default().labels(names::OP_LABEL);
         let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &movers).await?;
         let blocks = |pod: &&Pod| {
@@ -67,7 +69,7 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
             local.any(|pvc| pod.spec.iter().any(|spec| uses_pvc(spec, &pvc.name)))
         };
         let owners = pods.iter().filter(blocks).flat_map(|pod| pod.owner_references());
-        let owners = BTreeSet::from_iter(owners.map(|owner| owner.uid.as_str()));
+        let owners: BTreeSet<_> = owners.map(|owner| owner.uid.as_str()).collect();
         for job in finished.iter().filter(|job| owners.contains(job.uid())) {
             crate::jobs::delete(ctx, job, PropagationPolicy::Background).await?;
         }

@@ -24,7 +24,10 @@ use std::sync::Arc;
 
 /// Reconciles one Maintenance.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let maintenance = ctx.cache.maintenance(key).filter(|_| ctx.cache.is_synced());
+    if !ctx.cache.is_synced() {
+        return Ok(Next::Settled);
+    }
+    let maintenance = ctx.cache.maintenance(key);
     let Some(maintenance) = maintenance.filter(|m| m.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::Settled);
     };

@@ -19,12 +19,11 @@ pub fn tasks(maintenance: &Maintenance, now: Timestamp) -> Result<Vec<(Effort, R
     let mut tasks = Vec::new();
     for (effort, run) in [(Effort::Full, status.full), (Effort::Quick, status.quick)] {
         let run = run.unwrap_or_default();
+        let is_requested = requested_effort(maintenance) == Some(effort);
         let recurrence = Recurrence {
             timetable: Some(parse(maintenance, effort, now)?),
             created_at: maintenance.creation_timestamp().map_or(now, |t| t.0),
-            request: request
-                .filter(|_| requested_effort(maintenance) == Some(effort))
-                .cloned(),
+            request: if is_requested { request.cloned() } else { None },
             last: LastRun {
                 finished_at: run.last_handled_at.max(run.last_run_at),
                 failures: run.consecutive_failures,

@@ -131,9 +131,13 @@ async fn scratch_volume(
         schedule: _, // Read by `modes`.
         parallel: _, // Read by `tuning`.
     } = spec.deep.clone().unwrap_or_default();
-    // The tenant's ResourceQuota does not apply to a volume in the operator's namespace.
-    let [capacity, storage_class_name] =
-        [capacity, storage_class_name].map(|own| own.filter(|_| !repository.central));
+    // A central Job's volume is in the operator's namespace, beyond the tenant's ResourceQuota, so the tenant may not
+    // choose its size or class.
+    let (capacity, storage_class_name) = if repository.central {
+        (None, None)
+    } else {
+        (capacity, storage_class_name)
+    };
     let Scratch {
         capacity: default_capacity,
         storage_class_name: default_class,

@@ -43,10 +43,12 @@ impl Mode {
 
 /// Reconciles the verification of one SnapshotPolicy.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let policy = ctx.cache.policy(key).filter(|_| ctx.cache.is_synced());
-    let Some(policy) = policy.filter(|p| p.metadata.deletion_timestamp.is_none()) else {
-        ctx.metrics.verification(&key.namespace, &key.name, None, false);
-        return Ok(Next::Settled);
+    let policy = match ctx.cache.policy(key) {
+        Some(policy) if ctx.cache.is_synced() && policy.metadata.deletion_timestamp.is_none() => policy,
+        _ => {
+            ctx.metrics.verification(&key.namespace, &key.name, None, false);
+            return Ok(Next::Settled);
+        }
     };
     let pod_settings = job::pod_settings(&policy);
     driver::reconcile(ctx, &VerificationJob { policy, pod_settings }).await
@@ -146,7 +148,7 @@ fn modes(policy: &SnapshotPolicy) -> Vec<(Mode, Option<PeriodicSchedule>)> {
     let spec = policy.spec.verification.clone().unwrap_or_default();
     let quick = spec.quick.map(|quick| (Mode::Quick, quick.schedule));
     let deep = spec.deep.map(|deep| (Mode::Deep, deep.schedule));
-    let mut modes = Vec::from_iter(quick.into_iter().chain(deep));
+    let mut modes: Vec<_> = quick.into_iter().chain(deep).collect();
     if modes.is_empty() && request(policy).is_some() {
         modes.push((Mode::Quick, None));
     }

@@ -18,7 +18,7 @@ use holdfast_runtime::condition_set::ConditionSet;
 use std::sync::Arc;
 
 /// The result of a complete run.
-enum Verdict {
+enum VerificationVerdict {
     Passed,
     /// Describes the damaged snapshots.
     Damaged(String),
@@ -45,9 +45,9 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         Err(_) => last.map_or(0, |run| run.failures).saturating_add(1),
     };
     let (damage, error) = match verdict {
-        Ok(Verdict::Passed) => (None, None),
-        Ok(Verdict::Damaged(damage)) => (Some(damage), None),
-        Ok(Verdict::Rejected(why)) => (
+        Ok(VerificationVerdict::Passed) => (None, None),
+        Ok(VerificationVerdict::Damaged(damage)) => (Some(damage), None),
+        Ok(VerificationVerdict::Rejected(why)) => (
             None,
             Some(format!("The backups of {target} failed verification: {why}")),
         ),
@@ -93,15 +93,15 @@ fn parse_result(
     policy: &SnapshotPolicy,
     job: &MoverJob,
     mode: Mode,
-) -> Result<Verdict, String> {
+) -> Result<VerificationVerdict, String> {
     let outcome = job.output.outcome().map_err(|cause| format!("{cause}."))?;
     match (
         &outcome.result,
         outcome.error.as_ref().map(|failure| failure.message.clone()),
     ) {
-        (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(Verdict::Damaged(
-            describe_damage(ctx, policy, result, &detail.unwrap_or_default()),
-        )),
+        (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(
+            VerificationVerdict::Damaged(describe_damage(ctx, policy, result, &detail.unwrap_or_default())),
+        ),
         (_, Some(error)) => Err(error),
         (OperationResult::Verified(result), None) if result.snapshots > 0 => {
             Ok(apply_success_expr(policy, result, mode))
@@ -113,10 +113,10 @@ fn parse_result(
     }
 }
 
-fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode) -> Verdict {
+fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode) -> VerificationVerdict {
     let spec = policy.spec.verification.as_ref();
     let Some(text) = spec.and_then(|spec| spec.success_expr.as_deref()) else {
-        return Verdict::Passed;
+        return VerificationVerdict::Passed;
     };
     let (files, bytes) = match mode {
         Mode::Quick => (result.newest_files, result.newest_bytes),
@@ -128,7 +128,7 @@ fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode
         files,
         bytes,
     };
-    check_success(text, &run).map_or_else(Verdict::Rejected, |()| Verdict::Passed)
+    check_success(text, &run).map_or_else(VerificationVerdict::Rejected, |()| VerificationVerdict::Passed)
 }
 
 fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification, detail: &str) -> String {
@@ -142,7 +142,8 @@ fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification
             |view| format!("Snapshot {}", view.key().name),
         )
     };
-    let list = Vec::from_iter(result.damaged_ids.iter().map(describe)).join(", ");
+    let damaged: Vec<_> = result.damaged_ids.iter().map(describe).collect();
+    let list = damaged.join(", ");
     format!(
         "{} of {} checked snapshots cannot be fully restored. Newest first: {list}. {detail}",
         result.damaged, result.snapshots

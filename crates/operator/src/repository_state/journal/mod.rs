@@ -103,7 +103,9 @@ impl<'a> Journal<'a> {
             set_incomplete(status, self.repository, LOST, now);
             let tracked = &mut status.catalog.get_or_insert_default().journal_config_maps;
             tracked.retain(|name| found.contains(name));
-        } else if let Some(at) = self.write_failed.filter(|_| !self.reported) {
+        } else if !self.reported
+            && let Some(at) = self.write_failed
+        {
             report_write_failure(status, self.repository, at);
         } else if let Some(until) = self.accepted_until {
             let message = "A user accepted that the record of retained snapshots is incomplete.";

@@ -50,9 +50,8 @@ impl Server {
                 false => missing,
             };
         }
-        if let Some(count) = self
-            .driver_objects
-            .filter(|_| path.ends_with("/tenant-acme/etcdsnapshots") || path.ends_with("/tenant-acme/jobs"))
+        if let Some(count) = self.driver_objects
+            && (path.ends_with("/tenant-acme/etcdsnapshots") || path.ends_with("/tenant-acme/jobs"))
         {
             let items = vec![json!({ "metadata": { "name": "db" } }); count];
             return (200, json!({ "metadata": {}, "items": items }));

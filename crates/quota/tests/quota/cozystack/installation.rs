@@ -190,7 +190,10 @@ impl Cozystack {
             .await
             .expect("the plugin is built");
         assert!(output.status.success(), "{output:?}");
-        Vec::from_iter(String::from_utf8_lossy(&output.stdout).split_whitespace()).join(" ")
+        String::from_utf8_lossy(&output.stdout)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     async fn render(&self, chart: &str, args: &[&str]) -> Vec<Value> {

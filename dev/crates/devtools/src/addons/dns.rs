@@ -120,8 +120,10 @@ fn answer(query: &[u8], find: impl Fn(&[String]) -> Option<Vec<Ipv4Addr>>) -> Op
     let kind = u16::from_be_bytes([query[after], query[after + 1]]);
     let found = find(&name);
     let code = if found.is_some() { 0 } else { NXDOMAIN };
-    let wanted = matches!(kind, TYPE_A | TYPE_ANY);
-    let found = found.filter(|_| wanted).unwrap_or_default();
+    let found = match kind {
+        TYPE_A | TYPE_ANY => found.unwrap_or_default(),
+        _ => Vec::new(),
+    };
     let mut reply = Vec::with_capacity(query.len() + 16 * found.len());
     reply.extend_from_slice(&header[..2]);
     // Set QR, AA and RA; without RA some resolvers try another server.

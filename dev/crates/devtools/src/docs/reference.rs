@@ -85,7 +85,11 @@ fn rows(schema: &Value, prefix: &str, page: &mut String) {
         if let Some(values) = field["enum"].as_array() {
             text.push_str(&format!(
                 " One of `{}`.",
-                Vec::from_iter(values.iter().filter_map(Value::as_str)).join("`, `")
+                values
+                    .iter()
+                    .filter_map(Value::as_str)
+                    .collect::<Vec<_>>()
+                    .join("`, `")
             ));
         }
         if let Some(default) = field.get("default").filter(|default| !default.is_object()) {

@@ -93,11 +93,11 @@ pub async fn end_without_leaks(scenario: Scenario) -> Result<()> {
     let all = ListParams::default();
     until("the temporary copies to be deleted", TIMEOUT, || async {
         let pvcs = lab.api::<PersistentVolumeClaim>(ns).list(&all).await?;
-        let mut left = Vec::from_iter(
-            pvcs.iter()
-                .map(|pvc| pvc.name_any())
-                .filter(|name| name.starts_with(STAGE_PREFIX)),
-        );
+        let mut left: Vec<_> = pvcs
+            .iter()
+            .map(|pvc| pvc.name_any())
+            .filter(|name| name.starts_with(STAGE_PREFIX))
+            .collect();
         let volumes = Api::all_with(lab.client.clone(), &ApiResource::erase::<PersistentVolume>(&()));
         for (api, class) in [
             (volumes, "storageClassName"),

@@ -41,11 +41,14 @@ async fn deleted_snapshot_can_be_undeleted_until_it_expires() -> Result<()> {
 
     scenario.binned(0).await?;
     let jobs = watch.all();
-    assert_eq!(Vec::from_iter(jobs.iter().map(|job| job.members.len())), [1]);
+    assert_eq!(jobs.iter().map(|job| job.members.len()).collect::<Vec<_>>(), [1]);
     let waited = jobs[0].seen.duration_since(started);
     assert!(waited >= WINDOW, "the delete Job was created after {waited:?}");
     let stored =
         holdfast_e2e::count::ids(&lab, &scenario.namespace, holdfast_e2e::scenario::VAULT_PVC).await?;
-    assert_eq!(Vec::from_iter(stored), [entries[0].spec.snapshot.id.clone()]);
+    assert_eq!(
+        stored.into_iter().collect::<Vec<_>>(),
+        [entries[0].spec.snapshot.id.clone()]
+    );
     scenario.end().await
 }

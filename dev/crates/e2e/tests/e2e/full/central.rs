@@ -255,7 +255,7 @@ impl Shared {
         )
         .await?;
         let others = all.lines().filter(|line| line.contains(&self.name));
-        Ok(run(&self.lab, &own).await? + &Vec::from_iter(others).join("\n"))
+        Ok(run(&self.lab, &own).await? + &others.into_iter().collect::<Vec<_>>().join("\n"))
     }
 
     async fn diagnose(&self) -> String {

@@ -105,7 +105,7 @@ async fn each_source_is_stored_in_and_restored_from_each_repository() -> Result<
         "only the replaced Snapshot to be pruned",
         Duration::from_secs(180),
         || async {
-            let left = Vec::from_iter(scenario.snapshots().await?.iter().map(|s| s.name_any()));
+            let left: Vec<_> = scenario.snapshots().await?.iter().map(|s| s.name_any()).collect();
             let done = left.len() == 4 && !left.iter().any(|name| name.contains("pvc-logs-repo-far"));
             Ok(if done {
                 Poll::Ready(())

@@ -129,7 +129,10 @@ async fn install_crds(scenario: &Scenario) -> Result<()> {
         std::fs::write(&file, crd.to_string())?;
         files.push(file);
     }
-    let files = String::from_iter(files.iter().map(|file| format!(" -f '{}'", file.display())));
+    let files: String = files
+        .iter()
+        .map(|file| format!(" -f '{}'", file.display()))
+        .collect();
     scenario.kubectl(&format!("apply --server-side{files}")).await?;
     scenario
         .kubectl(&format!("wait --for=condition=Established{files}"))

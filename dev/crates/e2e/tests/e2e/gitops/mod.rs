@@ -68,11 +68,16 @@ impl Application {
             "Repository",
             json!({ "spec": { "deletionProtection": { "threshold": 2 } } }),
         );
-        let patches = Vec::from_iter(patches.iter().cloned().chain([strict]).map(|(kind, mut patch)| {
-            patch["kind"] = json!(kind);
-            patch["metadata"]["name"] = json!("any");
-            json!({ "target": { "kind": kind }, "patch": patch.to_string() })
-        }));
+        let patches: Vec<_> = patches
+            .iter()
+            .cloned()
+            .chain([strict])
+            .map(|(kind, mut patch)| {
+                patch["kind"] = json!(kind);
+                patch["metadata"]["name"] = json!("any");
+                json!({ "target": { "kind": kind }, "patch": patch.to_string() })
+            })
+            .collect();
         let kustomization = json!({ "resources": resources, "patches": patches });
         Ok(fs::write(
             self.flux.file("kustomization.yaml"),
@@ -156,7 +161,10 @@ async fn pruned_application_gets_its_data_back() -> Result<()> {
     .await?;
 
     let manifests = fs::read_to_string(app.flux.file("protect.yaml"))?;
-    let comment = Vec::from_iter(manifests.lines().filter_map(|line| line.strip_prefix("#     ")));
+    let comment: Vec<_> = manifests
+        .lines()
+        .filter_map(|line| line.strip_prefix("#     "))
+        .collect();
     let patches = [(
         "PersistentVolumeClaim",
         serde_saphyr::from_str(&comment.join("\n"))?,

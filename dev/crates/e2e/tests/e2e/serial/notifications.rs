@@ -134,7 +134,7 @@ async fn stop_the_operator(reader: &Reader) -> Result<()> {
 async fn check(reader: &Reader) -> Result<String> {
     let commands = crate::reader::commands("notifications", "Send a test message")?;
     reader
-        .run(&Vec::from_iter(commands.lines().skip(1)).join("\n"))
+        .run(&commands.lines().skip(1).collect::<Vec<_>>().join("\n"))
         .await
 }
 

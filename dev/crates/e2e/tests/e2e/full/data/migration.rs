@@ -47,7 +47,9 @@ async fn backups_of_volsync_and_k8up_stay_restorable() -> Result<()> {
         .replace("my-bucket", testkit::BUCKET)
         .replace("minio.minio:9000", &endpoint);
     let blocks = guide.split("```").skip(1).step_by(2);
-    let blocks = Vec::from_iter(blocks.filter_map(|block| Some(block.split_once('\n')?.1)));
+    let blocks: Vec<_> = blocks
+        .filter_map(|block| Some(block.split_once('\n')?.1))
+        .collect();
     let [manifest, list, restore, protect] = blocks[..].try_into().context("four code blocks")?;
     let plugin = crate::cli::plugin()?;
     let run = async |lines: &str| {
