@@ -38,6 +38,24 @@ pub fn job_spec(job: &Value) -> Value {
     serde_json::from_str(text.as_str().unwrap()).unwrap()
 }
 
+/// Repeats `round` until it changes no object, and returns its last result. A round reconciles, and can also play the
+/// part of Kubernetes or a mover. Events do not count as changes, because a waiting object repeats them.
+///
+/// # Panics
+/// If objects still change after 100 rounds.
+pub async fn settle<T>(fixture: &Fixture, mut round: impl AsyncFnMut() -> T) -> T {
+    let mut changed = Vec::new();
+    for _ in 0..100 {
+        let seen = fixture.server.objects().events.len();
+        let result = Box::pin(round()).await;
+        changed = fixture.server.changed_since(seen);
+        if changed.is_empty() {
+            return result;
+        }
+    }
+    panic!("the controllers do not settle; the last round changed {changed:?}");
+}
+
 pub struct Fixture {
     pub server: Server,
     pub ctx: Context,

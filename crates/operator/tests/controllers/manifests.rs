@@ -5,7 +5,7 @@
 
 use crate::backup::csi;
 use crate::deletion::cluster_repository::{SHARED, shared};
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::pod_fields::merge;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
@@ -143,10 +143,11 @@ async fn backup_to(object: Value) -> String {
             }
         },
     );
-    for _ in 0..2 {
-        let key = ObjectKey::new("backup", "a");
-        reconcile_snapshot(&fixture.ctx, &key).await.expect("reconcile");
-    }
+    let key = ObjectKey::new("backup", "a");
+    settle(&fixture, async || {
+        reconcile_snapshot(&fixture.ctx, &key).await.expect("reconcile")
+    })
+    .await;
     let job = fixture.server.get(&format!("{JOBS}/a"));
     normalize(job.unwrap_or_else(|| panic!("no Job: {:?}", fixture.server.get(&snapshot_path("a")))))
 }
@@ -240,10 +241,11 @@ async fn populator_restores_as_root_with_projected_credentials() {
     let path = format!("{apps}/restores/wiki");
     fixture.server.put(&path, object);
     let reconcile_restore = async || {
-        for _ in 0..6 {
-            let key = ObjectKey::new("apps", "wiki");
-            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
-        }
+        let key = ObjectKey::new("apps", "wiki");
+        settle(&fixture, async || {
+            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile")
+        })
+        .await;
     };
     reconcile_restore().await;
     let jobs = "/apis/batch/v1/namespaces/apps/jobs";

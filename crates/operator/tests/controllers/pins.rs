@@ -2,7 +2,7 @@
 //! found by catalog scans.
 
 use crate::deletion::cluster_repository::SHARED;
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::projection::projection_fixture;
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
@@ -13,7 +13,7 @@ use holdfast_operator::controllers::reconcile_snapshot;
 use holdfast_operator::repository_state::lock::is_deleting;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -164,9 +164,7 @@ async fn external_pin_never_starts_pin_job() {
             s["status"]["pinned"] = json!(true);
             s["status"]["pin"] = json!({ "setByOperator": false });
         });
-        for _ in 0..3 {
-            fixture.reconcile_snapshot(name).await;
-        }
+        settle(&fixture, async || fixture.reconcile_snapshot(name).await).await;
         assert!(job(&fixture).is_none(), "{name}");
         assert_eq!(
             pinned_condition(&fixture, name),
@@ -186,9 +184,7 @@ async fn shared_snapshot_is_not_pinned() {
     add_snapshot(&fixture, "b", |s| {
         s["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-a")
     });
-    for _ in 0..3 {
-        fixture.reconcile_snapshot("a").await;
-    }
+    settle(&fixture, async || fixture.reconcile_snapshot("a").await).await;
     assert!(job(&fixture).is_none());
     assert_eq!(pinned_condition(&fixture, "a"), pair("False", "SharedSnapshot"));
     fixture.server.remove(&snapshot_path("b"));
@@ -212,9 +208,7 @@ async fn failure_backs_off_and_result_survives_crash() {
         (&json!(1), &json!("disk full."))
     );
     assert_eq!(pinned_condition(&fixture, "a"), pair("False", "PinJobFailed"));
-    for _ in 0..3 {
-        fixture.reconcile_snapshot("a").await;
-    }
+    settle(&fixture, async || fixture.reconcile_snapshot("a").await).await;
     assert!(job(&fixture).is_none(), "no retry during backoff");
     assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
     fixture.server.edit(&snapshot_path("a"), |s| {
@@ -632,7 +626,7 @@ async fn pin_waits_for_prerequisites() {
 fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.into(),
-        source: Source {
+        source: SnapshotSource {
             username: "p".into(),
             hostname: "backup".into(),
             path: "/pvc/data".into(),

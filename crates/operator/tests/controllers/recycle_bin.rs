@@ -1,7 +1,7 @@
 //! Tests the recycle bin: what enters it, when entries expire or are held, and undeleting.
 
 use crate::catalog::reappeared::{listed, scan_after};
-use crate::fixture::{Fixture, repository_path, snapshot_path};
+use crate::fixture::{Fixture, repository_path, settle, snapshot_path};
 use crate::jobs::projection::policy_path;
 use crate::sweep::setup::is_true;
 use axum::http::{Method, StatusCode};
@@ -92,9 +92,7 @@ impl Bin {
 
     /// Reconciles until the bin is stable. Every delete Job finishes at once.
     async fn settle(&mut self) {
-        let mut idle = 0;
-        while idle < 2 {
-            let version = self.fixture.server.objects().version;
+        settle(&self.fixture, async || {
             self.fixture.reconcile().await;
             if let Some((path, job)) = self.fixture.job() {
                 let members = crate::fixture::job_spec(&job)["operation"]["deleteBatch"]["members"].clone();
@@ -103,17 +101,15 @@ impl Bin {
                     .iter()
                     .map(|m| m["snapshotId"].as_str().unwrap().replace("id-", ""));
                 let code = self.code;
-                self.destroyed.extend(ids.filter(|_| code == "D"));
+                if code == "D" {
+                    self.destroyed.extend(ids);
+                }
                 self.destroyed.sort();
                 self.fixture
                     .finish(&path, Some(&code.repeat(members.len())), None);
             }
-            idle += usize::from(self.fixture.server.objects().version == version);
-            assert!(
-                self.fixture.server.objects().version < 20_000,
-                "the bin does not settle"
-            );
-        }
+        })
+        .await;
     }
 
     async fn pass(&mut self, hours: i64) {

@@ -102,7 +102,7 @@ async fn writable_or_unauthenticated_ui_warns_once() {
         );
         let events = fixture.server.writes(&Method::POST, "/events");
         assert_eq!(
-            Value::from_iter(events.iter().map(|e| e.body["reason"].clone())),
+            events.iter().map(|e| e.body["reason"].clone()).collect::<Value>(),
             expected
         );
     }
@@ -171,11 +171,10 @@ async fn cluster_repository_ui_follows_its_namespace() {
         apply(&fixture, &spec).await;
         let deployments = fixture.server.under("/apis/apps/v1");
         assert_eq!(
-            Value::from_iter(
-                deployments
-                    .iter()
-                    .map(|(_, d)| d["metadata"]["namespace"].clone())
-            ),
+            deployments
+                .iter()
+                .map(|(_, d)| d["metadata"]["namespace"].clone())
+                .collect::<Value>(),
             expected
         );
     }

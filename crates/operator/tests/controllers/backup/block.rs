@@ -1,7 +1,7 @@
 //! Tests that Jobs get a PVC with `volumeMode: Block` as a device, and that it is not restored while in use.
 
 use crate::backup::csi::{SOURCE, advance, csi};
-use crate::fixture::{Fixture, JOBS};
+use crate::fixture::{Fixture, JOBS, settle};
 use crate::jobs::pod_fields::{restore_path, work};
 use crate::restore::new_pvc;
 use serde_json::{Value, json};
@@ -60,9 +60,7 @@ async fn resolve(fixture: &Fixture, capacity: &str) {
     let result = json!({ "restore": { "resolved": { "of_identity": 1, "found": found } } });
     let outcome = json!({ "version": 1, "uniqueId": "id", "result": result });
     fixture.end(&fixture.only_job().0, &outcome.to_string(), true);
-    for _ in 0..2 {
-        fixture.reconcile_restore().await;
-    }
+    settle(fixture, async || fixture.reconcile_restore().await).await;
 }
 
 #[tokio::test]

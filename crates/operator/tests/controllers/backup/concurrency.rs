@@ -1,6 +1,6 @@
 //! Tests the order and the API cost of backups that wait for `maxConcurrentJobs`.
 
-use crate::fixture::{Fixture, snapshot_path};
+use crate::fixture::{Fixture, settle, snapshot_path};
 use axum::http::StatusCode;
 use futures::FutureExt;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -32,13 +32,11 @@ async fn contended(backups: &[(&str, usize)]) -> Fixture {
         }
         for n in 0..*count {
             let key = ObjectKey::new(*namespace, format!("s{n}"));
-            for _ in 0..2 {
-                assert_eq!(
-                    reconcile_snapshot(&fixture.ctx, &key).await.unwrap(),
-                    Next::Settled,
-                    "{key} polls"
-                );
-            }
+            settle(&fixture, async || {
+                let next = reconcile_snapshot(&fixture.ctx, &key).await.unwrap();
+                assert_eq!(next, Next::Settled, "{key} polls");
+            })
+            .await;
         }
     }
     fixture

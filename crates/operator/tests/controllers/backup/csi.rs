@@ -1,7 +1,7 @@
 //! Tests backups from CSI VolumeSnapshots and clones, and that the temporary objects are always removed.
 
 use crate::fake_api::Handling;
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, work};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
@@ -101,10 +101,11 @@ pub fn run_driver(fixture: &Fixture) {
 }
 
 pub async fn advance(fixture: &Fixture) {
-    for _ in 0..4 {
+    settle(fixture, async || {
         fixture.reconcile_snapshot("a").await;
         run_driver(fixture);
-    }
+    })
+    .await;
 }
 
 fn snapshot(fixture: &Fixture) -> Value {

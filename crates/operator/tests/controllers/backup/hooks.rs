@@ -4,7 +4,7 @@ mod group;
 
 use crate::backup::csi::{SNAPSHOT, csi, put, run_driver};
 use crate::fake_api::Handling;
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
@@ -110,19 +110,27 @@ impl Test {
     }
 
     fn log(&self) -> String {
-        Vec::from_iter(self.commands.lock().unwrap().iter().map(|c| c.args.join(" "))).join(" ")
+        self.commands
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|c| c.args.join(" "))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Reconciles all Snapshots until nothing changes, and returns the commands so far.
     async fn settle(&self) -> String {
-        for _ in 0..14 {
+        settle(&self.fixture, async || {
             for child in self.fixture.children() {
                 self.fixture
                     .reconcile_snapshot(child["metadata"]["name"].as_str().unwrap())
                     .await;
             }
-            tokio::time::sleep(Duration::from_secs(3)).await;
-        }
+            // Hooks run in tasks of their own. On the paused clock, this lets them finish or time out.
+            tokio::time::sleep(Duration::from_secs(60)).await;
+        })
+        .await;
         self.log()
     }
 

@@ -1,8 +1,8 @@
 //! Tests the username and hostname under which backups are stored, and the effect of changing them.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
-use crate::fixture::job_spec;
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{job_spec, settle};
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
@@ -28,9 +28,10 @@ impl Fixture {
     /// Starts the backup and returns the username and hostname in its job spec.
     async fn begun(&self, name: &str) -> (String, String) {
         let key = ObjectKey::new("backup", name);
-        for _ in 0..2 {
-            reconcile_snapshot(&self.ctx, &key).await.expect("reconcile");
-        }
+        settle(self, async || {
+            reconcile_snapshot(&self.ctx, &key).await.expect("reconcile")
+        })
+        .await;
         let job = self.server.get(&format!("{JOBS}/{name}")).expect("a Job");
         let source = &job_spec(&job)["operation"]["backup"]["items"][0]["source"];
         let text = |field: &str| source[field].as_str().unwrap().to_owned();
@@ -392,9 +393,10 @@ async fn restore_works_after_cluster_suffix_is_removed() {
             }),
         );
         let key = ObjectKey::new("backup", "back");
-        for _ in 0..3 {
-            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
-        }
+        settle(&fixture, async || {
+            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile")
+        })
+        .await;
         let back = fixture.server.get(&restores).unwrap();
         let (_, reason, message) = fixture.condition(&back, "Ready");
         assert_eq!(reason == "IdentityNotAllowed", typed, "{reason}: {message}");

@@ -2,7 +2,7 @@
 //! outage or a conflict with another policy.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
-use crate::fixture::{Fixture, repository_path, snapshot_path};
+use crate::fixture::{Fixture, repository_path, settle, snapshot_path};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::retention;
 use serde_json::{Value, json};
@@ -18,9 +18,10 @@ fn policy_in(namespace: &str, name: &str) -> String {
 impl Fixture {
     async fn reconcile_policy_in(&self, namespace: &str, name: &str) -> Value {
         let key = ObjectKey::new(namespace, name);
-        for _ in 0..2 {
-            retention::reconcile(&self.ctx, &key).await.expect("reconcile");
-        }
+        settle(self, async || {
+            retention::reconcile(&self.ctx, &key).await.expect("reconcile")
+        })
+        .await;
         self.server.get(&policy_in(namespace, name)).unwrap()
     }
 

@@ -2,7 +2,7 @@
 
 use crate::backup::csi::put;
 use crate::backup::targets::backups;
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, work};
 use holdfast_api::names;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -53,11 +53,12 @@ fn edit_source(fixture: &Fixture, patch: Value) {
 
 /// Reconciles all Snapshots and returns `<mounted PVC> <recorded path>` of every Job.
 async fn start_all(fixture: &Fixture) -> Vec<String> {
-    for _ in 0..4 {
+    settle(fixture, async || {
         for child in fixture.children() {
             fixture.runs(child["metadata"]["name"].as_str().unwrap()).await;
         }
-    }
+    })
+    .await;
     let mut found = Vec::new();
     for (_, job) in fixture.server.under(JOBS) {
         let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
@@ -179,7 +180,9 @@ async fn pvc_that_disappears_keeps_its_history() {
     let pruned = || {
         let mut all = fixture.children();
         all.retain(|s| s["metadata"]["deletionTimestamp"].is_string());
-        Vec::from_iter(all.iter().map(|s| s["metadata"]["name"].clone()))
+        all.iter()
+            .map(|s| s["metadata"]["name"].clone())
+            .collect::<Vec<_>>()
     };
     fixture.retention().await;
     assert_eq!(pruned(), ["nas-db-0-2"]);

@@ -1,7 +1,7 @@
 //! Tests SnapshotPolicies with several sources and repositories.
 
 use crate::backup::csi::put;
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, work};
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
@@ -76,11 +76,12 @@ fn text(value: &Value) -> String {
 
 /// Reconciles all Snapshots and returns `<repository>/<PVC>` of every Job.
 async fn start_all(fixture: &Fixture) -> Vec<String> {
-    for _ in 0..4 {
+    settle(fixture, async || {
         for child in fixture.children() {
             fixture.runs(&text(&child["metadata"]["name"])).await;
         }
-    }
+    })
+    .await;
     let mut found = Vec::new();
     for (_, job) in fixture.server.under(JOBS) {
         let far = job["metadata"]["annotations"][names::BACKUP_REPOSITORY_ID] == "far-id";

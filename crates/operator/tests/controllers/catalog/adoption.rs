@@ -1,6 +1,6 @@
 //! Tests how a SnapshotPolicy adopts snapshots found in its repository, and that adoption converges.
 
-use crate::fixture::{Fixture, repository_path, snapshot_path};
+use crate::fixture::{Fixture, repository_path, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -10,7 +10,7 @@ use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_operator::retention;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ fn id_of(snapshot: &Value) -> String {
 fn listed(id: &str, start_time: Timestamp) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.to_owned(),
-        source: Source {
+        source: SnapshotSource {
             username: "p".into(),
             hostname: "backup".into(),
             path: "/pvc/data".into(),
@@ -158,7 +158,7 @@ async fn every_source_adopts_and_retention_waits_for_every_repository() {
     let pvcs = adopted
         .iter()
         .map(|s| &s["status"]["resolved"]["sources"][0]["pvc"]);
-    assert_eq!(Vec::from_iter(pvcs), ["data", "logs"]);
+    assert_eq!(pvcs.collect::<Vec<_>>(), ["data", "logs"]);
     assert_eq!(fixture.events_with_reason("SnapshotsAdopted").len(), 1);
     assert!(fixture.get_adopter()["status"]["adoption"]["inProgressSince"].is_string());
     finish(&fixture.ctx, &key, Some(&far), Outcome::Created)
@@ -425,9 +425,7 @@ async fn new_policy_requests_one_scan_if_snapshots_are_discovered() {
     let fixture = Fixture::new(10);
     fixture.scanned(&listing(2)).await;
     fixture.adopter(json!({}));
-    for _ in 0..3 {
-        fixture.reconcile_adopter().await;
-    }
+    settle(&fixture, async || fixture.reconcile_adopter().await).await;
     let due = |fixture: &Fixture| {
         let repository = fixture.server.get(&repository_path()).unwrap();
         repository["status"]["catalog"]["scanDue"].clone()
@@ -459,9 +457,7 @@ async fn policy_created_long_after_the_last_scan_requests_one() {
     fixture.server.edit(&repository_path(), |r| {
         r["status"]["catalog"]["lastRefreshAt"] = json!(Timestamp::UNIX_EPOCH)
     });
-    for _ in 0..3 {
-        fixture.reconcile_adopter().await;
-    }
+    settle(&fixture, async || fixture.reconcile_adopter().await).await;
     let repository = fixture.server.get(&repository_path()).unwrap();
     assert!(repository["status"]["catalog"]["scanDue"].is_object());
     assert_eq!(fixture.events_with_reason("AdoptionScanRequested").len(), 1);
@@ -516,9 +512,7 @@ async fn prunes_after_an_adoption_are_not_routine() {
         });
         fixture.scanned(&all).await;
         fixture.server.on_write(|_, _| None);
-        for _ in 0..3 {
-            fixture.reconcile_adopter().await;
-        }
+        settle(&fixture, async || fixture.reconcile_adopter().await).await;
         for _ in 0..2 {
             fixture.scanned(&all).await;
             fixture.reconcile_adopter().await;
@@ -918,9 +912,7 @@ async fn journal_entry_is_written_once() {
         let finalizes = write.method == Method::PATCH && write.path.ends_with("/snapshots/a");
         finalizes.then_some(StatusCode::UNPROCESSABLE_ENTITY)
     });
-    for _ in 0..3 {
-        fixture.reconcile().await;
-    }
+    settle(&fixture, async || fixture.reconcile().await).await;
     assert!(fixture.server.get(&snapshot_path("a")).is_some());
     let writes = [Method::POST, Method::PATCH]
         .iter()

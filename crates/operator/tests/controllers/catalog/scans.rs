@@ -9,7 +9,7 @@ use holdfast_operator::cache::{Change, Dirty, Observed};
 use holdfast_operator::catalog::{apply_listing, record_failure};
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ fn listing(count: usize) -> Vec<ListedSnapshot> {
     (0..count)
         .map(|n| ListedSnapshot {
             snapshot_id: format!("{n:064x}"),
-            source: Source {
+            source: SnapshotSource {
                 username: "p".into(),
                 hostname: "backup".into(),
                 path: "/pvc/data".into(),
@@ -252,7 +252,14 @@ async fn look_alike_in_another_namespace_does_not_receive_a_snapshot() {
 async fn discovered_snapshots_are_deleted_with_their_repository_unless_pinned() {
     let fixture = Fixture::new(10);
     scan(&fixture, &listing(3)).await;
-    let paths = || Vec::from_iter(fixture.server.under(SNAPSHOTS).into_iter().map(|(path, _)| path));
+    let paths = || {
+        fixture
+            .server
+            .under(SNAPSHOTS)
+            .into_iter()
+            .map(|(path, _)| path)
+            .collect::<Vec<_>>()
+    };
     let pinned = paths().remove(0);
     fixture.server.edit(&pinned, |s| s["spec"]["pin"] = json!(true));
     let renamed_path = repository_path().replace("/nas", "/renamed");

@@ -1,7 +1,7 @@
 //! Tests snapshots that vanish from the repository.
 
 use crate::catalog::reappeared::{listed, scan_after};
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -162,10 +162,11 @@ async fn an_emptied_repository_is_reported_and_loses_no_object() {
 
     fixture.scan_names(&[]).await;
     fixture.policy(3, 1);
-    for _ in 0..2 {
+    settle(&fixture, async || {
         fixture.retention().await;
         fixture.reconcile().await;
-    }
+    })
+    .await;
     for name in &names {
         let snapshot = fixture.server.get(&snapshot_path(name)).unwrap();
         assert!(fixture.is_vanished(name), "{name}");

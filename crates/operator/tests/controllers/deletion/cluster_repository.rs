@@ -7,7 +7,7 @@ use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -169,7 +169,7 @@ async fn removed_namespace_neither_deletes_data_nor_causes_a_hold() {
     let members = jobs
         .iter()
         .map(|(_, job)| &job["metadata"]["annotations"][holdfast_api::names::DELETE_MEMBERS]);
-    assert_eq!(Vec::from_iter(members), ["u-two-s0"]);
+    assert_eq!(members.collect::<Vec<_>>(), ["u-two-s0"]);
     assert!(fixture.server.get(&path_in("removed", "s0")).is_none());
     assert!(fixture.shared()["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());
 }
@@ -202,7 +202,7 @@ async fn removal_of_a_namespace_applies_before_the_cache_shows_it() {
         let members = jobs
             .iter()
             .map(|(_, job)| &job["metadata"]["annotations"][holdfast_api::names::DELETE_MEMBERS]);
-        assert_eq!(Vec::from_iter(members), ["u-two-s0"], "by label: {by_label}");
+        assert_eq!(members.collect::<Vec<_>>(), ["u-two-s0"], "by label: {by_label}");
     }
 }
 
@@ -223,7 +223,7 @@ async fn threshold_zero_ends_cluster_repository_hold() {
 async fn unplaced_snapshots_are_reported_only_on_change() {
     let fixture = shared(4);
     let listed = |n: usize| ListedSnapshot {
-        source: Source {
+        source: SnapshotSource {
             username: "p".into(),
             hostname: "elsewhere".into(),
             path: "/pvc/data".into(),

@@ -1,6 +1,6 @@
 //! Tests edge cases of snapshot deletion: operator crashes, cancelled delete Jobs and blocked deletions.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
@@ -75,9 +75,10 @@ async fn failure_is_counted_once_after_crash_at_any_write() {
             let dead = count.fetch_add(1, Ordering::SeqCst) == n;
             dead.then_some(StatusCode::INTERNAL_SERVER_ERROR)
         });
-        for _ in 0..4 {
+        settle(&fixture, async || {
             let _ = fixture.try_reconcile().await;
-        }
+        })
+        .await;
         assert!(fixture.server.get(&snapshot_path("a")).is_none(), "write {n}");
         assert!(fixture.server.get(&snapshot_path("c")).is_none(), "write {n}");
         let b = fixture.server.get(&snapshot_path("b")).unwrap();

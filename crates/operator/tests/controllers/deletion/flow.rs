@@ -1,6 +1,6 @@
 //! Tests the path of a deleted Snapshot: the cascade guard, the hold, the delete Job and the finalizer.
 
-use crate::fixture::{Fixture, JOBS, job_spec, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, job_spec, repository_path, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use serde_json::json;
 
@@ -207,7 +207,7 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
         "the acknowledgement must be recorded first"
     );
     let mut jobs = 0;
-    for _ in 0..6 {
+    settle(&fixture, async || {
         fixture.reconcile().await;
         if let Some((path, job)) = fixture.job() {
             jobs += 1;
@@ -219,7 +219,8 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
             assert_eq!(members, if jobs == 1 { 200 } else { 50 });
             fixture.finish(&path, Some(&"D".repeat(members)), None);
         }
-    }
+    })
+    .await;
     assert_eq!(jobs, 2);
     assert!(fixture.server.get(&snapshot_path("s000")).is_none());
     assert!(fixture.server.get(&snapshot_path("s249")).is_none());

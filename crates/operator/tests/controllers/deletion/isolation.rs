@@ -1,6 +1,6 @@
 //! Tests that blocked deletions do not block unrelated work.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
 use holdfast_operator::controllers::reconcile_restore;
 use holdfast_operator::deletion;
@@ -58,10 +58,11 @@ async fn blocked_deletions_do_not_block_restore() {
                 "spec": { "source": { "snapshotRef": { "name": "whole" } }, "target": { "pvcRef": { "name": "data" } } },
             }),
         );
-        for _ in 0..3 {
-            let key = ObjectKey::new("backup", "back");
-            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
-        }
+        let key = ObjectKey::new("backup", "back");
+        settle(&fixture, async || {
+            reconcile_restore(&fixture.ctx, &key).await.expect("reconcile")
+        })
+        .await;
         let back = fixture.server.get(&path).unwrap();
         let job = back["status"]["job"]["name"].as_str();
         let job = job.unwrap_or_else(|| panic!("{case}: {back}"));

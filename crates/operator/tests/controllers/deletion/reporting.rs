@@ -1,6 +1,6 @@
 //! Tests deletion events, delete Job settings, the pause switch and the last-backup metric.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::projection::policy_path;
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -110,12 +110,12 @@ async fn paused_deletions_create_no_job_and_report_reason() {
 async fn last_backup_metric_follows_policy() {
     let fixture = Fixture::new(10);
     let reported = async || {
-        // Adding the finalizer and updating the status take several reconciles.
-        for _ in 0..4 {
+        settle(&fixture, async || {
             retention::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p"))
                 .await
-                .unwrap();
-        }
+                .unwrap()
+        })
+        .await;
         let series = r#"kopiur_policy_last_backup_success_timestamp_seconds{namespace="backup",policy="p"} "#;
         let text = fixture.ctx.metrics.runtime.text();
         text.lines()

@@ -186,6 +186,13 @@ impl Server {
             .collect()
     }
 
+    /// Returns the paths of the objects, other than Events, that changed after the first `seen` watch events.
+    pub fn changed_since(&self, seen: usize) -> Vec<String> {
+        let objects = self.objects();
+        let paths = objects.events[seen..].iter().map(|event| event.path.clone());
+        paths.filter(|path| !path.contains("/events/")).collect()
+    }
+
     /// Returns the number of reads and writes so far.
     pub fn request_count(&self) -> usize {
         self.0.reads.lock().unwrap().len() + self.0.log.lock().unwrap().len()
@@ -244,11 +251,16 @@ impl Server {
         self.update_cache(path, &object, false);
     }
 
-    /// Edits an object and updates the cache.
+    /// Edits an object and updates the cache. As on a real API server, an edit that changes nothing is not an event.
     pub fn edit(&self, path: &str, change: impl FnOnce(&mut Value)) {
-        let mut object = self.get(path).unwrap();
+        let before = self.get(path).unwrap();
+        let mut object = before.clone();
         change(&mut object);
-        self.put(path, object);
+        if object == before {
+            self.update_cache(path, &object, false);
+        } else {
+            self.put(path, object);
+        }
     }
 
     /// Keeps all further changes to Snapshots from the cache.

@@ -3,7 +3,7 @@
 use crate::backup::csi::{SNAPSHOT, SOURCE, csi, put};
 use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fake_api::Handling;
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, restore_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
@@ -171,11 +171,10 @@ fn run_storage(fixture: &Fixture) {
 
 fn pvcs_of(job: &Value) -> Vec<&str> {
     let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
-    Vec::from_iter(
-        volumes
-            .iter()
-            .filter_map(|v| v["persistentVolumeClaim"]["claimName"].as_str()),
-    )
+    volumes
+        .iter()
+        .filter_map(|v| v["persistentVolumeClaim"]["claimName"].as_str())
+        .collect::<Vec<_>>()
 }
 
 fn result_of(job: &Value) -> String {
@@ -234,13 +233,23 @@ async fn run(fixture: &Fixture, rounds: usize) {
     }
 }
 
+async fn run_to_end(fixture: &Fixture) {
+    settle(fixture, async || {
+        assert!(reconcile(fixture).await);
+        run_cluster(fixture);
+    })
+    .await;
+}
+
 /// Runs until a central Job of this operation has its temporary PVC, and returns the unfinished Job.
 async fn start(fixture: &Fixture, operation: &str) -> (String, Value) {
     for _ in 0..ROUNDS {
         assert!(reconcile(fixture).await);
         let mut jobs = fixture.server.under(CENTRAL_JOBS).into_iter();
         let found = jobs.find(|(_, job)| job["metadata"]["labels"][names::OP_LABEL] == operation);
-        if let Some(found) = found.filter(|_| fixture.server.under(CENTRAL_PVCS).len() > 1) {
+        if let Some(found) = found
+            && fixture.server.under(CENTRAL_PVCS).len() > 1
+        {
             run_storage(fixture);
             return found;
         }
@@ -334,7 +343,7 @@ async fn deleting_the_namespace_at_any_point_leaks_nothing() {
                     fixture.server.remove(&path);
                 }
             }
-            run(&fixture, 2).await;
+            run_to_end(&fixture).await;
             assert_clean(&fixture, &format!("scenario {number}, {rounds} rounds"));
         }
     }
@@ -388,7 +397,7 @@ async fn tenant_chooses_only_the_user_and_groups_of_a_central_pod() {
         fixture.server.get(&path).unwrap()["spec"]["ttlSecondsAfterFinished"],
         60
     );
-    run(&fixture, 3).await;
+    run_to_end(&fixture).await;
     assert_clean(&fixture, "failed backup");
 }
 
@@ -451,7 +460,7 @@ async fn unsupported_or_foreign_source_gets_no_job() {
         fixture
             .server
             .edit(&path, |object| merge(&mut object["spec"], &spec));
-        run(&fixture, 4).await;
+        run_to_end(&fixture).await;
         let message = fixture
             .condition(&fixture.server.get(&snapshot_path("a")).unwrap(), "Ready")
             .2;
@@ -460,7 +469,7 @@ async fn unsupported_or_foreign_source_gets_no_job() {
     }
     let mut fixture = backup(json!({}));
     fixture.ctx.settings.central_movers = false;
-    run(&fixture, 4).await;
+    run_to_end(&fixture).await;
     let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
     fixture.assert_cause(
         &snapshot,
@@ -487,10 +496,11 @@ async fn job_in_the_tenants_namespace_counts_for_nothing() {
         let forged = format!("{JOBS}/{}", text(&job["metadata"]["name"]));
         fixture.server.put(&forged, job);
         fixture.end(&forged, &crate::jobs::stuck_jobs::backup_result(), true);
-        for _ in 0..3 {
+        settle(&fixture, async || {
             assert!(reconcile(&fixture).await);
             run_storage(&fixture);
-        }
+        })
+        .await;
         let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
         assert_eq!(snapshot["status"]["phase"], "Running", "{snapshot}");
         assert!(fixture.server.get(&path).is_some(), "no central Job: {snapshot}");
@@ -539,7 +549,13 @@ async fn checkpoints_of_a_source_are_kept_until_its_job_ends() {
         name: "shared".to_owned(),
     };
     let repository = ctx.cache.repository(&key).unwrap();
-    let active = || Vec::from_iter(abandoned(ctx, &repository).unwrap().active_sources);
+    let active = || {
+        abandoned(ctx, &repository)
+            .unwrap()
+            .active_sources
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
     assert_eq!(active(), [items[0].source.digest()]);
     fixture.end(&path, "", false);
     assert!(active().is_empty());
@@ -568,7 +584,7 @@ async fn pin_runs_centrally() {
     fixture.server.edit(&snapshot_path("a"), |snapshot| {
         snapshot["spec"]["pin"] = json!(true)
     });
-    run(&fixture, ROUNDS).await;
+    run_to_end(&fixture).await;
     let status = fixture.server.get(&snapshot_path("a")).unwrap()["status"].take();
     assert_eq!(status["snapshot"]["kopiaSnapshotID"], "pinned", "{status}");
     assert_clean(&fixture, "pin");
@@ -582,10 +598,11 @@ async fn tenant_at_its_limit_waits_but_delays_no_other_tenant() {
         let labels = json!({ names::OP_LABEL: names::OP_BACKUP, names::TENANT_LABEL: tenant });
         let metadata = json!({ "namespace": "holdfast-system", "labels": labels });
         put(&fixture, CENTRAL_JOBS, "earlier", json!({ "metadata": metadata }));
-        for _ in 0..4 {
+        settle(&fixture, async || {
             fixture.reconcile_snapshot("a").await;
             run_storage(&fixture);
-        }
+        })
+        .await;
         let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
         let counts = [CENTRAL_JOBS, CENTRAL_PVCS].map(|path| fixture.server.under(path).len() - 1);
         assert_eq!(counts, [usize::from(starts); 2], "{snapshot}");
@@ -599,7 +616,7 @@ async fn job_and_volume_are_given_up_if_the_quota_is_used_after_the_check() {
     fixture
         .server
         .on_write(|write, _| (write.path == PVCS).then_some(StatusCode::FORBIDDEN));
-    run(&fixture, 4).await;
+    run_to_end(&fixture).await;
     let restore = fixture.server.get(&restore_path()).unwrap();
     fixture.assert_cause(&restore, "Ready", "WaitingForVolume", "Cannot create PVC copy");
     assert_clean(&fixture, "quota");
@@ -654,7 +671,7 @@ async fn volume_is_handed_only_to_the_pvc_that_was_charged_for_it() {
     smaller["metadata"]["uid"] = json!("replaced");
     smaller["spec"]["resources"]["requests"]["storage"] = json!("1Mi");
     fixture.server.put(&target, smaller);
-    run(&fixture, ROUNDS).await;
+    run_to_end(&fixture).await;
     let restore = fixture.server.get(&restore_path()).unwrap();
     fixture.assert_cause(
         &restore,
@@ -676,7 +693,7 @@ async fn restore_starts_no_writing_job_for_an_existing_pvc_or_without_quota() {
         (existing, "TargetNotUsable", "spec.target.pvcRef"),
         (over_quota, "WaitingForVolume", "Cannot create PVC copy"),
     ] {
-        run(&fixture, 8).await;
+        run_to_end(&fixture).await;
         fixture.assert_cause(
             &fixture.server.get(&restore_path()).unwrap(),
             "Ready",

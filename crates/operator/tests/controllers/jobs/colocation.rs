@@ -2,7 +2,7 @@
 
 use crate::backup::csi::{advance, csi};
 use crate::deletion::cluster_repository::SHARED;
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::projection::{policy_path, projection_fixture};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
@@ -174,7 +174,8 @@ async fn bound_access_modes_take_precedence() {
 #[tokio::test]
 async fn copy_is_read_where_the_source_volume_is_stored() {
     let has = |key: &str| json!({ "key": key, "operator": "Exists" });
-    let term = |keys: &[&str]| json!({ "matchExpressions": Vec::from_iter(keys.iter().map(|key| has(key))) });
+    let term =
+        |keys: &[&str]| json!({ "matchExpressions": keys.iter().map(|key| has(key)).collect::<Vec<_>>() });
     let own = affinity(json!([term(&["own"])]));
     let both = affinity(json!([term(&["own", "x"]), term(&["own", "y"])]));
     for (mode, is_local, expected) in [
@@ -278,9 +279,7 @@ async fn cache_is_discarded_only_if_it_keeps_the_pod_from_being_scheduled() {
         let uid = || fixture.server.get(&path).unwrap()["metadata"]["uid"].take();
         let old = uid();
         start_pod(&fixture, "a", None, unschedulable(message));
-        for _ in 0..3 {
-            fixture.reconcile_snapshot("a").await;
-        }
+        settle(&fixture, async || fixture.reconcile_snapshot("a").await).await;
         let job = fixture.job_of("a").expect("a Job");
         let discarded = message == conflict && is_placed;
         assert_eq!(
@@ -360,9 +359,7 @@ async fn stopped_retry_releases_its_slot_once_its_pod_outlasts_the_grace_period(
         for path in [&pod, &job] {
             fixture.server.set_created(path, ago(310));
         }
-        for _ in 0..2 {
-            fixture.reconcile_snapshot("a").await;
-        }
+        settle(&fixture, async || fixture.reconcile_snapshot("a").await).await;
         let stopped = fixture.job_of("a").expect("the Job stays for its logs");
         assert_eq!(stopped["spec"]["activeDeadlineSeconds"], 1);
 

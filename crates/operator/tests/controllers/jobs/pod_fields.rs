@@ -1,7 +1,7 @@
 //! Tests that spec fields for mover pods and restore targets reach the resulting Job or PVC.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
 use holdfast_operator::periodic::maintenance;
@@ -84,10 +84,11 @@ impl Fixture {
             .edit(&policy_path(), |p| merge(&mut p["spec"], &policy_spec));
         self.server
             .edit(&snapshot_path("a"), |s| merge(&mut s["spec"], &snapshot_spec));
-        for _ in 0..2 {
-            let key = ObjectKey::new("backup", "a");
-            reconcile_snapshot(&self.ctx, &key).await.expect("reconcile");
-        }
+        let key = ObjectKey::new("backup", "a");
+        settle(self, async || {
+            reconcile_snapshot(&self.ctx, &key).await.expect("reconcile")
+        })
+        .await;
         self.server.get(&format!("{JOBS}/a"))
     }
 
@@ -130,10 +131,11 @@ impl Fixture {
     }
 
     pub async fn reconcile_restore(&self) {
-        for _ in 0..4 {
-            let key = ObjectKey::new("backup", "back");
-            reconcile_restore(&self.ctx, &key).await.expect("reconcile");
-        }
+        let key = ObjectKey::new("backup", "back");
+        settle(self, async || {
+            reconcile_restore(&self.ctx, &key).await.expect("reconcile")
+        })
+        .await;
     }
 
     /// The Job of a manual run of a Maintenance with this spec.
@@ -152,10 +154,11 @@ impl Fixture {
             &snapshot_path("care").replace("/snapshots/", "/maintenances/"),
             object,
         );
-        for _ in 0..3 {
-            let key = ObjectKey::new("backup", "care");
-            maintenance::reconcile(&self.ctx, &key).await.expect("reconcile");
-        }
+        let key = ObjectKey::new("backup", "care");
+        settle(self, async || {
+            maintenance::reconcile(&self.ctx, &key).await.expect("reconcile")
+        })
+        .await;
         self.only_job().1
     }
 
@@ -178,7 +181,7 @@ impl Fixture {
 
 /// Applies `with` as a JSON merge patch, without removals.
 pub fn merge(into: &mut Value, with: &Value) {
-    let Some(fields) = with.as_object().filter(|_| into.is_object()) else {
+    let (Value::Object(_), Value::Object(fields)) = (&*into, with) else {
         *into = with.clone();
         return;
     };

@@ -2,7 +2,7 @@
 //! Job.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
@@ -45,10 +45,11 @@ impl Fixture {
     }
 
     pub async fn runs(&self, name: &str) {
-        for _ in 0..2 {
-            let key = ObjectKey::new("backup", name);
-            reconcile_snapshot(&self.ctx, &key).await.expect("reconcile");
-        }
+        let key = ObjectKey::new("backup", name);
+        settle(self, async || {
+            reconcile_snapshot(&self.ctx, &key).await.expect("reconcile")
+        })
+        .await;
     }
 
     pub fn job_of(&self, name: &str) -> Option<Value> {
@@ -555,10 +556,11 @@ pub fn restoring(fixture: &Fixture) -> String {
 }
 
 pub async fn restores(fixture: &Fixture) {
-    for _ in 0..3 {
-        let key = ObjectKey::new("backup", "back");
-        reconcile_restore(&fixture.ctx, &key).await.expect("reconcile");
-    }
+    let key = ObjectKey::new("backup", "back");
+    settle(fixture, async || {
+        reconcile_restore(&fixture.ctx, &key).await.expect("reconcile")
+    })
+    .await;
 }
 
 #[tokio::test]

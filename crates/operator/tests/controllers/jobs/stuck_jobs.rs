@@ -1,6 +1,6 @@
 //! Tests Jobs whose pod cannot start or is kept alive by a sidecar, and restores that must not be repeated.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
 use holdfast_operator::periodic::maintenance;
@@ -109,9 +109,7 @@ async fn rejected_job_is_replaced_only_when_its_settings_change() {
         );
         assert_eq!(uid(&fixture, &job), first, "{kind}");
         set_limits(&fixture);
-        for _ in 0..3 {
-            reconcile(&fixture, kind).await;
-        }
+        settle(&fixture, async || reconcile(&fixture, kind).await).await;
         let pod = fixture.server.get(&job).unwrap()["spec"]["template"]["spec"].take();
         assert_eq!(pod["containers"][0]["resources"]["limits"]["cpu"], "1", "{kind}");
     }
@@ -131,9 +129,7 @@ async fn delete_job_is_replaced_only_if_it_is_outdated_and_has_not_started() {
         if changed {
             set_limits(&fixture);
         }
-        for _ in 0..3 {
-            fixture.reconcile().await;
-        }
+        settle(&fixture, async || fixture.reconcile().await).await;
         let replaced = uid(&fixture, &job) != first["metadata"]["uid"];
         assert_eq!(replaced, changed && !started, "{changed} {started}");
     }
@@ -238,9 +234,7 @@ async fn restore_waits_for_its_job_and_keeps_the_log_of_its_lookup() {
     for (job, _) in &jobs {
         before_completion(&fixture, job, "Running");
     }
-    for _ in 0..2 {
-        reconcile(&fixture, KINDS[1]).await;
-    }
+    settle(&fixture, async || reconcile(&fixture, KINDS[1]).await).await;
     assert_eq!(reconcile(&fixture, KINDS[1]).await["phase"], "Restoring");
     for (job, _) in &jobs {
         assert_left_to_complete(&fixture, job);
@@ -316,9 +310,7 @@ async fn stuck_retry_is_diagnosed_bounded_and_replaced() {
         assert!(status.to_string().contains("cpu"), "{status}");
         assert_eq!(status["phase"] == "Failed", age > 300, "{status}");
         set_limits(&fixture);
-        for _ in 0..3 {
-            reconcile(&fixture, KINDS[0]).await;
-        }
+        settle(&fixture, async || reconcile(&fixture, KINDS[0]).await).await;
         assert_eq!(uid(&fixture, &job) == first, age > 300);
     }
 }

@@ -2,7 +2,7 @@
 //! each other.
 
 use crate::fake_api::Server;
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::periodic::maintenance;
@@ -28,12 +28,12 @@ fn request_run(fixture: &Fixture, edit: impl FnOnce(&mut Value)) {
 }
 
 async fn reconcile(fixture: &Fixture) {
-    // A reconcile that records a result neither reports nor starts a Job.
-    for _ in 0..2 {
+    settle(fixture, async || {
         maintenance::reconcile(&fixture.ctx, &ObjectKey::new("backup", "care"))
             .await
-            .expect("reconcile");
-    }
+            .expect("reconcile")
+    })
+    .await;
 }
 
 fn run(server: &Server) -> Option<(String, Value)> {
@@ -372,12 +372,13 @@ async fn maintenance_schedule_fields_take_effect() {
                 "spec": { "repository": { "name": "nas" }, "schedule": schedule },
             }),
         );
-        for _ in 0..3 {
-            let key = ObjectKey::new("backup", "care");
+        let key = ObjectKey::new("backup", "care");
+        settle(&fixture, async || {
             maintenance::reconcile(&fixture.ctx, &key)
                 .await
-                .expect("reconcile");
-        }
+                .expect("reconcile")
+        })
+        .await;
         assert!(fixture.server.under(JOBS).is_empty());
         let status = fixture.server.get(&path).unwrap()["status"].clone();
         let at = |effort: &str| status[effort]["nextScheduledAt"].as_str().unwrap().to_owned();
@@ -435,12 +436,13 @@ async fn maintenance_uses_referenced_repository() {
                 "spec": { "repository": repository },
             }),
         );
-        for _ in 0..3 {
-            let key = ObjectKey::new("backup", "care");
+        let key = ObjectKey::new("backup", "care");
+        settle(&fixture, async || {
             maintenance::reconcile(&fixture.ctx, &key)
                 .await
-                .expect("reconcile");
-        }
+                .expect("reconcile")
+        })
+        .await;
         assert_eq!(fixture.server.under(JOBS).len(), runs, "{repository}");
     }
 }

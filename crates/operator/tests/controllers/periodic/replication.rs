@@ -254,7 +254,9 @@ async fn kopia_only_destinations_get_their_address_and_only_their_keys() {
             .iter()
             .flat_map(|source| source["secret"]["items"].as_array().unwrap());
         assert_eq!(
-            Vec::from_iter(items.map(|item| item["key"].as_str().unwrap())),
+            items
+                .map(|item| item["key"].as_str().unwrap())
+                .collect::<Vec<_>>(),
             keys
         );
     }

@@ -1,7 +1,7 @@
 //! Tests delete Jobs (`docs/design/deletion.md#batches`): rejected writes, forged results, crashes, the Job
 //! limit and ordering with backups.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::views::JobView;
 use holdfast_operator::jobs::driver::output::{self, NoResult, Output};
@@ -260,7 +260,7 @@ async fn bisection_isolates_snapshot_that_crashes_mover() {
         "the failure is attributed to the Snapshot"
     );
     assert!(!d["status"]["deletion"]["nextAttemptAt"].is_null());
-    for _ in 0..6 {
+    settle(&fixture, async || {
         fixture.reconcile().await;
         no_backoff(&fixture);
         if let Some((path, job)) = fixture.job()
@@ -268,7 +268,8 @@ async fn bisection_isolates_snapshot_that_crashes_mover() {
         {
             fixture.finish(&path, Some(&"D".repeat(members(&job).len())), None);
         }
-    }
+    })
+    .await;
     for name in ["a", "b", "c", "e"] {
         assert!(
             fixture.server.get(&snapshot_path(name)).is_none(),

@@ -6,13 +6,13 @@
 
 use crate::catalog::reappeared::scan_after;
 use crate::fake_api::objects::Objects;
-use crate::fixture::{Fixture, snapshot_path};
+use crate::fixture::{Fixture, settle, snapshot_path};
 use holdfast_engine::{
     BackupRequest, Effort, EngineError, ErrorClass, Listing, Maintainer, ProgressCounter, Reclaimed,
     Repository, RestoreOptions, Restored, SnapshotInfo,
 };
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::SnapshotSource;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ impl Repository for Kopia {
         let ids = self.ids();
         let snapshots = ids.into_iter().map(|id| SnapshotInfo {
             id,
-            source: Source {
+            source: SnapshotSource {
                 username: "p".to_owned(),
                 hostname: "backup".to_owned(),
                 path: "/pvc/data".to_owned(),
@@ -158,7 +158,7 @@ impl Repository for Kopia {
 fn listed(id: &str) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.to_owned(),
-        source: Source {
+        source: SnapshotSource {
             username: "p".into(),
             hostname: "backup".into(),
             path: "/pvc/data".into(),
@@ -257,18 +257,12 @@ async fn lost_deletion_never_removes_finalizer() {
         });
     });
     let mut batches = 0;
-    for _ in 0..60 {
+    settle(&fixture, async || {
         expire_backoffs(&fixture);
         fixture.reconcile().await;
         batches += usize::from(work(&fixture, &kopia));
-        let left = names
-            .iter()
-            .filter(|n| fixture.server.get(&snapshot_path(n)).is_some())
-            .count();
-        if left == 0 && fixture.job().is_none() {
-            break;
-        }
-    }
+    })
+    .await;
     assert!(
         names
             .iter()

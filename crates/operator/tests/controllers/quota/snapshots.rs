@@ -1,6 +1,7 @@
 //! Tests the backup controllers together with running quota controllers, on a cluster without Cozystack's CRDs.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
+use crate::runtime::logs::Log;
 use axum::http::StatusCode;
 use holdfast_api::names::{self, QUOTA_COUNT, QUOTA_SIZE};
 use holdfast_operator::cache::keys::ObjectKey;
@@ -20,6 +21,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+use tracing::Level;
 
 struct Cluster {
     fixture: Fixture,
@@ -130,9 +132,10 @@ impl Cluster {
 
     /// Returns the Snapshot's Ready reason.
     async fn reconcile(&self, name: &str) -> String {
-        for _ in 0..3 {
-            self.fixture.reconcile_snapshot(name).await;
-        }
+        settle(&self.fixture, async || {
+            self.fixture.reconcile_snapshot(name).await
+        })
+        .await;
         let snapshot = self.fixture.server.get(&snapshot_path(name)).unwrap();
         let reason = self.fixture.condition(&snapshot, "Ready").1;
         assert_eq!(
@@ -289,12 +292,25 @@ async fn binned_snapshots_stay_charged_but_do_not_block_the_next_backup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backup_that_waits_for_quota_gets_one_warning_event() {
+async fn backup_that_waits_for_quota_gets_one_warning_event_and_can_be_followed_in_the_log() {
+    let log = Log::capture(Level::INFO);
     let cluster = Cluster::new(1, json!({ QUOTA_COUNT: "0" })).await;
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let events = cluster.fixture.events_with_reason("QuotaExceeded");
     assert_eq!(events.len(), 1, "{events:?}");
     assert_eq!(events[0]["type"], "Warning");
+    log.assert_has(&[
+        "created resource=artifacts",
+        "object=backup/a condition=Ready status=False reason=QuotaExceeded",
+    ]);
+    log.assert_has(&["exceeded quota: cap"]);
+
+    let log = Log::capture(Level::INFO);
+    assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
+    assert_eq!(log.text(), "", "waiting is logged once");
+    cluster.limit(json!({ QUOTA_COUNT: "5" })).await;
+    assert_eq!(cluster.reconcile("a").await, "Running");
+    log.assert_has(&["object=backup/a phase=Running", "created Job job=backup/a"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -427,11 +443,12 @@ async fn restore_starts_above_the_limit() {
             "metadata": { "name": "back", "namespace": "backup", "generation": 1 },
             "spec": { "source": { "fromPolicy": { "name": "p" } }, "target": { "pvcRef": { "name": "data" } } },
         }));
-    for _ in 0..3 {
+    settle(&cluster.fixture, async || {
         reconcile_restore(ctx, &ObjectKey::new("backup", "back"))
             .await
-            .unwrap();
-    }
+            .unwrap()
+    })
+    .await;
     assert_eq!(server.under(JOBS).len(), 1, "{:?}", server.get(&path));
 }
 

@@ -1,7 +1,7 @@
 //! Tests for the Maintenance object that the operator creates from a repository's `spec.maintenance`.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
-use crate::fixture::{Fixture, repository_path};
+use crate::fixture::{Fixture, repository_path, settle};
 use axum::http::Method;
 use holdfast_operator::cache::keys::RepositoryKey;
 use holdfast_operator::repository;
@@ -19,10 +19,10 @@ fn nas() -> RepositoryKey {
 }
 
 async fn reconcile(fixture: &Fixture, key: &RepositoryKey) {
-    // Reconcile repeatedly so that objects created by one reconcile are seen by the next.
-    for _ in 0..3 {
-        repository::reconcile(&fixture.ctx, key).await.expect("reconcile");
-    }
+    settle(fixture, async || {
+        repository::reconcile(&fixture.ctx, key).await.expect("reconcile")
+    })
+    .await;
 }
 
 /// Returns a fixture with a Kopia repository that has the given `spec.maintenance`.

@@ -5,6 +5,7 @@ use crate::deletion::cluster_repository::SHARED;
 use crate::fixture::{Fixture, JOBS, job_spec, repository_path};
 use crate::jobs::pod_fields::merge;
 use crate::jobs::projection::projection_fixture;
+use crate::runtime::logs::Log;
 use axum::http::Method;
 use holdfast_api::names;
 use holdfast_operator::cache::keys::RepositoryKey;
@@ -57,6 +58,14 @@ async fn back_up(fixture: &Fixture) {
     fixture.run("a");
     fixture.runs("a").await;
     fixture.complete_backup("a").await;
+}
+
+#[tokio::test]
+async fn successful_probe_is_not_logged() {
+    let fixture = due(Value::Null).await;
+    let log = Log::capture(tracing::Level::INFO);
+    finish_probe(&fixture, Some("f")).await;
+    assert_eq!(log.text(), "");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Tests for retention prunes. A prune may delete data only while the snapshots that retention kept still
 //! exist.
 
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::retention;
@@ -588,9 +588,7 @@ async fn rejected_annotation_does_not_block_other_prunes() {
             let hit = write.method == Method::PATCH && write.path.ends_with(rejected);
             hit.then_some(StatusCode::FORBIDDEN)
         });
-        for _ in 0..3 {
-            fixture.retention().await;
-        }
+        settle(&fixture, async || fixture.retention().await).await;
         assert_eq!(
             fixture.pruned_count(),
             3,

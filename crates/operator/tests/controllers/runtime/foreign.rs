@@ -1,6 +1,6 @@
 //! Tests that Holdfast pauses while another operator manages the same API group.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::runtime::tenant_faults::set_manager;
 use axum::http::Method;
 use holdfast_operator::controllers;
@@ -45,9 +45,7 @@ async fn other_operator_blocks_deletions_and_is_reported_once() {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
     fixture.foreign_lease_renewed(Timestamp::now());
-    for _ in 0..3 {
-        fixture.reconcile().await;
-    }
+    settle(&fixture, async || fixture.reconcile().await).await;
     assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
     assert!(
         fixture.server.writes(&Method::POST, "/leases").is_empty(),
@@ -87,7 +85,7 @@ async fn deletions_resume_after_other_lease_expires() {
 
 impl Fixture {
     /// Creates work for every controller except deletion.
-    fn work_for_all(&self) {
+    pub fn work_for_all(&self) {
         self.run("waits");
         let policy = snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/");
         self.server

@@ -1,7 +1,7 @@
 //! Tests that a tenant's Leases, field managers and malformed objects do not stop work on other objects.
 
 use crate::fake_api::Server;
-use crate::fixture::{Fixture, snapshot_path, watching};
+use crate::fixture::{Fixture, settle, snapshot_path, watching};
 use axum::http::Method;
 use holdfast_api::names;
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
@@ -255,11 +255,12 @@ async fn outsider_policy_does_not_reveal_the_unique_id() {
         p["spec"]["repository"]["namespace"] = json!("backup")
     });
     for (namespace, expected) in [("backup", json!("id")), ("outsider", Value::Null)] {
-        for _ in 0..4 {
+        settle(&fixture, async || {
             retention::reconcile(&fixture.ctx, &ObjectKey::new(namespace, "p"))
                 .await
-                .unwrap();
-        }
+                .unwrap()
+        })
+        .await;
         let status = fixture
             .server
             .get(&policy_path().replace("backup", namespace))
@@ -347,5 +348,8 @@ async fn outsider_backup_does_not_queue_ahead_of_deletions() {
         s["status"]["resolved"] = json!({ "repository": { "name": "own" }, "uniqueId": "own" });
     });
     let waiting = fixture.ctx.cache.unfinished_of(&QueueKey::Physical("id".into()));
-    assert_eq!(Vec::from_iter(waiting.iter().map(|s| s.key().name)), ["pending"]);
+    assert_eq!(
+        waiting.iter().map(|s| s.key().name).collect::<Vec<_>>(),
+        ["pending"]
+    );
 }

@@ -3,7 +3,7 @@
 
 mod spec_fields;
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
@@ -116,6 +116,31 @@ fn selecting() -> Value {
         "policySelector": { "matchLabels": { "tier": "gold" } },
         "schedule": { "cron": *EVERY_TEN_MINUTES, "concurrencyPolicy": "Forbid" },
     })
+}
+
+#[tokio::test]
+async fn invalid_schedule_is_stalled_and_names_the_field() {
+    for (field, value) in [
+        ("cron", "61 * * * *"),
+        ("cron", "0 0 30 2 *"),
+        ("timezone", "Europe/Atlantis"),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.policy_of("db", |_| {});
+        let mut spec = selecting();
+        spec["schedule"][field] = json!(value);
+        fixture.due_schedule(spec);
+        settle(&fixture, async || fixture.schedule_now().await).await;
+        let schedule = fixture.server.get(&schedule_path()).unwrap();
+        assert_eq!(fixture.condition(&schedule, "Stalled").0, "True", "{value}");
+        fixture.assert_cause(
+            &schedule,
+            "Stalled",
+            "InvalidSchedule",
+            &format!("spec.schedule.{field}"),
+        );
+        assert!(fixture.children().is_empty(), "{value}");
+    }
 }
 
 #[tokio::test]
@@ -521,10 +546,11 @@ async fn empty_or_failed_snapshot_can_always_be_deleted() {
                 .server
                 .edit(&snapshot_path(name), |s| s["status"] = status.clone());
         }
-        for _ in 0..2 {
+        settle(&fixture, async || {
             fixture.reconcile().await;
             fixture.reconcile_unresolved().await;
-        }
+        })
+        .await;
         for (name, _) in &cases {
             assert!(
                 fixture.server.get(&snapshot_path(name)).is_none(),

@@ -1,7 +1,7 @@
 //! Tests that the fields of `spec.schedule` take effect.
 
 use crate::fake_api::Write;
-use crate::fixture::{Fixture, snapshot_path};
+use crate::fixture::{Fixture, settle, snapshot_path};
 use crate::jobs::pod_fields::policy_path;
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -40,10 +40,11 @@ async fn made(times: Value, due: Option<SignedDuration>) -> (usize, Value) {
             "status": status,
         }),
     );
-    for _ in 0..2 {
-        let key = ObjectKey::new("backup", "nightly");
-        schedule::reconcile(&fixture.ctx, &key).await.expect("reconcile");
-    }
+    let key = ObjectKey::new("backup", "nightly");
+    settle(&fixture, async || {
+        schedule::reconcile(&fixture.ctx, &key).await.expect("reconcile")
+    })
+    .await;
     let of_schedule = |write: &&Write| write.path.ends_with("/snapshots");
     let made = fixture.server.writes(&Method::POST, "/snapshots");
     (

@@ -163,7 +163,10 @@ async fn hook_runs_only_in_the_replica_that_mounts_the_pvc() {
         assert_eq!(pvcs.map(|pvc| test.hooks_reason(pvc)), ["Succeeded", reason]);
         let commands = test.commands.lock().unwrap();
         assert_eq!(
-            Vec::from_iter(commands.iter().map(|command| command.pod.as_str())),
+            commands
+                .iter()
+                .map(|command| command.pod.as_str())
+                .collect::<Vec<_>>(),
             replicas
         );
     }

@@ -1,6 +1,7 @@
 //! Tests that stale caches never let retention prune while a policy is adopting snapshots.
 
 use super::*;
+use crate::fixture::settle;
 use holdfast_api::SnapshotPolicy;
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
@@ -42,9 +43,7 @@ async fn stale_policy_makes_no_prune_after_an_adoption_routine() {
     fixture.server.edit(&policy_path(), |p| {
         p["metadata"]["labels"]["refresh"] = json!("true")
     });
-    for _ in 0..3 {
-        fixture.reconcile_adopter().await;
-    }
+    settle(&fixture, async || fixture.reconcile_adopter().await).await;
     assert_eq!((fixture.prune_writes(), fixture.pruned_as("Adoption")), (12, 12));
 }
 
