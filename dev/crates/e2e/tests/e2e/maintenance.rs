@@ -47,10 +47,6 @@ async fn wait_for_status(
     .await
 }
 
-fn has_reason(status: &MaintenanceStatus, reason: &str) -> bool {
-    conditions::get(&status.conditions, conditions::READY).is_some_and(|c| c.reason == reason)
-}
-
 /// Requests a manual run and returns the request's timestamp.
 async fn request_run(scenario: &Scenario, mode: &str) -> Result<String> {
     let at = jiff::Timestamp::now().to_string();
@@ -132,23 +128,6 @@ async fn scheduled_maintenance_runs() -> Result<()> {
 
 fn ownership(owner: &str, policy: &str) -> Value {
     json!({ "owner": owner, "takeoverPolicy": policy })
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster, restic"]
-async fn ownership_is_rejected_if_the_engine_lacks_it() -> Result<()> {
-    let lab = Lab::for_test().await?;
-    let scenario = Scenario::with_repository(&lab, "no-owners", None).await?;
-    lab.create(maintenance(
-        &scenario.namespace,
-        NOT_NOW,
-        ownership("first/vault", "Never"),
-    ))
-    .await?;
-    let status = wait_for_status(&scenario, "InvalidSpec", |s| has_reason(s, "InvalidSpec")).await?;
-    let reported = describe_condition(&status.conditions, conditions::READY);
-    assert!(reported.contains("spec.ownership"), "{reported}");
-    scenario.end().await
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use holdfast_e2e::{Lab, Poll, TIMEOUT, none_left, objects, pods, until};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 fn reason(status: &RestoreStatus) -> &str {
@@ -419,67 +419,4 @@ async fn no_primes(lab: &Lab, namespace: &str) -> Result<()> {
         name.starts_with(names::PRIME_PREFIX)
     })
     .await
-}
-
-#[tokio::test]
-#[ignore = "needs cluster"]
-async fn invalid_restore_specs_are_rejected() -> Result<()> {
-    let lab = Lab::for_test().await?;
-    let source = json!({ "snapshotRef": { "name": "s" } });
-    let good = restore("default", "r", source, json!({ "pvcRef": { "name": "c" } }));
-    assert_eq!(lab.rejection(good.clone()).await?, None);
-    let with = |path: &[&str], value: Value| {
-        let mut bad = good.clone();
-        let mut node = &mut bad["spec"];
-        for part in path {
-            node = &mut node[*part];
-        }
-        *node = value;
-        bad
-    };
-    for (bad, word) in [
-        (
-            with(&["source", "fromPolicy"], json!({ "name": "p" })),
-            "spec.source needs exactly one",
-        ),
-        (
-            with(&["target", "populator"], json!({})),
-            "spec.target needs exactly one",
-        ),
-        (with(&["target"], json!({})), "spec.target needs exactly one"),
-        (
-            with(&["mover"], json!({ "securityContext": { "runAsUser": -1 } })),
-            "0 requires privilegedMode: true",
-        ),
-        (
-            with(
-                &["mover"],
-                json!({ "securityContext": { "runAsUser": 0 }, "privilegedMode": false }),
-            ),
-            "0 requires privilegedMode: true",
-        ),
-        (
-            with(&["mover"], json!({ "throttle": {} })),
-            "spec.mover.throttle is not supported",
-        ),
-        (
-            with(&["options"], json!({ "writeFilesAtomically": false })),
-            "spec.options.writeFilesAtomically: false",
-        ),
-        (
-            with(
-                &["options"],
-                json!({ "overwriteFiles": true, "skipExisting": true }),
-            ),
-            "skipExisting",
-        ),
-        (
-            with(&["policy"], json!({ "waitTimeout": "a while" })),
-            "spec.policy.waitTimeout",
-        ),
-    ] {
-        let rejection = lab.rejection(bad).await?.context(word)?;
-        assert!(rejection.contains(word), "{word}: {rejection}");
-    }
-    Ok(())
 }

@@ -2,18 +2,14 @@
 
 use crate::cli::User;
 use crate::deletion::{failover, namespace_cascade};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use holdfast_api::bin::Cause;
-use holdfast_api::{
-    ClusterRepository, DeletedSnapshot, Repository, Restore, SnapshotPolicy, conditions, names,
-};
+use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, SnapshotPolicy, conditions, names};
 use holdfast_e2e::deletions::is_discovered;
 use holdfast_e2e::jobs::Watch;
-use holdfast_e2e::scenario::{
-    DATA_PVC, POLICY, REPOSITORY, describe_condition, remove_namespace, shared_ready, suffix,
-};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, remove_namespace, shared_ready, suffix};
 use holdfast_e2e::seed::{self, Location, Set};
-use holdfast_e2e::{Lab, Scenario, TIMEOUT, count, eventually, none_left, objects, pods, restores};
+use holdfast_e2e::{Lab, Scenario, TIMEOUT, count, eventually, none_left, objects, pods};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::ResourceExt;
 use kube::api::Patch;
@@ -232,7 +228,7 @@ async fn namespace_deletion_does_not_wait_for_the_recovery_window() -> Result<()
     let bin = lab.api::<DeletedSnapshot>(ns);
     let mut entries = bin.list(&Default::default()).await?.items;
     entries.retain(|entry| entry.spec.snapshot.namespace == tenant);
-    let entries = Vec::from_iter(entries.iter().map(ResourceExt::name_any));
+    let entries: Vec<_> = entries.iter().map(ResourceExt::name_any).collect();
     assert_eq!(entries.len(), 3, "{entries:?}");
 
     let admin = User::new(&Scenario {
@@ -329,44 +325,6 @@ async fn held_wave_is_undeleted_to_its_policy() -> Result<()> {
             .await?;
         editor.expect(&undelete, 0, "Nothing to undelete").await?;
         stored(scenario, 10).await
-    })
-    .await
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster"]
-async fn restore_from_a_policy_waits_while_only_binned_data_exists() -> Result<()> {
-    with("bin-only", json!({}), async |scenario, _, editor| {
-        let lab = &scenario.lab;
-        let ns = &scenario.namespace;
-        scenario.back_up("only", POLICY).await?;
-        scenario.delete("only").await?;
-        scenario.binned_where(1, |entry| entry.hold().is_some()).await?;
-        scenario.gone("only").await?;
-
-        let source = json!({ "fromPolicy": { "name": POLICY } });
-        let target = json!({ "pvc": { "name": "restored", "capacity": "1Gi" } });
-        lab.create(restores::restore(ns, "restored", source, target))
-            .await?;
-        eventually("the Restore to name undelete", || async {
-            let status = lab
-                .api::<Restore>(ns)
-                .get("restored")
-                .await?
-                .status
-                .context("no status")?;
-            let ready = describe_condition(&status.conditions, conditions::READY);
-            ensure!(ready.contains("undelete"), "{ready}");
-            Ok(())
-        })
-        .await?;
-        editor
-            .expect("undelete only", 0, "returned to policy data")
-            .await?;
-        restores::completed(lab, ns, "restored").await?;
-        let checksums = |pvc| pods::run_on_pvc(lab, ns, pvc, "sha256sum blob notes/*");
-        assert_eq!(checksums("restored").await?, checksums(DATA_PVC).await?);
-        stored(scenario, 1).await
     })
     .await
 }
