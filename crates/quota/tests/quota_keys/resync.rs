@@ -26,7 +26,7 @@ fn owners(quota: &ResourceQuota) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "slow, needs control-plane"]
+#[ignore = "needs control-plane"]
 async fn published_usage_and_its_ownership_survive_resyncs() {
     let fixture = Fixture::new("resync").await;
     fixture

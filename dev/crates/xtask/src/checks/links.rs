@@ -1,6 +1,7 @@
 //! Checks that every relative link in the Markdown documentation, and every citation of a documentation heading
-//! in a source file, points to an existing file and heading.
+//! in a source file, points to an existing file and heading. Also checks the files and tests that the specification names.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -29,6 +30,9 @@ pub fn links_resolve(workspace: &Path) -> Result<()> {
             // A citation is relative to the workspace, like a link in the README.
             (citations(&text), workspace.join("README.md"))
         };
+        if file.ends_with("docs/specification.md") {
+            broken.extend(missing_code(workspace, &text)?);
+        }
         for link in links {
             if !resolves(&base, link) {
                 let relative = file.strip_prefix(workspace).unwrap_or(&file).display();
@@ -40,6 +44,36 @@ pub fn links_resolve(workspace: &Path) -> Result<()> {
         bail!("broken links: {}; correct or remove them", broken.join(", "));
     }
     Ok(())
+}
+
+/// The code spans of `page` that name a missing file in `crates/`, or a test that is missing from the default tier.
+fn missing_code(workspace: &Path, page: &str) -> Result<Vec<String>> {
+    let mut tests = BTreeSet::new();
+    for file in files(workspace)? {
+        let text = fs::read_to_string(file)?;
+        for (attribute, line) in text.lines().zip(text.lines().skip(1)) {
+            if let Some((_, signature)) = line.split_once("fn ")
+                && !attribute.contains("\"slow")
+            {
+                tests.extend(signature.split('(').next().map(str::to_owned));
+            }
+        }
+    }
+    let is_test_name = |span: &str| {
+        span.contains('_')
+            && span
+                .chars()
+                .all(|c| c == '_' || c.is_ascii_lowercase() || c.is_ascii_digit())
+    };
+    let mut missing = Vec::new();
+    for span in page.split('`').skip(1).step_by(2) {
+        if span.ends_with(".rs") && !workspace.join("crates").join(span).exists() {
+            missing.push(format!("the file {span} in the specification"));
+        } else if is_test_name(span) && !tests.contains(span) {
+            missing.push(format!("the default-tier test {span} in the specification"));
+        }
+    }
+    Ok(missing)
 }
 
 /// The Markdown and source files of the workspace.
@@ -137,5 +171,17 @@ mod tests {
             "{error}"
         );
         assert!(error.contains("page.md#moved in crates/lib.rs"), "{error}");
+
+        fs::write(
+            &source,
+            "#[test]\nfn is_quick() {}\n#[ignore = \"slow\"]\nfn is_slow() {}",
+        )
+        .expect("written");
+        let missing = missing_code(
+            directory.path(),
+            "`lib.rs` `is_quick` `gone.rs` `is_slow` `is_gone` `pruned-by`",
+        )
+        .expect("read");
+        assert_eq!(missing.len(), 3, "{missing:?}");
     }
 }

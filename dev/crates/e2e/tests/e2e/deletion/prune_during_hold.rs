@@ -8,7 +8,7 @@ use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY};
 use holdfast_e2e::seed::Member;
 
 #[tokio::test]
-#[ignore = "slow, needs cluster"]
+#[ignore = "needs cluster"]
 async fn retention_continues_during_a_hold() -> Result<()> {
     with("prunes", Some(2), async |scenario, watch| {
         let keeps_one = objects::policy(&scenario.namespace, "keeps-one", REPOSITORY, DATA_PVC, Some(1));

@@ -7,7 +7,7 @@ use holdfast_e2e::deletions::uids;
 use holdfast_e2e::seed;
 
 #[tokio::test]
-#[ignore = "slow, needs cluster"]
+#[ignore = "needs cluster"]
 async fn recreated_schedule_retains_old_snapshots() -> Result<()> {
     with("replaces", None, async |scenario, watch| {
         let (mut set, members) = scenario.seeded("nightly", "Retain", 3).await?;

@@ -23,17 +23,12 @@ async fn run(lab: &Lab, script: &str) -> Result<String> {
         .with_context(|| format!("timed out: {script}"))?
 }
 
-/// Each `sh` block must succeed. A later `<!-- expect: TEXT -->` must match its output.
-#[tokio::test]
-#[ignore = "slow, needs cluster"]
-async fn tutorial_works_as_written() -> Result<()> {
-    let lab = Lab::for_test().await?;
-    remove_namespace(&lab, "holdfast-example").await?;
-    let page = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
-    ensure!(page.contains("```sh\n"), "the tutorial has no commands");
+/// Runs the `sh` blocks of a page. Each must succeed, and a later `<!-- expect: TEXT -->` must match its output.
+async fn follow(lab: &Lab, page: &str) -> Result<()> {
+    ensure!(page.contains("```sh\n"), "the page has no commands");
     for section in page.split("```sh\n").skip(1) {
         let (script, text) = section.split_once("```").context("unclosed code block")?;
-        let output = run(&lab, &script.replace("busybox:1.37", &lab.tools_image)).await?;
+        let output = run(lab, &script.replace("busybox:1.37", &lab.tools_image)).await?;
         println!("{script}---\n{output}");
         for expected in text
             .lines()
@@ -42,6 +37,24 @@ async fn tutorial_works_as_written() -> Result<()> {
             ensure!(output.contains(expected), "{script} did not print {expected:?}");
         }
     }
+    Ok(())
+}
+
+/// The tutorial, with the steps of the quota guide that continue it before its cleanup.
+fn tutorial() -> Result<String> {
+    let tutorial = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
+    let guide = std::fs::read_to_string(checkout()?.join("docs/quota.md"))?;
+    let (steps, _) = tutorial.split_once("## Clean up").context("no cleanup")?;
+    let (_, quota_steps) = guide.split_once("## Try a limit").context("no quota steps")?;
+    Ok(format!("{steps}{quota_steps}"))
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn tutorial_works_as_written() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    remove_namespace(&lab, "holdfast-example").await?;
+    follow(&lab, &tutorial()?).await?;
     // The nightly example uses the tutorial's namespace, so it cannot run in a concurrent test.
     let nightly = "kubectl apply -f examples/
         kubectl -n holdfast-example wait kopiasnap/photos-by-hand --for=condition=Ready --timeout=5m
@@ -54,7 +67,7 @@ async fn tutorial_works_as_written() -> Result<()> {
 #[ignore = "slow, needs cluster"]
 async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
     let lab = Lab::for_test().await?;
-    let tutorial = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
+    let tutorial = tutorial()?;
     for entry in std::fs::read_dir(checkout()?.join("examples"))? {
         let entry = entry?;
         let files = format!("-f examples/{}/", entry.file_name().display());
