@@ -266,7 +266,7 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] or [`ErrorClass::SourceUnreadable`] if that backup would fail.
-    fn check_safety_backup(&self, _source: &Source, _root: &Path) -> Result<(), EngineError> {
+    fn check_safety_backup(&self, _source: &SnapshotSource, _root: &Path) -> Result<(), EngineError> {
         Ok(())
     }
 

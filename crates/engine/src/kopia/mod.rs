@@ -583,7 +583,7 @@ impl Repository for Connection {
         }
     }
 
-    fn check_safety_backup(&self, source: &Source, root: &Path) -> Result<(), EngineError> {
+    fn check_safety_backup(&self, source: &SnapshotSource, root: &Path) -> Result<(), EngineError> {
         let files = policy::read(&self.session, source)?.files_of_safety_backup();
         let check = SourceCheck {
             root,

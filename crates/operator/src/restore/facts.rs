@@ -24,7 +24,7 @@ pub struct RestoreFacts {
     /// health checks of GitOps tools.
     pub is_background: bool,
     /// What `spec.source` refers to, until a snapshot is recorded.
-    pub source: Option<Source>,
+    pub source: Option<SourceLookup>,
     /// The repository for the next Job, or why it cannot be used.
     pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
     /// The namespace that owns the selected snapshot.
@@ -53,7 +53,7 @@ pub struct RestoreFacts {
 
 /// What `spec.source` refers to.
 #[derive(Debug, Clone)]
-pub enum Source {
+pub enum SourceLookup {
     /// A referenced object is missing or not ready.
     Pending(RestoreReason, String),
     /// The source can never be restored.
@@ -147,7 +147,7 @@ impl RestoreFacts {
     pub fn repository_key(&self) -> Option<RepositoryKey> {
         match (self.resolved(), &self.source) {
             (Some(resolved), _) => keys::resolve(resolved.repository.as_ref()?, self.namespace()),
-            (None, Some(Source::Query(query))) => query.repository.clone(),
+            (None, Some(SourceLookup::Query(query))) => query.repository.clone(),
             (None, _) => None,
         }
     }

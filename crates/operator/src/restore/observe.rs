@@ -1,6 +1,6 @@
 //! Gathers the source, PVCs, Jobs and pods of a Restore, reading only what its current stage needs.
 
-use super::facts::{RestoreFacts, Source};
+use super::facts::{RestoreFacts, SourceLookup};
 use super::select::{access, source};
 use super::stage::Stage;
 use super::target::{Target, prime};
@@ -51,7 +51,7 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
         facts.source = Some(source::observe(ctx, facts).await?);
     }
     let writes = facts.stage().snapshot_to_write().is_some();
-    if facts.job.is_none() && (writes || matches!(facts.source, Some(Source::Query(_)))) {
+    if facts.job.is_none() && (writes || matches!(facts.source, Some(SourceLookup::Query(_)))) {
         observe_repository(ctx, facts).await?;
     }
     facts.central = central_namespace(ctx, facts);

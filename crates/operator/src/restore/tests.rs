@@ -1,7 +1,7 @@
 //! Tests the choice of the next step for a Restore.
 
 use super::decide::decide;
-use super::facts::{Query, RestoreFacts, Source};
+use super::facts::{Query, RestoreFacts, SourceLookup};
 use super::pvcs::{self, Pvc};
 use super::stage::Stage;
 use super::step::RestoreStep;
@@ -66,8 +66,8 @@ fn repository(unique_id: &str) -> Arc<RepositoryView> {
     ))
 }
 
-fn query() -> Source {
-    Source::Query(Box::new(Query {
+fn query() -> SourceLookup {
+    SourceLookup::Query(Box::new(Query {
         repository: Some(RepositoryKey::Repository {
             namespace: "a".into(),
             name: "r".into(),
@@ -272,7 +272,7 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
         json!({ "source": { "snapshotRef": { "name": "s" } } }),
         json!(null),
     );
-    named.source = Some(Source::Missing("Snapshot a/s does not exist".into()));
+    named.source = Some(SourceLookup::Missing("Snapshot a/s does not exist".into()));
     assert_eq!(
         failed(decide(&named, at(0))),
         RestoreReason::SnapshotMissing,

@@ -20,7 +20,7 @@ const MAX_ATTEMPTS: u32 = 8;
 const MAX_MESSAGE: usize = 2_000;
 
 /// The state of a run. Each string is a message for users.
-enum Verdict {
+enum RunOutcome {
     Running(String),
     /// The run fails if it makes no progress for this long.
     Waiting(String, SignedDuration),
@@ -34,20 +34,20 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
     let since = status.waiting_since.take().unwrap_or(now);
     status.message = None;
     let failure = match verdict(facts, run) {
-        Verdict::Running(message) => {
+        RunOutcome::Running(message) => {
             status.message = Some(message);
             return status;
         }
-        Verdict::Waiting(message, limit) if now.duration_since(since) < limit => {
+        RunOutcome::Waiting(message, limit) if now.duration_since(since) < limit => {
             status.waiting_since = Some(since);
             status.message = Some(message);
             return status;
         }
-        Verdict::Waiting(message, limit) => {
+        RunOutcome::Waiting(message, limit) => {
             Some(format!("The test made no progress for {limit:#}. {message}"))
         }
-        Verdict::Failed(cause) => Some(cause),
-        Verdict::Passed => None,
+        RunOutcome::Failed(cause) => Some(cause),
+        RunOutcome::Passed => None,
     };
     // A queued run starts when the previous one ends.
     let previous = status.last_run.as_ref().map(|previous| previous.end_time);
@@ -67,36 +67,36 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
     status
 }
 
-fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
+fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
     // The exit code of an interrupted command says nothing about the backup, even if it is 0.
     if disruption(run).is_some() {
         let message = "The test's pod was evicted.";
-        return stopped(run).unwrap_or_else(|| Verdict::Waiting(message.into(), STARTUP_LIMIT));
+        return stopped(run).unwrap_or_else(|| RunOutcome::Waiting(message.into(), STARTUP_LIMIT));
     }
     if let Some(cause) = restore_failure(facts) {
-        return Verdict::Failed(cause);
+        return RunOutcome::Failed(cause);
     }
     let command = command_state(run).cloned().unwrap_or_default();
     if let Some(exit) = command.terminated {
         if exit.exit_code != 0 {
             // The runtime reports `Error` unless it knows a cause, such as `OOMKilled`.
             let cause = exit.reason.filter(|reason| reason != "Error");
-            return Verdict::Failed(format!(
+            return RunOutcome::Failed(format!(
                 "The command exited with code {}{}.",
                 exit.exit_code,
                 cause.map_or_else(String::new, |cause| format!(" ({cause})"))
             ));
         }
         return match bound_pvcs(facts).next() {
-            None => Verdict::Failed("The test's pod had no restored volume.".into()),
-            Some(_) => Verdict::Passed,
+            None => RunOutcome::Failed("The test's pod had no restored volume.".into()),
+            Some(_) => RunOutcome::Passed,
         };
     }
     if let Some(failed) = stopped(run) {
         return failed;
     }
     if command.running.is_some() {
-        return Verdict::Running("The command is running.".into());
+        return RunOutcome::Running("The command is running.".into());
     }
     restore_progress(facts).unwrap_or_else(|| {
         let cause = command.waiting.and_then(|waiting| waiting.message);
@@ -104,7 +104,7 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> Verdict {
             "Waiting for the test's pod to start. {}",
             cause.unwrap_or_else(|| run.warnings.join(" "))
         );
-        Verdict::Waiting(
+        RunOutcome::Waiting(
             message.trim_end().chars().take(MAX_MESSAGE).collect(),
             STARTUP_LIMIT,
         )
@@ -120,7 +120,7 @@ fn disruption(run: &Run) -> Option<&PodCondition> {
 }
 
 /// The failure of a run whose command has no result. `None` until the Job has ended.
-fn stopped(run: &Run) -> Option<Verdict> {
+fn stopped(run: &Run) -> Option<RunOutcome> {
     let conditions = run.job.status.as_ref()?.conditions.as_ref()?;
     let end = conditions
         .iter()
@@ -138,7 +138,7 @@ fn stopped(run: &Run) -> Option<Verdict> {
         .or_else(|| disruption(run)?.message.clone())
         .unwrap_or_default();
     let message = format!("The test's pod {cause}. {details}");
-    Some(Verdict::Failed(message.trim_end().to_owned()))
+    Some(RunOutcome::Failed(message.trim_end().to_owned()))
 }
 
 /// The state of the container that runs the command. A webhook may have added other containers to the pod.
@@ -199,7 +199,7 @@ fn restore_failure(facts: &RestoreFacts) -> Option<String> {
 }
 
 /// The state of the PVC that is being populated. `None` if there is none, or if it waits for the pod to be scheduled.
-fn restore_progress(facts: &RestoreFacts) -> Option<Verdict> {
+fn restore_progress(facts: &RestoreFacts) -> Option<RunOutcome> {
     let pvc = facts
         .target_pvc()
         .filter(|pvc| facts.stage() != Stage::Finished && !pvc.waits_for_consumer)?;
@@ -212,9 +212,12 @@ fn restore_progress(facts: &RestoreFacts) -> Option<Verdict> {
     let reason = Reason::parse(&ready.reason)?;
     let limit = match reason.severity() {
         _ if reason == Reason::BackendUnreachable && status.attempts < Some(MAX_ATTEMPTS) => STARTUP_LIMIT,
-        Severity::Normal => return Some(Verdict::Running(restoring)),
+        Severity::Normal => return Some(RunOutcome::Running(restoring)),
         Severity::Transient => STARTUP_LIMIT,
         Severity::Warning | Severity::Error => ERROR_LIMIT,
     };
-    Some(Verdict::Waiting(format!("{restoring} {}", ready.message), limit))
+    Some(RunOutcome::Waiting(
+        format!("{restoring} {}", ready.message),
+        limit,
+    ))
 }

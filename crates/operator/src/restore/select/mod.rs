@@ -5,7 +5,7 @@ pub mod access;
 mod approval;
 pub mod source;
 
-use super::facts::{Query, RestoreFacts, Source};
+use super::facts::{Query, RestoreFacts, SourceLookup};
 use super::job;
 use super::step::{POLL_INTERVAL, RestoreStep};
 use super::target::Target;
@@ -28,11 +28,11 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
     }
     match facts.source.clone() {
         None => RestoreStep::Idle(Some(POLL_INTERVAL)),
-        Some(Source::Pending(reason, message)) => RestoreStep::Wait(reason, message, POLL_INTERVAL),
-        Some(Source::Rejected(reason, message)) => RestoreStep::Fail(reason, message),
-        Some(Source::Missing(problem)) => no_snapshot(facts, &problem, 0, &[], now),
-        Some(Source::Known(snapshot)) => RestoreStep::Select(snapshot),
-        Some(Source::Query(query)) => match &facts.job {
+        Some(SourceLookup::Pending(reason, message)) => RestoreStep::Wait(reason, message, POLL_INTERVAL),
+        Some(SourceLookup::Rejected(reason, message)) => RestoreStep::Fail(reason, message),
+        Some(SourceLookup::Missing(problem)) => no_snapshot(facts, &problem, 0, &[], now),
+        Some(SourceLookup::Known(snapshot)) => RestoreStep::Select(snapshot),
+        Some(SourceLookup::Query(query)) => match &facts.job {
             None => {
                 RestoreStep::with_repository(facts, |repository| RestoreStep::StartLookup(query, repository))
             }

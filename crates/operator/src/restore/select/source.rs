@@ -7,7 +7,7 @@ use crate::cache::{Cache, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::repository_state::binned;
-use crate::restore::facts::{Query, RestoreFacts, Source};
+use crate::restore::facts::{Query, RestoreFacts, SourceLookup};
 use crate::restore::target::Target;
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
@@ -29,9 +29,9 @@ const MAX_BINNED: usize = 4_000;
 const MAX_FAILED: usize = 500;
 
 /// Finds out what `spec.source` refers to. The target's PVCs must have been observed.
-pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<Source, Error> {
+pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<SourceLookup, Error> {
     if let Some(message) = access::missing_consent(ctx, facts).await? {
-        return Ok(Source::Pending(Reason::RestoreNotAllowed.into(), message));
+        return Ok(SourceLookup::Pending(Reason::RestoreNotAllowed.into(), message));
     }
     let source = &facts.restore.spec.source;
     Ok(
@@ -41,29 +41,29 @@ pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<Source, Erro
             (None, None, Some(identity)) => from_identity(ctx, facts, identity),
             (None, None, None) => {
                 let message = "spec.source needs exactly one of snapshotRef, fromPolicy, identity";
-                Source::Rejected(RestoreReason::InvalidSpec, message.into())
+                SourceLookup::Rejected(RestoreReason::InvalidSpec, message.into())
             }
         },
     )
 }
 
-async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Result<Source, Error> {
+async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Result<SourceLookup, Error> {
     let key = ObjectKey::new(facts.source_namespace(), name);
     let Some(view) = ctx.cache.snapshot(&key) else {
-        return Ok(Source::Missing(format!("Snapshot {key} does not exist")));
+        return Ok(SourceLookup::Missing(format!("Snapshot {key} does not exist")));
     };
     let Some(id) = view.snapshot_id() else {
         return Ok(match view.phase() {
-            Some(SnapshotPhase::Pending | SnapshotPhase::Running) | None => Source::Pending(
+            Some(SnapshotPhase::Pending | SnapshotPhase::Running) | None => SourceLookup::Pending(
                 RestoreReason::SnapshotNotReady,
                 format!("Waiting for Snapshot {key} to complete."),
             ),
-            Some(_) => Source::Missing(format!("Snapshot {key} has no data in a repository")),
+            Some(_) => SourceLookup::Missing(format!("Snapshot {key} has no data in a repository")),
         });
     };
     let ResolvedTo::Repository(repository) = ctx.cache.resolve(&view) else {
         let message = format!("The repository of Snapshot {key} does not exist. Create it.");
-        return Ok(Source::Pending(
+        return Ok(SourceLookup::Pending(
             RestoreReason::Blocked(Reason::RepositoryNotFound),
             message,
         ));
@@ -81,14 +81,14 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
         if let Some(message) =
             access::ownership_error(&ctx.cache, repository_view, &named, &key.namespace, true)
         {
-            return Ok(Source::Rejected(RestoreReason::IdentityNotAllowed, message));
+            return Ok(SourceLookup::Rejected(RestoreReason::IdentityNotAllowed, message));
         }
     }
     if let Some(named) = named_repository(facts).filter(|named| *named != repository) {
         let message = format!(
             "spec.repository names {named}, but the Snapshot is in {repository}. Use a Restore without that field."
         );
-        return Ok(Source::Rejected(RestoreReason::InvalidSpec, message));
+        return Ok(SourceLookup::Rejected(RestoreReason::InvalidSpec, message));
     }
     // The cache does not hold `status.source`.
     let full_object = find(&ctx.api::<Snapshot>(&key.namespace), name).await?;
@@ -125,30 +125,30 @@ fn complete_or_look_up(
     snapshot: ResolvedRestore,
     recorded: Option<Box<RecordedSource>>,
     repository: RepositoryKey,
-) -> Source {
+) -> SourceLookup {
     let spec = &facts.restore.spec;
     let target = Target::of(&facts.restore);
     // Without a restore Job, only a lookup shows that the repository can be read.
     if target.always_runs_job(facts) {
         // The recorded owners are those of the whole volume.
         if let (Some(recorded), None) = (recorded, &spec.selection) {
-            return Source::Known(Box::new(snapshot.with_source(*recorded)));
+            return SourceLookup::Known(Box::new(snapshot.with_source(*recorded)));
         }
         let mover = spec.mover.as_ref();
         let is_root =
             mover.is_some_and(|m| m.requests_privileges() && m.inherit_security_context_from.is_none());
         if is_root && !spec.dry_run && !target.copies_settings() {
-            return Source::Known(Box::new(snapshot));
+            return SourceLookup::Known(Box::new(snapshot));
         }
     }
     let Some(identity) = snapshot.identity.clone() else {
-        return Source::Known(Box::new(snapshot));
+        return SourceLookup::Known(Box::new(snapshot));
     };
     let wanted = SnapshotQuery {
         snapshot_id: snapshot.kopia_snapshot_id.clone(),
         ..newest(identity.username, identity.hostname, Some(identity.source_path))
     };
-    Source::Query(Box::new(Query {
+    SourceLookup::Query(Box::new(Query {
         repository: Some(repository),
         wanted,
         known: Some(Box::new(snapshot)),
@@ -162,7 +162,7 @@ fn identity(view: &SnapshotView) -> Option<Identity> {
     recorded.or_else(|| status.resolved.as_ref()?.identity.clone())
 }
 
-fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> Source {
+fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> SourceLookup {
     let FromIdentity {
         username,
         hostname,
@@ -180,7 +180,7 @@ fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> So
     authorize(ctx, facts, named_repository(facts), wanted)
 }
 
-fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source {
+fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> SourceLookup {
     let namespace = facts.source_namespace();
     let FromPolicy {
         name,
@@ -192,10 +192,10 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     let key = ObjectKey::new(namespace, name);
     let Some(policy) = ctx.cache.policy(&key) else {
         let message = format!("SnapshotPolicy {key} does not exist. Create it.");
-        return Source::Pending(RestoreReason::PolicyNotFound, message);
+        return SourceLookup::Pending(RestoreReason::PolicyNotFound, message);
     };
     let invalid = |cause| {
-        Source::Pending(
+        SourceLookup::Pending(
             RestoreReason::PolicyInvalid,
             format!("SnapshotPolicy {key}: {cause}"),
         )
@@ -227,7 +227,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
             .as_ref()
             .and_then(|r| keys::resolve(r, namespace)),
     };
-    let source = work::Source {
+    let source = work::SnapshotSource {
         username: username.clone(),
         hostname: hostname.clone(),
         path: path.clone(),
@@ -243,7 +243,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         && view
             .is_some_and(|view| !binned::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned));
     if waits {
-        return Source::Pending(RestoreReason::OnlyBinned, approval::only_binned_message(facts));
+        return SourceLookup::Pending(RestoreReason::OnlyBinned, approval::only_binned_message(facts));
     }
     let binned = binned
         .iter()
@@ -341,7 +341,7 @@ fn authorize(
     facts: &RestoreFacts,
     repository: Option<RepositoryKey>,
     wanted: SnapshotQuery,
-) -> Source {
+) -> SourceLookup {
     if let Some(view) = repository.as_ref().and_then(|key| ctx.cache.repository(key)) {
         let named = SourceIdentity {
             username: wanted.username.clone(),
@@ -351,14 +351,14 @@ fn authorize(
         if let Some(message) =
             access::ownership_error(&ctx.cache, &view, &named, facts.source_namespace(), recorded)
         {
-            return Source::Rejected(RestoreReason::IdentityNotAllowed, message);
+            return SourceLookup::Rejected(RestoreReason::IdentityNotAllowed, message);
         }
     } else if let Some(key @ RepositoryKey::ClusterRepository { .. }) = &repository {
         // Ownership depends on the repository's spec and cannot be decided yet.
         let message = format!("{key} does not exist. Create it.");
-        return Source::Pending(Reason::RepositoryNotFound.into(), message);
+        return SourceLookup::Pending(Reason::RepositoryNotFound.into(), message);
     }
-    Source::Query(Box::new(Query {
+    SourceLookup::Query(Box::new(Query {
         repository,
         wanted,
         known: None,

@@ -150,7 +150,7 @@ fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<Stri
     running.iter().find_map(|job| {
         let name = job.annotation(names::JOB_OWNER)?;
         let snapshot = ctx.cache.snapshot(&ObjectKey::new(namespace, name))?;
-        let is_reading = snapshot.snapshot_id().is_none() && !jobs::Source::is_staged(&snapshot);
+        let is_reading = snapshot.snapshot_id().is_none() && !jobs::BackupVolume::is_staged(&snapshot);
         (is_reading && snapshot.recorded_pvc() == Some(pvc)).then(|| name.to_owned())
     })
 }
