@@ -8,7 +8,7 @@ use crate::views::SnapshotView;
 use crate::{Cache, Kind};
 use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::Identity;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SourceKey {
     pub namespace: String,
-    pub source: SnapshotSource,
+    pub source: SourceId,
 }
 
 impl SourceKey {
@@ -29,7 +29,7 @@ impl SourceKey {
         } = entry.spec.snapshot.identity.clone();
         Self {
             namespace: entry.spec.snapshot.namespace.clone(),
-            source: SnapshotSource {
+            source: SourceId {
                 username,
                 hostname,
                 path,

@@ -19,7 +19,7 @@ use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, conditions, names};
 use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::Resource;
@@ -160,9 +160,9 @@ impl SnapshotView {
 
     /// The username, hostname and path of the recorded snapshot.
     #[must_use]
-    pub fn source(&self) -> Option<SnapshotSource> {
+    pub fn source(&self) -> Option<SourceId> {
         let identity = self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()?;
-        Some(SnapshotSource {
+        Some(SourceId {
             username: identity.username.clone(),
             hostname: identity.hostname.clone(),
             path: identity.source_path.clone(),

@@ -27,7 +27,7 @@ pub mod survey;
 
 pub use backend::{Bucket, Location, S3Credentials, Service};
 pub use error::{EngineError, ErrorClass};
-pub use holdfast_protocol::work::{BackupOptions, Effort, SnapshotSource};
+pub use holdfast_protocol::work::{BackupOptions, Effort, SourceId};
 pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -90,7 +90,7 @@ pub struct BackupRequest {
     /// Directory or [block device](block::is_device) to read.
     pub read_from: PathBuf,
     /// Identity to record.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// Value of [`TAG_CLUSTER`].
     pub cluster: String,
     /// Value of [`TAG_SNAPSHOT`].
@@ -126,7 +126,7 @@ pub struct Sizes {
 pub struct SnapshotInfo {
     /// Full snapshot id.
     pub id: String,
-    pub source: SnapshotSource,
+    pub source: SourceId,
     pub start: Timestamp,
     /// End of the backup, if recorded.
     pub end: Option<Timestamp>,
@@ -239,7 +239,7 @@ pub trait Repository: Send {
 
     /// Like [`Repository::list`], directly before a [`Repository::back_up`] that starts with the source `first`. The
     /// engine may prepare that backup at the same time, without writing.
-    fn list_before_backup(&mut self, _first: &SnapshotSource) -> Result<Listing, EngineError> {
+    fn list_before_backup(&mut self, _first: &SourceId) -> Result<Listing, EngineError> {
         self.list()
     }
 
@@ -266,7 +266,7 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] or [`ErrorClass::SourceUnreadable`] if that backup would fail.
-    fn check_safety_backup(&self, _source: &SnapshotSource, _root: &Path) -> Result<(), EngineError> {
+    fn check_safety_backup(&self, _source: &SourceId, _root: &Path) -> Result<(), EngineError> {
         Ok(())
     }
 
@@ -363,7 +363,7 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// Also fails if no such source was found but some sources could not be checked.
-    fn expiring(&self, sources: &[SnapshotSource]) -> Result<Vec<SnapshotSource>, EngineError> {
+    fn expiring(&self, sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
         let _ = sources;
         Ok(Vec::new())
     }

@@ -15,7 +15,7 @@ use holdfast_engine::{
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::Rejection;
-use holdfast_protocol::work::{BackupItem, EngineKind, SnapshotSource, short_id};
+use holdfast_protocol::work::{BackupItem, EngineKind, SourceId, short_id};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -128,7 +128,7 @@ pub(crate) fn run(
 /// Rejects the dry run of a rollback whose safety backup of the directory `root` would fail.
 pub(crate) fn check_safety_backup(
     repository: &dyn Repository,
-    source: &SnapshotSource,
+    source: &SourceId,
     root: &Path,
 ) -> Result<(), Failed> {
     repository.check_safety_backup(source, root).map_err(|error| {
@@ -273,8 +273,8 @@ mod tests {
     /// A repository that expires its oldest snapshot on every backup.
     struct Expiring(RefCell<Vec<SnapshotInfo>>);
 
-    fn source(path: &str) -> SnapshotSource {
-        SnapshotSource {
+    fn source(path: &str) -> SourceId {
+        SourceId {
             username: "policy".to_owned(),
             hostname: "ns".to_owned(),
             path: path.to_owned(),

@@ -1,7 +1,7 @@
 //! The bootstrap operation: applies a newly connected repository's parameters and reports its state.
 
 use crate::run::{Failed, log};
-use holdfast_engine::{EngineError, Listing, Repository, SnapshotSource};
+use holdfast_engine::{EngineError, Listing, Repository, SourceId};
 use holdfast_protocol::outcome::{Expiring, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
 use holdfast_protocol::work::MoverJobSpec;
 use std::cmp::Reverse;
@@ -62,7 +62,7 @@ fn log_error<T>(done: Result<T, EngineError>) -> Result<T, EngineError> {
 const MAX_SOURCES: usize = 500;
 
 /// This cluster's sources, most recently backed up first.
-fn sources(cluster: &str, listing: &Listing) -> Vec<SnapshotSource> {
+fn sources(cluster: &str, listing: &Listing) -> Vec<SourceId> {
     let mut ours: Vec<_> = listing
         .snapshots
         .iter()
@@ -99,7 +99,7 @@ mod tests {
     fn sources_are_distinct_newest_first_and_bounded() {
         let snapshot = |n: usize, cluster: &str| SnapshotInfo {
             id: n.to_string(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "policy".to_owned(),
                 hostname: "namespace".to_owned(),
                 path: format!("/{}", n / 2),

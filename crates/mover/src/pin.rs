@@ -129,7 +129,7 @@ mod tests {
     use super::*;
     use crate::test_support::{self, unexpected_calls};
     use holdfast_engine::{BackupRequest, EngineError};
-    use holdfast_protocol::work::SnapshotSource;
+    use holdfast_protocol::work::SourceId;
     use jiff::Timestamp;
     use std::cell::{Cell, RefCell};
 
@@ -159,7 +159,7 @@ mod tests {
         PinItem {
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "policy".to_owned(),
                 hostname: "ns".to_owned(),
                 path: "/data".to_owned(),

@@ -423,7 +423,7 @@ mod tests {
     use super::*;
     use crate::resolve::resolve_in;
     use holdfast_protocol::restore::{IdentityScope, SnapshotQuery, WriteOptions};
-    use holdfast_protocol::work::SnapshotSource;
+    use holdfast_protocol::work::SourceId;
     use jiff::Timestamp;
     use std::collections::BTreeMap;
     use std::fs;
@@ -431,7 +431,7 @@ mod tests {
     fn info(id: &str, path: &str, start: i64) -> SnapshotInfo {
         SnapshotInfo {
             id: id.to_owned(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "p".to_owned(),
                 hostname: "n".to_owned(),
                 path: path.to_owned(),
@@ -455,7 +455,7 @@ mod tests {
             check_safety_backup: false,
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "p".to_owned(),
                 hostname: "n".to_owned(),
                 path: "/a".to_owned(),

@@ -1,12 +1,12 @@
 //! Building blocks for the fake repositories of unit tests.
 
-use holdfast_engine::{SnapshotInfo, SnapshotSource};
+use holdfast_engine::{SnapshotInfo, SourceId};
 
 /// An unpinned, untagged snapshot of `policy@ns`, started at the Unix epoch.
 pub fn snapshot(id: &str, path: &str) -> SnapshotInfo {
     SnapshotInfo {
         id: id.to_owned(),
-        source: SnapshotSource {
+        source: SourceId {
             username: "policy".to_owned(),
             hostname: "ns".to_owned(),
             path: path.to_owned(),

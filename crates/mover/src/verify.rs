@@ -4,13 +4,13 @@
 use crate::run::{Failed, failure, log};
 use holdfast_engine::{Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions};
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
-use holdfast_protocol::work::{SnapshotSource, VerifyTuning};
+use holdfast_protocol::work::{SourceId, VerifyTuning};
 use std::cmp::Reverse;
 use std::path::Path;
 
 pub(crate) fn run(
     repository: &mut dyn Repository,
-    source: &SnapshotSource,
+    source: &SourceId,
     read_percent: u8,
     restore_to: Option<&str>,
     tuning: VerifyTuning,

@@ -23,7 +23,7 @@ use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use std::sync::Arc;
 
 /// The identity of a policy.
@@ -452,8 +452,8 @@ fn has_snapshots_at(
 
 /// The source under which the policy's PVC is backed up (`docs/identity.md#snapshot-identity`).
 #[must_use]
-pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> SnapshotSource {
-    SnapshotSource {
+pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> SourceId {
+    SourceId {
         username: named.username.clone(),
         hostname: named.hostname.clone(),
         path: path(policy).unwrap_or_default(),
@@ -463,7 +463,7 @@ pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> SnapshotSou
 /// The source that a policy requests, even if another policy uses it: in that case neither may adopt its snapshots.
 /// `None` if the policy has no PVC or no valid identity.
 #[must_use]
-pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<SnapshotSource> {
+pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<SourceId> {
     path(policy)?;
     let named = match of(cache, key, policy) {
         Ok(resolved) => resolved.in_force.named().clone(),
@@ -478,7 +478,7 @@ pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option
 pub fn backs_up(
     cache: &Cache,
     policy: &Arc<SnapshotPolicy>,
-    wanted: &SnapshotSource,
+    wanted: &SourceId,
     if_invalid: &dyn Fn() -> bool,
 ) -> bool {
     let key = ObjectKey::of(&**policy);

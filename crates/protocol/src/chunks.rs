@@ -5,7 +5,7 @@
 //! message. An identical duplicate chunk is harmless; a differing one invalidates the scan.
 
 use crate::metadata::{BackupMetadata, has_label_syntax, is_label_value};
-use crate::work::SnapshotSource;
+use crate::work::SourceId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -25,7 +25,7 @@ pub struct ListedSnapshot {
     /// Full snapshot id.
     pub snapshot_id: String,
     /// Identity of the source.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// Start of the backup.
     pub start_time: Timestamp,
     /// Logical size in bytes, when the repository records it.
@@ -219,7 +219,7 @@ mod tests {
         (0..n)
             .map(|i| ListedSnapshot {
                 snapshot_id: format!("{i:064x}"),
-                source: SnapshotSource {
+                source: SourceId {
                     username: "p".into(),
                     hostname: "ns".into(),
                     path: "/pvc/data".into(),

@@ -1,7 +1,7 @@
 //! Input and result of the Job that copies a kopia repository to a second location.
 
 use crate::backend::BackendAccess;
-use crate::work::SnapshotSource;
+use crate::work::SourceId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -73,8 +73,8 @@ pub enum Replicated {
 
 /// Identifies a snapshot even after pinning has changed its ID.
 #[must_use]
-pub fn snapshot_key(source: &SnapshotSource, start: Timestamp) -> String {
-    let SnapshotSource {
+pub fn snapshot_key(source: &SourceId, start: Timestamp) -> String {
+    let SourceId {
         username,
         hostname,
         path,

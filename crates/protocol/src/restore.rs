@@ -3,7 +3,7 @@
 //! One Job resolves which snapshot to restore and a second Job restores it, so a retry never selects a
 //! different snapshot.
 
-use crate::work::SnapshotSource;
+use crate::work::SourceId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -72,7 +72,7 @@ pub struct RestoreItem {
     /// Full snapshot id.
     pub snapshot_id: String,
     /// The source that the snapshot must have.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// Start time, used to find a snapshot whose id has changed.
     pub start_time: Option<Timestamp>,
     /// Directory or block device inside the container to write to.
@@ -212,7 +212,7 @@ pub struct ResolvedSnapshot {
     /// Full snapshot id.
     pub snapshot_id: String,
     /// Identity of the source.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// Start of the backup.
     pub start_time: Timestamp,
     /// Logical size in bytes, when the repository records it.

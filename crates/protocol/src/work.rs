@@ -214,7 +214,7 @@ pub enum Operation {
     #[serde(rename_all = "camelCase")]
     Verify {
         /// The source whose snapshots are checked.
-        source: SnapshotSource,
+        source: SourceId,
         /// Percentage of the backup data to download and verify, from 0 to 100.
         read_percent: u8,
         /// Also restore the newest snapshot into this empty directory.
@@ -254,7 +254,7 @@ pub enum Operation {
 pub struct Abandoned {
     /// An incomplete snapshot that was saved at this time or later is kept.
     pub saved_before: Timestamp,
-    /// The [`SnapshotSource::digest`] of each source that has an unfinished backup Job. Its incomplete snapshots are kept.
+    /// The [`SourceId::digest`] of each source that has an unfinished backup Job. Its incomplete snapshots are kept.
     pub active_sources: BTreeSet<String>,
 }
 
@@ -290,7 +290,7 @@ pub struct BackupItem {
     /// Directory or block device inside the container to read.
     pub read_from: String,
     /// The identity to record.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// User-defined tags.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
@@ -338,7 +338,7 @@ pub struct BackupOptions {
 /// Identity of a snapshot's source inside a repository.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct SnapshotSource {
+pub struct SourceId {
     /// Default: the SnapshotPolicy's name.
     pub username: String,
     /// Default: the namespace.
@@ -347,7 +347,7 @@ pub struct SnapshotSource {
     pub path: String,
 }
 
-impl SnapshotSource {
+impl SourceId {
     /// A hash of [`KEPT_ID_LENGTH`] characters, so that tenants' long paths cannot fill a job spec.
     #[must_use]
     pub fn digest(&self) -> String {
@@ -356,7 +356,7 @@ impl SnapshotSource {
 }
 
 /// kopia's notation, `user@host:path`.
-impl fmt::Display for SnapshotSource {
+impl fmt::Display for SourceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}:{}", self.username, self.hostname, self.path)
     }
@@ -372,7 +372,7 @@ pub struct BatchMember {
     /// Full snapshot id.
     pub snapshot_id: String,
     /// The expected source. A snapshot with a different source is not deleted.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// The expected start time, compared to the second. If absent, only the source is compared.
     pub start_time: Option<Timestamp>,
     /// For a retention prune, the index of the `kept` group whose snapshots must all exist.
@@ -392,7 +392,7 @@ pub struct PinItem {
     /// The id in the Snapshot's status, which may be stale.
     pub snapshot_id: String,
     /// The expected source. A snapshot with a different source is not changed.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// The expected start time. If absent, only the exact id matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,

@@ -5,7 +5,7 @@ mod client;
 use client::{Client, answer};
 use futures::future::BoxFuture;
 use holdfast_protocol::chunks::{CHUNK_LIMIT, InvalidScan, ListedSnapshot, digest, path, split};
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use holdfast_runtime::certs::{self, Certs};
 use holdfast_runtime::foreign::Foreign;
 use holdfast_runtime::leader::Leadership;
@@ -103,7 +103,7 @@ fn listing(n: usize) -> Vec<ListedSnapshot> {
     (0..n)
         .map(|i| ListedSnapshot {
             snapshot_id: format!("{i:064x}"),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "p".into(),
                 hostname: "tenant".into(),
                 path: "/pvc/data".into(),

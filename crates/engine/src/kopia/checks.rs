@@ -4,7 +4,7 @@
 //! listings, and independent processes run at the same time.
 
 use super::{Connection, is_unambiguous, memory, policy};
-use crate::{EngineError, ErrorClass, Listing, Repository, SnapshotInfo, SnapshotSource};
+use crate::{EngineError, ErrorClass, Listing, Repository, SnapshotInfo, SourceId};
 
 /// Results that one step of a backup passes to the next step, which consumes them.
 #[derive(Default)]
@@ -12,12 +12,12 @@ pub(super) struct BackupReads {
     /// The snapshots after the latest successful step.
     pub(super) listing: Option<Listing>,
     /// The policy of the source that is backed up first.
-    pub(super) policy: Option<(SnapshotSource, policy::Current)>,
+    pub(super) policy: Option<(SourceId, policy::Current)>,
 }
 
 impl Connection {
     /// Implements [`Repository::list_before_backup`].
-    pub(super) fn list_and_read_policy(&mut self, source: &SnapshotSource) -> Result<Listing, EngineError> {
+    pub(super) fn list_and_read_policy(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         self.require_repository()?;
         let session = &self.session;
         let (listing, current) = memory::join(

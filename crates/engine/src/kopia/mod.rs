@@ -42,7 +42,7 @@ mod verify;
 
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
-    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SnapshotSource,
+    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceId,
     TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::Cache;
@@ -533,7 +533,7 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
 }
 
 /// Whether kopia parses `user@host:path` as this source rather than as a different source or a flag.
-fn is_unambiguous(source: &SnapshotSource) -> bool {
+fn is_unambiguous(source: &SourceId) -> bool {
     let invalid = |text: &str| text.is_empty() || text.contains(['@', ':']) || text.starts_with('-');
     !invalid(&source.username) && !invalid(&source.hostname) && !source.path.is_empty()
 }
@@ -572,7 +572,7 @@ impl Repository for Connection {
         Ok(listing)
     }
 
-    fn list_before_backup(&mut self, first: &SnapshotSource) -> Result<Listing, EngineError> {
+    fn list_before_backup(&mut self, first: &SourceId) -> Result<Listing, EngineError> {
         self.list_and_read_policy(first)
     }
 
@@ -583,7 +583,7 @@ impl Repository for Connection {
         }
     }
 
-    fn check_safety_backup(&self, source: &SnapshotSource, root: &Path) -> Result<(), EngineError> {
+    fn check_safety_backup(&self, source: &SourceId, root: &Path) -> Result<(), EngineError> {
         let files = policy::read(&self.session, source)?.files_of_safety_backup();
         let check = SourceCheck {
             root,
@@ -744,7 +744,7 @@ impl Repository for Connection {
         self.lock_blobs(timeout)
     }
 
-    fn expiring(&self, sources: &[SnapshotSource]) -> Result<Vec<SnapshotSource>, EngineError> {
+    fn expiring(&self, sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
         policy::expiring(&self.session, sources)
     }
 

@@ -4,7 +4,7 @@
 //! runs) are ignored; see [`super::incomplete`].
 
 use crate::{
-    EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SnapshotSource, TAG_CLUSTER, TAG_SNAPSHOT,
+    EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_SNAPSHOT,
 };
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -174,7 +174,7 @@ impl Manifest {
         });
         SnapshotInfo {
             id: self.id,
-            source: SnapshotSource {
+            source: SourceId {
                 username: self.source.user_name,
                 hostname: self.source.host,
                 path: self.source.path,

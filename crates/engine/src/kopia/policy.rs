@@ -9,7 +9,7 @@
 
 use super::command::{Access, Call, Session};
 use super::output;
-use crate::{BackupOptions, EngineError, ErrorClass, SnapshotSource};
+use crate::{BackupOptions, EngineError, ErrorClass, SourceId};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -254,12 +254,9 @@ fn effective(
 ///
 /// # Errors
 /// If kopia fails, or if no expiring source was found and a source was skipped.
-pub(super) fn expiring(
-    session: &Session,
-    sources: &[SnapshotSource],
-) -> Result<Vec<SnapshotSource>, EngineError> {
+pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
     const CONTEXT: &str = "cannot read the repository's kopia retention policies";
-    let (requested, skipped): (Vec<&SnapshotSource>, Vec<_>) =
+    let (requested, skipped): (Vec<&SourceId>, Vec<_>) =
         sources.iter().partition(|source| super::is_unambiguous(source));
     let mut found = Vec::new();
     for chunk in requested.chunks(SOURCES_PER_CALL) {
@@ -288,7 +285,7 @@ pub(super) fn expiring(
 /// # Errors
 /// If the path overlaps another. The source that came first keeps working. Two that start together may both fail, but
 /// leave no policy, so the next attempt of one of them succeeds.
-pub(super) fn reserve_path(session: &Session, source: &SnapshotSource) -> Result<(), EngineError> {
+pub(super) fn reserve_path(session: &Session, source: &SourceId) -> Result<(), EngineError> {
     let paths = paths_with_policies(session, source)?;
     reject_overlap(source, &paths)?;
     if paths.contains(&source.path) {
@@ -309,7 +306,7 @@ pub(super) fn reserve_path(session: &Session, source: &SnapshotSource) -> Result
 }
 
 /// The paths that have a policy for the `user@host` of `source`.
-fn paths_with_policies(session: &Session, source: &SnapshotSource) -> Result<Vec<String>, EngineError> {
+fn paths_with_policies(session: &Session, source: &SourceId) -> Result<Vec<String>, EngineError> {
     #[derive(Deserialize)]
     struct Row {
         labels: Labels,
@@ -333,7 +330,7 @@ fn paths_with_policies(session: &Session, source: &SnapshotSource) -> Result<Vec
     Ok(rows.into_iter().map(|row| row.labels.path).collect())
 }
 
-fn reject_overlap(source: &SnapshotSource, paths: &[String]) -> Result<(), EngineError> {
+fn reject_overlap(source: &SourceId, paths: &[String]) -> Result<(), EngineError> {
     let Some(path) = paths
         .iter()
         .find(|path| is_below(path, &source.path) || is_below(&source.path, path))
@@ -377,7 +374,7 @@ impl Current {
     }
 }
 
-pub(super) fn read(session: &Session, source: &SnapshotSource) -> Result<Current, EngineError> {
+pub(super) fn read(session: &Session, source: &SourceId) -> Result<Current, EngineError> {
     let parent = format!("{}@{}", source.username, source.hostname);
     let context = "cannot read the kopia policy of the source";
     let mut displayed = effective(session, context, &[source.to_string(), parent])?.into_iter();
@@ -392,7 +389,7 @@ pub(super) fn read(session: &Session, source: &SnapshotSource) -> Result<Current
 /// Returns the effective file policy.
 pub(super) fn apply(
     session: &Session,
-    source: &SnapshotSource,
+    source: &SourceId,
     options: &BackupOptions,
     current: Current,
 ) -> Result<Files, EngineError> {
@@ -428,7 +425,7 @@ pub(super) fn apply(
 /// Like [`apply`], for a block volume: sets a fixed chunk size, and applies only the option for compression.
 pub(super) fn apply_to_device(
     session: &Session,
-    source: &SnapshotSource,
+    source: &SourceId,
     options: &BackupOptions,
     mut current: Current,
 ) -> Result<Files, EngineError> {

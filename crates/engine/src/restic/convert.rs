@@ -2,7 +2,7 @@
 
 use super::bucket::class_of;
 use crate::{
-    BackupRequest, EngineError, ErrorClass, PIN, Sizes, SnapshotInfo, SnapshotSource, TAG_CLUSTER, TAG_PIN,
+    BackupRequest, EngineError, ErrorClass, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_PIN,
     TAG_SNAPSHOT, backend::auth, request,
 };
 use jiff::{Timestamp, tz::TimeZone};
@@ -111,7 +111,7 @@ pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
     let paths: Vec<&str> = file.paths.iter().map(String::as_str).collect();
     SnapshotInfo {
         id,
-        source: SnapshotSource {
+        source: SourceId {
             username: file.username.clone(),
             hostname: file.hostname.clone(),
             path: paths.join(","),
@@ -202,7 +202,7 @@ mod tests {
     fn description_is_stored() {
         let request = BackupRequest {
             read_from: "/data".into(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "p".to_owned(),
                 hostname: "n".to_owned(),
                 path: "/pvc/data".to_owned(),

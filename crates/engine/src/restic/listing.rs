@@ -59,14 +59,14 @@ where
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::SnapshotSource;
+    use crate::SourceId;
     use jiff::Timestamp;
     use std::collections::BTreeMap;
 
     fn info(id: u32) -> SnapshotInfo {
         SnapshotInfo {
             id: id.to_string(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: String::new(),
                 hostname: String::new(),
                 path: String::new(),

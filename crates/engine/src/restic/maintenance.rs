@@ -84,7 +84,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::{Connection, Restic, connection_for_tests};
     use super::*;
-    use crate::{BackupRequest, Engine, Password, Repository, SnapshotSource};
+    use crate::{BackupRequest, Engine, Password, Repository, SourceId};
     use std::fs;
     use std::path::Path;
 
@@ -106,7 +106,7 @@ mod tests {
     fn take(connection: &mut Connection, from: &Path, uid: &str) -> String {
         let request = BackupRequest {
             read_from: from.to_owned(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "policy".to_owned(),
                 hostname: "ns".to_owned(),
                 path: "/data".to_owned(),

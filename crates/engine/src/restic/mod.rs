@@ -27,7 +27,7 @@ mod writer;
 
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, Password,
-    ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SnapshotSource, request,
+    ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceId, request,
 };
 use convert::failed;
 use layout::Contents;
@@ -363,7 +363,7 @@ impl Repository for Connection {
         })
     }
 
-    fn list_before_backup(&mut self, _first: &SnapshotSource) -> Result<Listing, EngineError> {
+    fn list_before_backup(&mut self, _first: &SourceId) -> Result<Listing, EngineError> {
         self.known = self.list()?;
         Ok(self.known.clone())
     }

@@ -3,8 +3,7 @@
 use crate::conformance::InDirectory;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{
-    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo,
-    SnapshotSource,
+    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo, SourceId,
 };
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -144,7 +143,7 @@ impl FakeKopia {
     pub fn request(&self) -> BackupRequest {
         BackupRequest {
             read_from: self.source(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "wiki".to_owned(),
                 hostname: "apps".to_owned(),
                 path: "/data".to_owned(),

@@ -3,7 +3,7 @@
 use crate::cli::{KopiaCli, binary};
 use crate::conformance::{self, Fixture, InDirectory, back_up, password};
 use holdfast_engine::kopia::{Cache, Kopia};
-use holdfast_engine::{Effort, EngineError, ErrorClass, Repository, SnapshotInfo, SnapshotSource};
+use holdfast_engine::{Effort, EngineError, ErrorClass, Repository, SnapshotInfo, SourceId};
 use holdfast_protocol::work::{CacheSizes, KopiaFormat};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ fn kopia_retention_never_expires_holdfast_snapshots() {
     cli.ok(&["policy", "set", "policy@namespace:/pvc/data", "--keep-latest=2"]);
     cli.ok(&["policy", "set", "--global", "--ignore-identical-snapshots=true"]);
     let ours = repository.list().unwrap().snapshots[0].source.clone();
-    let other = SnapshotSource {
+    let other = SourceId {
         path: "/pvc/never backed up".to_owned(),
         ..ours.clone()
     };

@@ -4,7 +4,7 @@
 use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
 use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
-use holdfast_engine::{ErrorClass, Password, SnapshotSource};
+use holdfast_engine::{ErrorClass, Password, SourceId};
 use holdfast_protocol::work::CacheSizes;
 
 const FIRST: &str = "2538cfac0f51c8f3e9eb2251cabb1bb8";
@@ -68,7 +68,7 @@ fn passes_cache_limits() {
 
 #[test]
 fn ambiguous_source_is_never_passed_to_kopia() {
-    let source = |username: &str| SnapshotSource {
+    let source = |username: &str| SourceId {
         username: username.to_owned(),
         hostname: "apps".to_owned(),
         path: "/data".to_owned(),

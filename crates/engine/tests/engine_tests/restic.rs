@@ -150,7 +150,7 @@ fn restores_hard_links_holes_xattrs_and_special_modes() {
     let mut repository = Restic.create(&dir.path().join("repository"), &password).unwrap();
     let request = holdfast_engine::BackupRequest {
         read_from: source.clone(),
-        source: holdfast_engine::SnapshotSource {
+        source: holdfast_engine::SourceId {
             username: "p".into(),
             hostname: "n".into(),
             path: "/pvc/data".into(),

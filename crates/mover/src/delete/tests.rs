@@ -4,7 +4,7 @@ use super::*;
 use crate::test_support::{snapshot, unexpected_calls};
 use holdfast_engine::{BackupRequest, Listing, SnapshotInfo};
 use holdfast_protocol::result_codes::ResultCode;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use proptest::prelude::*;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -143,7 +143,7 @@ fn members(count: usize) -> Vec<BatchMember> {
         .map(|n| BatchMember {
             uid: format!("uid-{n}"),
             snapshot_id: id(n),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "policy".to_owned(),
                 hostname: "ns".to_owned(),
                 path: "/pvc/data".to_owned(),

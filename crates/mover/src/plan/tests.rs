@@ -1,7 +1,7 @@
 //! Tests which snapshots a delete Job may delete and which deletions it confirms.
 #![allow(clippy::unwrap_used)]
 use super::*;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use proptest::prelude::*;
 
@@ -13,7 +13,7 @@ fn member(id: &str) -> BatchMember {
     BatchMember {
         uid: format!("uid-of-{id}"),
         snapshot_id: id.to_owned(),
-        source: SnapshotSource {
+        source: SourceId {
             username: "policy".to_owned(),
             hostname: "ns".to_owned(),
             path: "/pvc/data".to_owned(),

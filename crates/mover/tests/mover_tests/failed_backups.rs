@@ -5,7 +5,7 @@ use crate::support::{CLUSTER, Fixture, source};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::source_dir;
-use holdfast_protocol::work::{Abandoned, Effort, EngineKind, Operation, Ownership, SnapshotSource};
+use holdfast_protocol::work::{Abandoned, Effort, EngineKind, Operation, Ownership, SourceId};
 use jiff::Timestamp;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -135,7 +135,7 @@ fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
     connect(&fixture);
     assert!(stored_bytes(&fixture) > SIZE);
 
-    let running = SnapshotSource {
+    let running = SourceId {
         path: "/running".to_owned(),
         ..source()
     };

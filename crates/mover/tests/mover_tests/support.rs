@@ -3,8 +3,7 @@
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSnapshot};
 use holdfast_protocol::work::{
-    BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint,
-    SnapshotSource,
+    BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, SourceId,
 };
 use std::collections::BTreeMap;
 use std::fs;
@@ -292,8 +291,8 @@ pub fn ids_in(repository: &Path) -> Vec<String> {
     ids
 }
 
-pub fn source() -> SnapshotSource {
-    SnapshotSource {
+pub fn source() -> SourceId {
+    SourceId {
         username: "policy".to_owned(),
         hostname: "namespace".to_owned(),
         path: "/pvc/data".to_owned(),

@@ -23,7 +23,7 @@ use holdfast_core::catalog::adopt::{
 use holdfast_core::deletion::Policy;
 use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 pub struct AdoptingPolicy {
     pub policy: Arc<SnapshotPolicy>,
     /// The user, host and path that the policy backs up.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// The policy's existing Snapshots.
     pub snapshots: Vec<Arc<SnapshotView>>,
 }
@@ -142,11 +142,11 @@ pub fn decide<'a>(
     protection_of: impl Fn(&str) -> Protection,
     ambiguities: &Ambiguities,
 ) -> (Vec<Adoptee<'a>>, Vec<PolicyReport>) {
-    let mut by_source: HashMap<&SnapshotSource, Vec<&ListedSnapshot>> = HashMap::new();
+    let mut by_source: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
     for listed in unowned {
         by_source.entry(&listed.source).or_default().push(listed);
     }
-    let mut policies: HashMap<&SnapshotSource, Vec<ObjectKey>> = HashMap::new();
+    let mut policies: HashMap<&SourceId, Vec<ObjectKey>> = HashMap::new();
     for adopter in inputs.adopters {
         policies.entry(&adopter.source).or_default().push(adopter.key());
     }
@@ -350,7 +350,7 @@ fn tagged(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Tagged {
     }
 }
 
-fn identity(source: &SnapshotSource) -> Identity<'_> {
+fn identity(source: &SourceId) -> Identity<'_> {
     Identity {
         username: &source.username,
         hostname: &source.hostname,

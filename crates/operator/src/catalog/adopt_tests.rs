@@ -11,7 +11,7 @@ use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{ClusterRepository, Repository, SnapshotPolicy, conditions};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -84,7 +84,7 @@ fn adopter(edit: impl FnOnce(&mut Value)) -> AdoptingPolicy {
 fn listed(id: &str, days: i64) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.into(),
-        source: SnapshotSource {
+        source: SourceId {
             username: "p".into(),
             hostname: "a".into(),
             path: "/pvc/data".into(),
@@ -182,7 +182,7 @@ fn cached(repository: &RepositoryView, plan: &CatalogPlan<'_>) -> Vec<Arc<Snapsh
 
 #[test]
 fn policy_adopts_only_snapshots_of_its_exact_source() {
-    let other = |change: fn(&mut SnapshotSource)| {
+    let other = |change: fn(&mut SourceId)| {
         let mut item = listed("other", 3);
         change(&mut item.source);
         item

@@ -13,7 +13,7 @@ use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{DeletedSnapshot, conditions, names};
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn is_unfinished_adoption(view: &SnapshotView) -> bool {
 }
 
 /// Returns the source and start time, if the time has sub-second precision.
-fn exact_start(view: &SnapshotView) -> Option<(SnapshotSource, Timestamp)> {
+fn exact_start(view: &SnapshotView) -> Option<(SourceId, Timestamp)> {
     let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
     let exact = start.subsec_nanosecond() != 0;
     exact
@@ -79,7 +79,7 @@ impl Protection {
 /// Sources and policies with a Snapshot object that cannot be matched to a listed snapshot.
 #[derive(Debug, Default)]
 pub struct Ambiguities {
-    sources: HashMap<SnapshotSource, PauseReason>,
+    sources: HashMap<SourceId, PauseReason>,
     policies: HashMap<ObjectKey, PauseReason>,
 }
 
@@ -111,7 +111,7 @@ impl Ambiguities {
 
     /// Returns why this policy must not adopt snapshots of this source.
     #[must_use]
-    pub fn about(&self, policy: &ObjectKey, source: &SnapshotSource) -> Option<&PauseReason> {
+    pub fn about(&self, policy: &ObjectKey, source: &SourceId) -> Option<&PauseReason> {
         self.policies.get(policy).or_else(|| self.sources.get(source))
     }
 }
@@ -133,7 +133,7 @@ pub struct Index<'a> {
     /// Fingerprints of managed objects whose ID is not listed.
     renamed: HashSet<String>,
     /// Sources and sub-second start times of managed objects. Whole seconds could match two backups.
-    exact: HashSet<(SnapshotSource, Timestamp)>,
+    exact: HashSet<(SourceId, Timestamp)>,
     pub ambiguities: Ambiguities,
     /// This repository's discovered Snapshots that are not terminating.
     pub discovered: Vec<Arc<SnapshotView>>,

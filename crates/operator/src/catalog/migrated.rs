@@ -7,12 +7,12 @@ use super::plan::{Scan, is_discovered};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::snapshot_status;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use std::collections::HashMap;
 
 /// Returns the Snapshots of this repository object that have no unique ID and whose data is listed.
 pub fn listed<'a>(scan: &Scan<'a>) -> Vec<&'a SnapshotView> {
-    let sources: HashMap<&str, &SnapshotSource> = scan
+    let sources: HashMap<&str, &SourceId> = scan
         .listing
         .iter()
         .map(|l| (l.snapshot_id.as_str(), &l.source))

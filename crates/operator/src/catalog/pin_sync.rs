@@ -15,7 +15,7 @@ use crate::repository_state::snapshot_status::{
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::pins::{Found, Recorded, Seen, resolve_id};
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
@@ -33,7 +33,7 @@ pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapsho
     let by_source = OnceCell::new();
     let by_source = || {
         by_source.get_or_init(|| {
-            let mut by_source: HashMap<&SnapshotSource, Vec<&ListedSnapshot>> = HashMap::new();
+            let mut by_source: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
             for entry in scan.listing {
                 by_source.entry(&entry.source).or_default().push(entry);
             }

@@ -15,7 +15,7 @@ use holdfast_api::repository::CatalogRetain;
 use holdfast_api::shared::Origin;
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl Limits {
         self,
         candidates: impl Iterator<Item = &'a ListedSnapshot>,
     ) -> HashSet<&'a str> {
-        let mut of: HashMap<&SnapshotSource, Vec<&ListedSnapshot>> = HashMap::new();
+        let mut of: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
         for listed in candidates {
             of.entry(&listed.source).or_default().push(listed);
         }

@@ -9,7 +9,7 @@ use crate::repository_state::journal::Entries;
 use holdfast_api::Repository;
 use holdfast_api::repository::CatalogRetain;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -39,7 +39,7 @@ fn repository() -> RepositoryView {
 fn listed(id: &str, uid: Option<&str>) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.into(),
-        source: SnapshotSource {
+        source: SourceId {
             username: "p".into(),
             hostname: "a".into(),
             path: "/pvc/data".into(),

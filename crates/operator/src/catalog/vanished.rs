@@ -141,7 +141,7 @@ mod tests {
     use crate::repository_state::journal::Entries;
     use holdfast_api::Repository;
     use holdfast_protocol::chunks::ListedSnapshot;
-    use holdfast_protocol::work::SnapshotSource;
+    use holdfast_protocol::work::SourceId;
     use serde_json::{Value, json};
 
     const STARTED: i64 = 1_000_000;
@@ -157,7 +157,7 @@ mod tests {
     fn listed(id: &str, path: &str, start: i64, uid: Option<&str>) -> ListedSnapshot {
         ListedSnapshot {
             snapshot_id: id.into(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "p".into(),
                 hostname: "a".into(),
                 path: path.into(),

@@ -9,7 +9,7 @@ use holdfast_api::snapshot::DeletionStatus;
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::result_codes::ResultCode;
-use holdfast_protocol::work::{BatchMember, SnapshotSource};
+use holdfast_protocol::work::{BatchMember, SourceId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::core::ObjectMeta;
@@ -92,7 +92,7 @@ impl Member {
         }
     }
 
-    pub fn source(&self) -> Option<SnapshotSource> {
+    pub fn source(&self) -> Option<SourceId> {
         match self {
             Self::Snapshot(view) => view.source(),
             Self::Entry { entry, .. } => Some(SourceKey::of(entry).source),

@@ -15,7 +15,7 @@ use crate::context::{Context, Error};
 use crate::repository_state::status;
 use holdfast_api::decode::Decoded;
 use holdfast_core::deletion::{DeletionPlan, wave};
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use holdfast_runtime::read::{self, find};
 use holdfast_runtime::tasks::wait_until;
 use k8s_openapi::api::core::v1::Namespace;
@@ -150,7 +150,7 @@ fn protected_id(view: &SnapshotView) -> Option<&str> {
 /// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
 /// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
 /// Does not check which repository the Snapshot uses; callers must skip Snapshots of other repositories.
-fn confusable_id(starts: &HashSet<(SnapshotSource, i64)>, view: &SnapshotView) -> Option<String> {
+fn confusable_id(starts: &HashSet<(SourceId, i64)>, view: &SnapshotView) -> Option<String> {
     let id = protected_id(view)?;
     let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
     starts
@@ -204,7 +204,7 @@ fn could_belong_to(ctx: &Context, key: &QueueKey, item: &Decoded<SnapshotView>) 
     }
 }
 
-fn source_and_start(member: &Member) -> Option<(SnapshotSource, i64)> {
+fn source_and_start(member: &Member) -> Option<(SourceId, i64)> {
     Some((member.source()?, member.start_time()?.as_second()))
 }
 

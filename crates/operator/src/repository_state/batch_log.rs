@@ -7,7 +7,7 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use holdfast_runtime::store::{Key, Record};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ pub struct LogEntry {
     /// The snapshot's ID in the repository.
     pub snapshot: String,
     /// The user, host and path that were backed up.
-    pub source: SnapshotSource,
+    pub source: SourceId,
     /// When the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,

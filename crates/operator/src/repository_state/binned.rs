@@ -6,7 +6,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, Term};
 use holdfast_api::DeletedSnapshot;
 use holdfast_core::hash::hex_digest;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use std::sync::Arc;
 
 /// The name of a Snapshot's entry. Includes a hash of the UID, because Snapshot names can be reused.
@@ -57,12 +57,7 @@ pub fn entries_named(cache: &Cache, namespace: &str, name: &str) -> Vec<Arc<Dele
 
 /// The IDs of a source's snapshots in the bin of this repository object, newest first.
 #[must_use]
-pub fn ids_of(
-    cache: &Cache,
-    repository: &RepositoryView,
-    namespace: &str,
-    source: SnapshotSource,
-) -> Vec<String> {
+pub fn ids_of(cache: &Cache, repository: &RepositoryView, namespace: &str, source: SourceId) -> Vec<String> {
     let unique_id = repository.unique_id().unwrap_or_default();
     let storage = storage_id(repository);
     let namespace = namespace.to_owned();
@@ -81,7 +76,7 @@ pub fn has_other_snapshot(
     cache: &Cache,
     repository: &RepositoryView,
     namespace: &str,
-    source: &SnapshotSource,
+    source: &SourceId,
     binned: &[String],
 ) -> bool {
     let term = Term::Source([

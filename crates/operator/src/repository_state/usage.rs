@@ -13,7 +13,7 @@ use holdfast_api::snapshot::{SnapshotPhase, Stats, Timing};
 use holdfast_api::{DeletedSnapshot, conditions};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::{MeasureBy, SnapshotSource};
+use holdfast_protocol::work::{MeasureBy, SourceId};
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, entry, location};
 use jiff::Timestamp;
@@ -127,7 +127,7 @@ fn describe(
     repository: Option<&RepositoryView>,
     unique_id: Option<&str>,
     id: &str,
-    source: Option<SnapshotSource>,
+    source: Option<SourceId>,
     timing: Option<&Timing>,
     stats: Option<&Stats>,
 ) -> Option<Stored> {

@@ -16,7 +16,7 @@ use holdfast_api::restore::{Resolution, RestoreOptions};
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::{Existing, Rejection, ResolvedSnapshot, RestoreResult, SnapshotQuery};
-use holdfast_protocol::work::SnapshotSource as SourceIdentity;
+use holdfast_protocol::work::SourceId as SourceIdentity;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;

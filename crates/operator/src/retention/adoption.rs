@@ -15,7 +15,7 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::AdoptionMode;
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use kube::runtime::events::EventType;
 use serde_json::json;
@@ -35,14 +35,14 @@ enum Action {
 }
 
 /// One line of `status.adoption.initialScanTarget`.
-fn describe(source: &SnapshotSource, unique_id: &str) -> String {
+fn describe(source: &SourceId, unique_id: &str) -> String {
     format!(
         "{}@{}:{} in {unique_id}",
         source.username, source.hostname, source.path
     )
 }
 
-fn decide(policy: &SnapshotPolicy, source: Option<&SnapshotSource>, repository: &RepositoryView) -> Action {
+fn decide(policy: &SnapshotPolicy, source: Option<&SourceId>, repository: &RepositoryView) -> Action {
     let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
     let known = adoption.and_then(|adoption| adoption.initial_scan_target.as_deref());
     if adoption::mode(policy, repository) != AdoptionMode::Adopt {
@@ -218,7 +218,7 @@ mod tests {
 
     /// Decides for a policy that backs up `/pvc/data` as `p@a`.
     fn decide(policy: &SnapshotPolicy, repository: &RepositoryView) -> Action {
-        let source = SnapshotSource {
+        let source = SourceId {
             username: "p".into(),
             hostname: "a".into(),
             path: "/pvc/data".into(),

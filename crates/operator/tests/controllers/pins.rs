@@ -13,7 +13,7 @@ use holdfast_operator::controllers::reconcile_snapshot;
 use holdfast_operator::repository_state::lock::is_deleting;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -626,7 +626,7 @@ async fn pin_waits_for_prerequisites() {
 fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.into(),
-        source: SnapshotSource {
+        source: SourceId {
             username: "p".into(),
             hostname: "backup".into(),
             path: "/pvc/data".into(),

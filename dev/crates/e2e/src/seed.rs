@@ -11,9 +11,7 @@ use holdfast_api::repository::Engine;
 use holdfast_api::{Snapshot, names};
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::TakenSnapshot;
-use holdfast_protocol::work::{
-    BackupItem, EngineKind, MoverJobSpec, Operation, RepositoryAccess, SnapshotSource,
-};
+use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, RepositoryAccess, SourceId};
 use holdfast_protocol::{JOB_SPEC_ANNOTATION, REPOSITORY_DIR, SECRET_DIR, SOURCE_DIR, WORK_LIMIT, WORK_PATH};
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::gvk::GroupVersionKind;
@@ -121,8 +119,8 @@ impl Set {
         self.location.kind == "ClusterRepository"
     }
 
-    fn source(&self) -> SnapshotSource {
-        SnapshotSource {
+    fn source(&self) -> SourceId {
+        SourceId {
             username: self.policy.clone(),
             hostname: self.namespace.clone(),
             path: format!("/pvc/{}", self.claim),

@@ -5,7 +5,7 @@
 
 use holdfast_engine::{
     BackupOptions, BackupRequest, Effort, Engine, EngineError, ErrorClass, Existing, Listing, Maintainer,
-    Password, ProgressCounter, Repository, RestoreOptions, SnapshotInfo, SnapshotSource,
+    Password, ProgressCounter, Repository, RestoreOptions, SnapshotInfo, SourceId,
 };
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl Fixture {
     pub fn request(&self, uid: &str) -> BackupRequest {
         BackupRequest {
             read_from: self.source(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "policy".to_owned(),
                 hostname: "namespace".to_owned(),
                 path: "/pvc/data".to_owned(),

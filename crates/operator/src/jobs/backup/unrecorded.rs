@@ -6,7 +6,7 @@ use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::repository_state::{lock, scan, status};
 use holdfast_api::names;
-use holdfast_protocol::work::{Abandoned, SnapshotSource};
+use holdfast_protocol::work::{Abandoned, SourceId};
 use jiff::SignedDuration;
 use std::collections::BTreeSet;
 
@@ -51,14 +51,14 @@ pub fn abandoned(ctx: &Context, repository: &RepositoryView) -> Option<Abandoned
 }
 
 /// `None` if the backup has succeeded, or if its Snapshot is gone and the Job is therefore being deleted.
-fn source_of(ctx: &Context, job: &JobView) -> Option<SnapshotSource> {
+fn source_of(ctx: &Context, job: &JobView) -> Option<SourceId> {
     let own = job.key().namespace;
     let namespace = job.tenant(&ctx.settings.namespace).unwrap_or(&own);
     let snapshot = ctx
         .cache
         .snapshot(&ObjectKey::new(namespace, job.annotation(names::JOB_OWNER)?))?;
     let identity = snapshot.status.as_ref()?.resolved.as_ref()?.identity.clone()?;
-    Some(SnapshotSource {
+    Some(SourceId {
         username: identity.username,
         hostname: identity.hostname,
         path: identity.source_path,

@@ -8,7 +8,7 @@
 use crate::cache::views::SnapshotView;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use holdfast_runtime::store::{Record, Stored};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -181,8 +181,8 @@ pub fn entry_key(id: &str) -> String {
 
 /// Hashes a snapshot's source and start time. Uses whole seconds because other operators record no fractions.
 #[must_use]
-pub fn fingerprint(source: &SnapshotSource, start: Timestamp) -> String {
-    let SnapshotSource {
+pub fn fingerprint(source: &SourceId, start: Timestamp) -> String {
+    let SourceId {
         username,
         hostname,
         path,
@@ -302,7 +302,7 @@ mod tests {
     fn listed(id: &str, start: i64) -> ListedSnapshot {
         ListedSnapshot {
             snapshot_id: id.to_owned(),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "u".into(),
                 hostname: "h".into(),
                 path: "/p".into(),

@@ -227,7 +227,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
             .as_ref()
             .and_then(|r| keys::resolve(r, namespace)),
     };
-    let source = work::SnapshotSource {
+    let source = work::SourceId {
         username: username.clone(),
         hostname: hostname.clone(),
         path: path.clone(),

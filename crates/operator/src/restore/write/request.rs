@@ -11,7 +11,7 @@ use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::restore::{Existing, RestoreItem, WriteOptions};
-use holdfast_protocol::work::{Operation, SnapshotSource};
+use holdfast_protocol::work::{Operation, SourceId};
 use kube::ResourceExt as _;
 
 /// Describes the Job, without its user and its scheduling constraints.
@@ -64,7 +64,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
     RestoreItem {
         uid: format!("{uid}-{}", short_hash(&resume_key)),
         snapshot_id,
-        source: SnapshotSource {
+        source: SourceId {
             username: identity.username,
             hostname: identity.hostname,
             path: identity.source_path,

@@ -10,7 +10,7 @@ use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_operator::retention;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ fn id_of(snapshot: &Value) -> String {
 fn listed(id: &str, start_time: Timestamp) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.to_owned(),
-        source: SnapshotSource {
+        source: SourceId {
             username: "p".into(),
             hostname: "backup".into(),
             path: "/pvc/data".into(),

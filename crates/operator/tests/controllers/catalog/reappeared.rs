@@ -8,7 +8,7 @@ use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::purge::gc::collect_garbage;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ const POLICY: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backu
 pub fn listed(name: &str) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: format!("id-{name}"),
-        source: SnapshotSource {
+        source: SourceId {
             username: "p".into(),
             hostname: "backup".into(),
             path: "/pvc/data".into(),

@@ -9,7 +9,7 @@ use holdfast_operator::cache::{Change, Dirty, Observed};
 use holdfast_operator::catalog::{apply_listing, record_failure};
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ fn listing(count: usize) -> Vec<ListedSnapshot> {
     (0..count)
         .map(|n| ListedSnapshot {
             snapshot_id: format!("{n:064x}"),
-            source: SnapshotSource {
+            source: SourceId {
                 username: "p".into(),
                 hostname: "backup".into(),
                 path: "/pvc/data".into(),

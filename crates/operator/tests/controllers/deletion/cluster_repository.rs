@@ -7,7 +7,7 @@ use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -223,7 +223,7 @@ async fn threshold_zero_ends_cluster_repository_hold() {
 async fn unplaced_snapshots_are_reported_only_on_change() {
     let fixture = shared(4);
     let listed = |n: usize| ListedSnapshot {
-        source: SnapshotSource {
+        source: SourceId {
             username: "p".into(),
             hostname: "elsewhere".into(),
             path: "/pvc/data".into(),

@@ -12,7 +12,7 @@ use holdfast_engine::{
     Repository, RestoreOptions, Restored, SnapshotInfo,
 };
 use holdfast_protocol::chunks::ListedSnapshot;
-use holdfast_protocol::work::SnapshotSource;
+use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ impl Repository for Kopia {
         let ids = self.ids();
         let snapshots = ids.into_iter().map(|id| SnapshotInfo {
             id,
-            source: SnapshotSource {
+            source: SourceId {
                 username: "p".to_owned(),
                 hostname: "backup".to_owned(),
                 path: "/pvc/data".to_owned(),
@@ -158,7 +158,7 @@ impl Repository for Kopia {
 fn listed(id: &str) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: id.to_owned(),
-        source: SnapshotSource {
+        source: SourceId {
             username: "p".into(),
             hostname: "backup".into(),
             path: "/pvc/data".into(),
