@@ -1,7 +1,7 @@
 //! Tests for which identities a Restore may read from a ClusterRepository.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_restore;
 use serde_json::{Value, json};
@@ -33,9 +33,10 @@ impl Fixture {
     /// Reconciles the Restore. Returns the reason and message of `Ready`, and whether a Job was created.
     pub async fn resolve_restore(&self) -> (String, String, bool) {
         let key = ObjectKey::new("backup", "back");
-        for _ in 0..3 {
-            reconcile_restore(&self.ctx, &key).await.expect("reconcile");
-        }
+        settle(self, async || {
+            reconcile_restore(&self.ctx, &key).await.expect("reconcile")
+        })
+        .await;
         let back = self.server.get(&restore_path()).unwrap();
         let (_, reason, message) = self.condition(&back, "Ready");
         (reason, message, !self.server.under(JOBS).is_empty())

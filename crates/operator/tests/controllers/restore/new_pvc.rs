@@ -30,9 +30,7 @@ pub async fn provision(fixture: &Fixture, volume: &str) -> Value {
 
 /// Plays the PV controller, which binds the target PVC only if its volume refers to it.
 pub async fn bind(fixture: &Fixture) {
-    for _ in 0..2 {
-        fixture.reconcile_restore().await;
-    }
+    fixture.reconcile_restore().await;
     let Some(pvc) = fixture.server.get(TARGET) else {
         return;
     };
@@ -163,7 +161,7 @@ async fn only_a_new_volume_for_a_test_copy_loses_its_retain_policy() {
         fixture.writing_job().await;
         fixture.reconcile_restore().await;
         let uid = fixture.server.get(PRIME).unwrap()["metadata"]["uid"].take();
-        let volume = format!("pvc-{}", uid.as_str().filter(|_| is_new).unwrap_or("existing"));
+        let volume = format!("pvc-{}", if is_new { uid.as_str().unwrap() } else { "existing" });
         let spec = json!({ "claimRef": { "uid": uid }, "persistentVolumeReclaimPolicy": "Retain" });
         put(&fixture, VOLUMES, &volume, json!({ "spec": spec }));
         fixture

@@ -1,6 +1,6 @@
 //! Tests that a Restore or manual Snapshot acts once, even if it is exported and created again.
 
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use crate::jobs::pod_fields::restore_path;
 use holdfast_api::names;
 use serde_json::{Value, json};
@@ -63,9 +63,7 @@ async fn recreated_manual_snapshot_takes_no_backup_and_says_why() {
     let fixture = Fixture::new(10);
     let path = snapshot_path("a");
     let reconcile = async || {
-        for _ in 0..4 {
-            fixture.reconcile_snapshot("a").await;
-        }
+        settle(&fixture, async || fixture.reconcile_snapshot("a").await).await;
         fixture.server.get(&path).unwrap()
     };
     fixture.run("a");

@@ -72,7 +72,7 @@ async fn unclaimed_populator_is_ready_and_does_not_poll() {
     let conditions = restore["status"]["conditions"].as_array().unwrap().iter();
     let active = conditions.filter(|condition| condition["status"] == "True");
     assert_eq!(
-        Vec::from_iter(active.map(|condition| &condition["type"])),
+        active.map(|condition| &condition["type"]).collect::<Vec<_>>(),
         [&json!("Ready")]
     );
     assert_eq!(

@@ -43,9 +43,7 @@ fn run(state: Value, volume: Option<&str>) -> Fixture {
 
 /// Reconciles until nothing changes, and returns `status.test`. The Restore must be ready in every state.
 async fn settle(fixture: &Fixture) -> Value {
-    for _ in 0..6 {
-        fixture.reconcile_restore().await;
-    }
+    fixture.reconcile_restore().await;
     let mut restore = fixture.server.get(&restore_path()).unwrap();
     assert_eq!(fixture.condition(&restore, "Ready").0, "True");
     restore["status"]["test"].take()

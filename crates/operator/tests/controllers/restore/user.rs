@@ -1,6 +1,6 @@
 //! Tests that backup and restore Jobs run as the application's user and leave other files alone.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, restore_path, work};
 use holdfast_api::names;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -50,7 +50,10 @@ async fn finish(fixture: &Fixture, result: Value) -> Option<Value> {
     let outcome = json!({ "version": 1, "uniqueId": "id", "result": { "restore": result } });
     fixture.end(&ended, &outcome.to_string(), true);
     fixture.reconcile_restore().await;
-    fixture.server.get(&current()).filter(|_| current() != ended)
+    if current() == ended {
+        return None;
+    }
+    fixture.server.get(&current())
 }
 
 fn ready(fixture: &Fixture) -> (String, String) {
@@ -302,12 +305,13 @@ async fn policy_reports_a_backup_that_needs_root_until_the_namespace_allows_it()
         snapshot["status"]["stats"]["restoreNeedsRoot"] = json!(true);
     });
     let reconciled = async || {
-        for _ in 0..3 {
-            let key = ObjectKey::new("backup", "p");
+        let key = ObjectKey::new("backup", "p");
+        settle(&fixture, async || {
             holdfast_operator::retention::reconcile(&fixture.ctx, &key)
                 .await
-                .unwrap();
-        }
+                .unwrap()
+        })
+        .await;
         fixture.server.get(&policy_path()).unwrap()
     };
     fixture.assert_cause(&reconciled().await, "Restorable", "RestoreNeedsRoot", "PVC data");
@@ -383,9 +387,7 @@ async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
     fixture
         .server
         .edit(&format!("{PVCS}/data"), |pvc| pvc["spec"] = original.clone());
-    for _ in 0..2 {
-        fixture.reconcile_snapshot("a").await;
-    }
+    fixture.runs("a").await;
     let backup = work(&fixture.job_of("a").unwrap());
     let tag = &backup["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"];
     let tag: Value = serde_json::from_str(tag.as_str().unwrap()).unwrap();
@@ -525,9 +527,7 @@ async fn backup_that_lacks_permissions_changes_its_user_once() {
             let error = json!({ "class": class, "message": "permission denied." });
             let outcome = json!({ "version": 1, "error": error, "result": { "needsUser": user } });
             fixture.end(&format!("{JOBS}/a"), &outcome.to_string(), true);
-            for _ in 0..3 {
-                fixture.runs("a").await;
-            }
+            fixture.runs("a").await;
             fixture.server.get(&snapshot_path("a")).unwrap()["status"].take()
         };
         let status = fail(class).await;
@@ -560,9 +560,7 @@ async fn later_backups_start_with_the_fallback_user_until_one_fails() {
     let fail = async |name: &str, result: Value| {
         let outcome = json!({ "version": 1, "error": error, "result": result });
         fixture.end(&format!("{JOBS}/{name}"), &outcome.to_string(), true);
-        for _ in 0..3 {
-            fixture.runs(name).await;
-        }
+        fixture.runs(name).await;
     };
     let needs = |uid: u32| json!({ "needsUser": { "uid": uid, "gid": 9 } });
     start("a", json!({})).await;
