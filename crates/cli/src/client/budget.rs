@@ -1,35 +1,60 @@
-//! Limits how much of each namespace a command keeps in memory, so that one tenant cannot use it all.
+//! Limits the memory and time that a command spends on each namespace, so that one tenant cannot use it all.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use kube::Resource;
-use kube::api::ListParams;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-/// Objects in each page of a limited list. An object can be larger than a megabyte.
-const PAGE_SIZE: u32 = 100;
+use crate::client::pages::Pages;
 
-/// A limit on the bytes of JSON kept for each namespace. The default has no limit.
+/// What reading one namespace costs.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Cost {
+    /// The bytes of JSON that are kept.
+    pub bytes: usize,
+    /// The time spent on listing objects, whether or not they are kept.
+    pub time: Duration,
+}
+
+/// A limit on the cost of each namespace. The default has no limit.
 #[derive(Debug, Default)]
 pub struct Budget {
-    limit: Option<usize>,
-    used: BTreeMap<Option<String>, usize>,
+    limit: Option<Cost>,
+    used: BTreeMap<Option<String>, Cost>,
 }
 
 impl Budget {
-    pub fn per_namespace(bytes: usize) -> Self {
+    pub fn per_namespace(limit: Cost) -> Self {
         Self {
-            limit: Some(bytes),
+            limit: Some(limit),
             ..Self::default()
         }
     }
 
-    /// The parameters of a list request, with smaller pages if there is a limit.
-    pub fn list_params(&self) -> ListParams {
-        ListParams {
-            limit: self.limit.map(|_| PAGE_SIZE),
-            ..ListParams::default()
+    /// Like [`Pages::next`] for a namespaced kind, but skips the namespaces that have exceeded the limit.
+    pub async fn next_page<K>(&mut self, pages: &mut Pages<K>) -> Result<Option<Vec<K>>, kube::Error>
+    where
+        K: Resource + Clone + DeserializeOwned,
+    {
+        // A continue token is only a position in the list, so the selector can change from page to page.
+        let skipped = self.exceeded().flatten();
+        let terms: Vec<_> = skipped
+            .map(|name| format!("metadata.namespace!={name}"))
+            .collect();
+        if !terms.is_empty() {
+            pages.params.field_selector = Some(terms.join(","));
         }
+        let started = Instant::now();
+        let page = pages.next().await?;
+        if let Some(objects) = &page {
+            let share = started.elapsed().div_f64(objects.len().max(1) as f64);
+            for object in objects {
+                self.used.entry(object.meta().namespace.clone()).or_default().time += share;
+            }
+        }
+        Ok(page)
     }
 
     /// Charges an object to its namespace, and returns it if it fits. Under a limit, removes its `managedFields`.
@@ -39,20 +64,26 @@ impl Budget {
         };
         object.meta_mut().managed_fields = None;
         let used = self.used.entry(object.meta().namespace.clone()).or_default();
-        *used += size(&object);
-        (*used <= limit).then_some(object)
+        used.bytes += size(&object);
+        (used.bytes <= limit.bytes).then_some(object)
     }
 
     /// Removes the charge for an admitted object that is no longer kept.
+    ///
+    /// Call it only after [`Self::admit`] accepted a replacement, so that an exceeded limit stays exceeded.
     pub fn release<K: Resource + Serialize>(&mut self, object: &K) {
         if let Some(used) = self.used.get_mut(&object.meta().namespace) {
-            *used = used.saturating_sub(size(object));
+            used.bytes = used.bytes.saturating_sub(size(object));
         }
     }
 
     /// The namespaces that exceeded the limit, and whose objects are therefore incomplete.
     pub fn exceeded(&self) -> impl Iterator<Item = Option<String>> {
-        let exceeded = self.used.iter().filter(|(_, used)| Some(**used) > self.limit);
+        let exceeds = |used: &Cost| {
+            self.limit
+                .is_some_and(|limit| used.bytes > limit.bytes || used.time > limit.time)
+        };
+        let exceeded = self.used.iter().filter(move |(_, used)| exceeds(used));
         exceeded.map(|(namespace, _)| namespace.clone())
     }
 }

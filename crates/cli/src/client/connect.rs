@@ -1,19 +1,19 @@
 //! Connects to the cluster with the user's kubeconfig and turns API errors into actionable messages.
 
 use anyhow::{Context as _, Result, anyhow};
-use holdfast_api::decode::Decoded;
 use holdfast_core::deletion::RepositoryKey;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
 };
 use kube::api::{ListParams, PostParams};
-use kube::core::{NamespaceResourceScope, ObjectList, Request};
+use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 use std::error::Error as _;
 use std::path::PathBuf;
 
 use crate::client::failure::{Code, failure};
+use crate::client::pages::Pages;
 use crate::client::{MANAGER, kubeconfig, proxy};
 
 /// Connection flags.
@@ -150,46 +150,11 @@ where
     K: Resource + Clone + DeserializeOwned,
 {
     let mut all = Vec::new();
-    for_each(api, params, |object| all.push(object)).await?;
-    Ok(all)
-}
-
-/// Passes each matching object to `visit`, with only one page of the list in memory at a time.
-pub async fn for_each<K>(
-    api: &Api<K>,
-    params: ListParams,
-    mut visit: impl FnMut(K),
-) -> Result<(), kube::Error>
-where
-    K: Resource + Clone + DeserializeOwned,
-{
-    let client = api.clone().into_client();
-    let url = Request::new(api.resource_url());
-    let page_size = params.limit.unwrap_or(500);
-    let mut params = params.limit(page_size);
-    loop {
-        let request = if K::metadata_api() {
-            url.list_metadata(&params)
-        } else {
-            url.list(&params)
-        };
-        let page: ObjectList<Decoded<K>> = client
-            .request(request.map_err(kube::Error::BuildRequest)?)
-            .await?;
-        for item in page.items {
-            match item.into_object() {
-                Ok(object) => visit(object),
-                Err(error) => super::warn(&format!(
-                    "the output omits an object in {}: {error}",
-                    api.resource_url()
-                )),
-            }
-        }
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
-            Some(token) => params.continue_token = Some(token),
-            None => return Ok(()),
-        }
+    let mut pages = Pages::new(api.clone(), params);
+    while let Some(page) = pages.next().await? {
+        all.extend(page);
     }
+    Ok(all)
 }
 
 /// Describes an API request for use in error messages.

@@ -11,17 +11,19 @@ use holdfast_api::{ClusterRepository, RepositoryReplication, SnapshotPolicy, con
 use holdfast_cache::views::allows;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
+use kube::api::ListParams;
 use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
 
 use crate::client::any_object::{AnyObject, Typed};
 use crate::client::application::Application;
 use crate::client::budget::Budget;
-use crate::client::connect::{Connection, RequestInfo, for_each, scoped};
+use crate::client::connect::{Connection, RequestInfo, scoped};
 use crate::client::failure;
 use crate::client::kinds::KINDS;
 use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
+use crate::client::pages::Pages;
 use crate::client::quota::Limit;
 use crate::client::recovery::missing::{self, MissingPvc};
 use crate::client::restore_test::{self, RestoreTest};
@@ -54,7 +56,7 @@ pub struct Inventory {
     pub quota_enforced: Option<bool>,
     /// Messages about objects that could not be read.
     pub notes: Vec<String>,
-    /// The size limit that applied while the objects were read.
+    /// The limit that applied while the objects were read.
     pub budget: Budget,
 }
 
@@ -100,16 +102,25 @@ impl Inventory {
                 None
             };
             let plural = &kind.resource.plural;
-            let mut params = this.budget.list_params();
+            let mut params = ListParams::default();
             if kind.is::<SnapshotPolicy>() {
                 params.label_selector = scope.selector.clone();
             }
-            let api = kind.api(connection, namespace);
-            match for_each(&api, params, |object| {
-                add(&mut this, AnyObject::decode(kind, object))
-            })
-            .await
-            {
+            let mut pages = Pages::new(kind.api(connection, namespace), params);
+            let listed = loop {
+                let page = if kind.namespaced {
+                    this.budget.next_page(&mut pages).await
+                } else {
+                    pages.next().await
+                };
+                let Ok(Some(page)) = page else {
+                    break page.map(drop);
+                };
+                for object in page {
+                    add(&mut this, AnyObject::decode(kind, object));
+                }
+            };
+            match listed {
                 Ok(()) => installed = true,
                 // The chart can install backups or the quota alone.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
@@ -261,21 +272,22 @@ impl Inventory {
         let namespace = scope.namespace(connection);
         let plural = K::plural(&());
         let mut found = Vec::new();
-        let params = self.budget.list_params();
-        let add = |object: K| {
-            if keep(&object) {
-                found.extend(self.budget.admit(object));
+        let mut pages = Pages::new(scoped::<K>(connection, namespace), ListParams::default());
+        loop {
+            match self.budget.next_page(&mut pages).await {
+                Ok(Some(page)) => {
+                    let kept = page.into_iter().filter(&keep);
+                    found.extend(kept.filter_map(|object| self.budget.admit(object)));
+                }
+                Ok(None) => return Ok(found),
+                Err(error) if RequestInfo::forbidden(&error) => {
+                    self.notes
+                        .push(format!("Not checked: you may not list {plural}."));
+                    return Ok(found);
+                }
+                Err(error) => return Err(objects::failed("list", &plural, namespace, error)),
             }
-        };
-        match for_each(&scoped(connection, namespace), params, add).await {
-            Ok(()) => {}
-            Err(error) if RequestInfo::forbidden(&error) => {
-                self.notes
-                    .push(format!("Not checked: you may not list {plural}."));
-            }
-            Err(error) => return Err(objects::failed("list", &plural, namespace, error)),
         }
-        Ok(found)
     }
 
     /// Removes the ClusterRepositories that no object refers to from `objects`. `labels` are those of the namespace, if

@@ -16,6 +16,7 @@ mod kubeconfig;
 pub mod manifest;
 pub mod objects;
 pub mod operator;
+pub mod pages;
 pub mod patch;
 pub mod pods;
 pub mod policy_runs;

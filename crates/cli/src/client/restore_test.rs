@@ -7,11 +7,13 @@ use anyhow::Result;
 use holdfast_api::{Restore, names};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaimTemplate, PodSpec};
+use kube::api::ListParams;
 use kube::api::ObjectMeta;
 use kube::{Resource as _, ResourceExt as _};
 
 use crate::client::budget::Budget;
-use crate::client::connect::{Connection, for_each, scoped};
+use crate::client::connect::{Connection, scoped};
+use crate::client::pages::Pages;
 use crate::client::{objects, runs};
 
 /// The restore test of one pod of an application.
@@ -33,12 +35,13 @@ pub async fn find(
     if restores.is_empty() {
         return Ok(Vec::new());
     }
-    let params = budget.list_params().labels(names::RESTORE_TEST_LABEL);
-    let mut listed = Vec::<CronJob>::new();
-    let add = |cron_job: CronJob| listed.extend(budget.admit(cron_job));
-    for_each(&scoped(connection, namespace), params, add)
-        .await
-        .map_err(|error| objects::failed("list", "cronjobs", namespace, error))?;
+    let params = ListParams::default().labels(names::RESTORE_TEST_LABEL);
+    let mut pages = Pages::new(scoped::<CronJob>(connection, namespace), params);
+    let failed = |error| objects::failed("list", "cronjobs", namespace, error);
+    let mut listed = Vec::new();
+    while let Some(page) = budget.next_page(&mut pages).await.map_err(failed)? {
+        listed.extend(page.into_iter().filter_map(|cron_job| budget.admit(cron_job)));
+    }
     let mut cron_jobs: BTreeMap<_, _> = listed
         .into_iter()
         .map(|one| ((one.namespace(), one.name_any()), one))

@@ -18,9 +18,12 @@ impl Changes {
     /// Compares the `reported` errors with those of `check`. An error in a namespace that was not checked stays open.
     pub fn between(reported: &BTreeSet<ErrorKey>, check: &Check) -> Self {
         let is_resolved = |key: &&ErrorKey| check.covers(&key.namespace) && !check.errors.contains_key(key);
-        let resolved = BTreeSet::from_iter(reported.iter().filter(is_resolved).cloned());
+        let resolved: BTreeSet<_> = reported.iter().filter(is_resolved).cloned().collect();
         // An error that `apply` would not record must not be new, or every run would send it again.
-        let open = BTreeSet::from_iter(reported.difference(&resolved).chain(check.errors.keys()));
+        let open: BTreeSet<_> = reported
+            .difference(&resolved)
+            .chain(check.errors.keys())
+            .collect();
         let recorded = round_robin(open).take(MAX_RECORDED);
         let new = recorded.filter(|key| !reported.contains(key)).cloned().collect();
         Self { new, resolved }
@@ -38,7 +41,7 @@ impl Changes {
 
     /// Adds the new errors to `reported`, and removes the resolved ones.
     pub fn apply(&self, reported: &mut BTreeSet<ErrorKey>) {
-        let open = BTreeSet::from_iter(reported.difference(&self.resolved).chain(&self.new));
+        let open: BTreeSet<_> = reported.difference(&self.resolved).chain(&self.new).collect();
         *reported = round_robin(open).take(MAX_RECORDED).cloned().collect();
     }
 }

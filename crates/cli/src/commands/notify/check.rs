@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::compact::Compactor;
-use crate::client::budget::Budget;
+use crate::client::budget::{Budget, Cost};
 use crate::client::connect::Connection;
 use crate::client::diagnosis::{Finding, Severity, checks};
 use crate::client::inventory::Inventory;
@@ -19,8 +19,11 @@ use crate::client::text::printable;
 
 /// The time limit of one check. Two checks and the deliveries must fit in the deadline of the chart's Job.
 const TIMEOUT: Duration = Duration::from_secs(200);
-/// Maximum bytes of JSON kept for one namespace, which is enough for several hundred protected PVCs.
-const MAX_NAMESPACE_BYTES: usize = 8 << 20;
+/// The limit for one namespace: memory for several hundred protected PVCs, and half of [`TIMEOUT`].
+const NAMESPACE_LIMIT: Cost = Cost {
+    bytes: 8 << 20,
+    time: Duration::from_secs(TIMEOUT.as_secs() / 2),
+};
 /// Maximum bytes of an error's title or message.
 const MAX_TEXT: usize = 400;
 
@@ -61,7 +64,7 @@ impl Check {
         };
         let mut compactor = Compactor::default();
         let add = |inventory: &mut Inventory, object| compactor.add(inventory, object);
-        let budget = Budget::per_namespace(MAX_NAMESPACE_BYTES);
+        let budget = Budget::per_namespace(NAMESPACE_LIMIT);
         let mut inventory = Inventory::read_with(connection, &scope, budget, add).await?;
         ensure!(inventory.notes.is_empty(), "{}", inventory.notes.join(" "));
         let operator = inventory.read_operator(connection, &connection.namespace).await?;
@@ -83,7 +86,7 @@ impl Check {
         let holds = findings
             .iter()
             .filter(|finding| finding.reason == conditions::MASS_DELETION_HELD);
-        let held = BTreeSet::from_iter(holds.map(Finding::namespace));
+        let held: BTreeSet<_> = holds.map(Finding::namespace).collect();
         for finding in findings {
             if finding.reason != conditions::DELETION_HELD || !held.contains(&finding.namespace()) {
                 self.add(finding.namespace().map(str::to_owned), finding);

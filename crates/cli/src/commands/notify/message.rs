@@ -27,12 +27,8 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
     let new = round_robin(&changes.new).map(|key| ("NEW", key));
     let resolved = round_robin(&changes.resolved).map(|key| ("RESOLVED", key));
     let ongoing = round_robin(state.errors.difference(&changes.new)).map(|key| ("ONGOING", key));
-    text += &list(
-        &Vec::from_iter(new.chain(resolved).chain(ongoing)),
-        unrecorded,
-        changes,
-        check,
-    );
+    let entries: Vec<_> = new.chain(resolved).chain(ongoing).collect();
+    text += &list(&entries, unrecorded, changes, check);
     if !check.errors.is_empty() {
         text += "For details and fixes: kubectl holdfast doctor -A\n";
     }
@@ -47,14 +43,16 @@ fn list(entries: &[(&str, &ErrorKey)], unrecorded: usize, changes: &Changes, che
         Some(namespace) => format!("{label} [{namespace}] {}\n", key.title),
         None => format!("{label} {}\n", key.title),
     });
-    let mut lines = Vec::from_iter(titles.take_while(&mut fits));
+    let mut lines: Vec<_> = titles.take_while(&mut fits).collect();
     for (line, (_, key)) in lines.iter_mut().zip(entries) {
-        let message = check.errors.get(key).filter(|_| changes.new.contains(key));
-        line.extend(
-            message
-                .map(|message| format!("  > {message}\n"))
-                .filter(&mut fits),
-        );
+        if changes.new.contains(key)
+            && let Some(message) = check.errors.get(key)
+        {
+            let quoted = format!("  > {message}\n");
+            if fits(&quoted) {
+                *line += &quoted;
+            }
+        }
     }
     let omitted = entries.len() - lines.len() + unrecorded;
     if omitted > 0 {

@@ -1,15 +1,22 @@
 //! Tests which messages a series of checks produces, and how deliveries fail.
 
+use std::collections::BTreeMap;
+
+use holdfast_api::{Restore, names};
 use jiff::SignedDuration;
 use kube::Resource as _;
+use kube::api::ListParams;
 use serde_json::json;
 
 use super::compact::Compactor;
 use super::*;
-use crate::client::budget::Budget;
+use crate::client::budget::{Budget, Cost};
+use crate::client::connect::scoped;
 use crate::client::diagnosis::{Finding, Severity, checks};
 use crate::client::inventory::Inventory;
 use crate::client::inventory::tests::{condition, now};
+use crate::client::objects::Scope;
+use crate::client::pages::Pages;
 
 /// Checks PVC `db` after one backup a day with these results.
 fn after_backups(results: &[bool]) -> Check {
@@ -175,31 +182,73 @@ fn tenant_cannot_displace_or_imitate_the_errors_of_others() {
     }
 }
 
-#[test]
-fn oversized_namespace_does_not_keep_others_from_being_read() {
-    let mut template = Inventory::default();
-    template.insert(
-        "Restore",
-        "large",
-        1,
-        json!({ "selection": { "paths": ["x".repeat(10_000)] } }),
-        json!({}),
-    );
-    let mut object = template.objects.remove(0);
-    let mut inventory = Inventory {
-        budget: Budget::per_namespace(85_000),
-        ..Inventory::default()
+/// An API server in which namespace `attacker` has an endless list of Restores with `padding` bytes each, followed by
+/// a failed Restore in namespace `shop`.
+fn flooded_cluster(padding: usize) -> Connection {
+    let restore = |namespace: &str, padding: usize| {
+        json!({
+            "apiVersion": names::API_VERSION,
+            "kind": "Restore",
+            "metadata": { "name": "back", "namespace": namespace, "annotations": { "padding": "x".repeat(padding) } },
+            "spec": { "source": { "snapshotRef": { "name": "old" } }, "target": { "pvcRef": { "name": "data" } } },
+            "status": { "phase": "Failed", "conditions": [condition("Ready", "False", "OperationFailed", "")] },
+        })
     };
-    let mut compactor = Compactor::default();
-    for namespace in ["attacker"; 20].into_iter().chain(["shop"]) {
-        object.meta_mut().namespace = Some(namespace.to_owned());
-        compactor.add(&mut inventory, object.clone());
+    let list = async move |uri: http::Uri| {
+        let query: BTreeMap<_, _> =
+            url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect();
+        let skips_attacker = query
+            .get("fieldSelector")
+            .is_some_and(|selector| selector == "metadata.namespace!=attacker");
+        let (items, next) = match (uri.path().ends_with("/restores"), skips_attacker) {
+            (false, _) => (Vec::new(), ""),
+            (true, true) => (vec![restore("shop", 0)], ""),
+            (true, false) => (
+                vec![restore("attacker", padding); query["limit"].parse().unwrap()],
+                "more",
+            ),
+        };
+        json!({ "metadata": { "continue": next }, "items": items }).to_string()
+    };
+    Connection {
+        client: kube::Client::new(axum::Router::new().fallback(list), "ops"),
+        namespace: "ops".to_owned(),
     }
-    assert_eq!(inventory.objects.len(), 8 + 1);
-    assert_eq!(
-        Vec::from_iter(inventory.budget.exceeded().flatten()),
-        ["attacker"]
-    );
+}
+
+#[tokio::test]
+async fn namespace_with_endless_objects_is_skipped_and_hides_no_other() {
+    let scope = Scope {
+        all_namespaces: true,
+        selector: None,
+    };
+    for (bytes, time) in [(85_000, Duration::MAX), (usize::MAX, Duration::ZERO)] {
+        let mut compactor = Compactor::default();
+        let add = |inventory: &mut Inventory, object| compactor.add(inventory, object);
+        let budget = Budget::per_namespace(Cost { bytes, time });
+        let connection = flooded_cluster(1_000);
+        let inventory = Inventory::read_with(&connection, &scope, budget, add)
+            .await
+            .unwrap();
+        let first_exceeded = inventory.budget.exceeded().flatten().next();
+        assert_eq!(first_exceeded.as_deref(), Some("attacker"));
+        let errors = check_of(&inventory).errors;
+        assert!(
+            errors.keys().any(|key| key.namespace.as_deref() == Some("shop")),
+            "{errors:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn page_of_large_objects_is_requested_again_with_fewer() {
+    let api = scoped::<Restore>(&flooded_cluster(40_000), None);
+    let page = Pages::new(api, ListParams::default())
+        .next()
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(page.len(), 63);
 }
 
 #[tokio::test]
