@@ -18,7 +18,8 @@ pub const IMAGE: &str = "disk.img";
 pub const ACCESS_ADVICE: &str = "The node gives neither the Job's user nor group 6 (disk) access to the device. \
     Enable device_ownership_from_security_context in the container runtime, or set spec.mover.privilegedMode";
 
-/// The first bytes of a device while a restore writes to it. The image's own first bytes are written last.
+/// The first bytes of a device while a restore writes to it, followed by a line with the restore's ID. The image's own
+/// first bytes are written last.
 const UNFINISHED: &[u8] = b"Holdfast: a restore onto this volume is unfinished.\n";
 
 /// Bytes that are compared and written at once.
@@ -36,10 +37,11 @@ pub fn is_device(path: &Path) -> bool {
 /// Whether `path` is a device that a restore has changed but not finished. A backup reports read errors itself.
 #[must_use]
 pub fn is_partly_restored(path: &Path) -> bool {
-    let mut start = [0; UNFINISHED.len()];
-    is_device(path)
-        && Device::open(path, OFlags::RDONLY).is_ok_and(|mut device| device.read_exact(&mut start).is_ok())
-        && start == UNFINISHED
+    is_device(path) && Device::open(path, OFlags::RDONLY).is_ok_and(|device| device.starts_with(UNFINISHED))
+}
+
+fn marker(restore_id: &str) -> Vec<u8> {
+    [UNFINISHED, restore_id.as_bytes(), b"\n"].concat()
 }
 
 /// An open block volume. Reading it yields exactly [`Device::size`] bytes or fails.
@@ -85,6 +87,17 @@ impl Device {
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
+    }
+
+    /// Whether an attempt of the restore with this ID has changed the device but not finished.
+    #[must_use]
+    pub fn is_partly_restored_by(&self, restore_id: &str) -> bool {
+        self.starts_with(&marker(restore_id))
+    }
+
+    fn starts_with(&self, expected: &[u8]) -> bool {
+        let mut start = vec![0; expected.len()];
+        self.file.read_exact_at(&mut start, 0).is_ok() && start == expected
     }
 
     /// Whether every byte is zero. Reads up to the first byte that is not.
@@ -168,9 +181,14 @@ impl<'a> Image<'a> {
     /// # Errors
     /// [`ErrorClass::TargetUnwritable`] if the device fails. See [`ProgressCounter::has_started_writing`] for whether
     /// it may be partly written, which [`is_partly_restored`] then also reports.
-    pub fn restore(&self, device: &Device, meter: &ProgressCounter) -> Result<(), EngineError> {
+    pub fn restore(
+        &self,
+        device: &Device,
+        restore_id: &str,
+        meter: &ProgressCounter,
+    ) -> Result<(), EngineError> {
         meter.add_total(self.size());
-        let mut writer = Writer::new(device, meter);
+        let mut writer = Writer::new(device, restore_id, meter);
         let copied = self.reader.contents(&[&self.entry], &mut writer);
         let unwritable = |cause: io::Error| {
             let advice = "Check the volume and the free space of its storage pool";
@@ -209,7 +227,8 @@ struct Writer<'a> {
     existing: Vec<u8>,
     offset: u64,
     unflushed: usize,
-    /// The bytes of the image that belong in the place of [`UNFINISHED`].
+    marker: Vec<u8>,
+    /// The bytes of the image that belong in the place of the marker.
     head: Vec<u8>,
     is_marked: bool,
     /// The device's error, which a [`Reader`] would report as its own.
@@ -217,7 +236,7 @@ struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    fn new(device: &'a Device, meter: &'a ProgressCounter) -> Self {
+    fn new(device: &'a Device, restore_id: &str, meter: &'a ProgressCounter) -> Self {
         Self {
             device,
             meter,
@@ -225,6 +244,7 @@ impl<'a> Writer<'a> {
             existing: vec![0; CHUNK],
             offset: 0,
             unflushed: 0,
+            marker: marker(restore_id),
             head: Vec::new(),
             is_marked: false,
             error: None,
@@ -237,13 +257,13 @@ impl<'a> Writer<'a> {
         file.read_exact_at(&mut self.existing[..length], self.offset)?;
         let mut skipped = 0;
         if self.offset == 0 {
-            skipped = length.min(UNFINISHED.len());
+            skipped = length.min(self.marker.len());
             self.head = self.pending[..skipped].to_vec();
         }
         if self.existing[..length] != self.pending[..] {
             if !self.is_marked {
                 self.meter.start_writing().map_err(io::Error::other)?;
-                file.write_all_at(&UNFINISHED[..self.head.len()], 0)?;
+                file.write_all_at(&self.marker[..self.head.len()], 0)?;
                 file.sync_data()?;
                 self.is_marked = true;
             }
@@ -304,12 +324,13 @@ mod tests {
             std::fs::write(path, &image[..equal_chunks * CHUNK]).unwrap();
             file.as_file().set_len(image.len() as u64).unwrap();
             let device = Device::target(path).unwrap();
-            let mut writer = Writer::new(&device, &meter);
+            let mut writer = Writer::new(&device, "id", &meter);
             writer.write_all(&image[..CHUNK]).unwrap();
             assert_eq!(is_partly_restored(path), equal_chunks == 0);
             writer.write_all(&image[CHUNK..]).unwrap();
             writer.flush().unwrap();
             assert!(is_partly_restored(path), "{equal_chunks}");
+            assert!(device.is_partly_restored_by("id") && !device.is_partly_restored_by("i"));
             writer.unmark().unwrap();
             let is_identical = std::fs::read(path).unwrap() == image;
             assert!(is_identical && !is_partly_restored(path), "{equal_chunks}");

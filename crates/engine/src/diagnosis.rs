@@ -20,7 +20,7 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     (
         NotInitialized,
         &["repository not initialized in the provided storage"],
-        // kopia tells the two apart only when it creates a repository.
+        // When it connects, kopia reports a missing bucket like an empty one.
         "the storage contains no repository, or the bucket does not exist",
         "Check spec.backend, or set spec.create.enabled to create a repository",
     ),

@@ -31,6 +31,8 @@ pub enum ErrorClass {
     TargetUnwritable,
     /// The backend is reachable, but snapshot data is corrupt or missing. Retrying does not help.
     Damaged,
+    /// The engine's process received `SIGKILL`, usually because it ran out of memory.
+    Killed,
     /// Anything else.
     Failed,
 }
@@ -47,6 +49,7 @@ impl ErrorClass {
             Self::SourceUnreadable => "a part of the source volume cannot be read",
             Self::TargetUnwritable => "the target volume cannot be written",
             Self::Damaged => "stored data is corrupt or missing",
+            Self::Killed => "the backup engine was killed",
             Self::Failed => "the backup engine reported an error",
         }
     }

@@ -2,8 +2,9 @@
 
 use crate::request;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use std::fs::{self, File};
-use std::io::Read;
+use rustix::fs::{Mode, OFlags};
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -51,13 +52,12 @@ impl Directory {
     }
 }
 
-/// The given rules, followed by those of the directory's ignore files, as kopia reads them.
+/// The given rules, followed by those of the directory's ignore files. Unlike kopia, this follows no symlink.
 fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore {
-    let files = file_names
+    let texts: Vec<String> = file_names
         .iter()
-        .map(|name| directory.join(name))
-        .filter(|path| path.is_file());
-    let texts = Vec::from_iter(files.filter_map(|path| fs::read_to_string(path).ok()));
+        .filter_map(|name| io::read_to_string(open_regular(&directory.join(name))?).ok())
+        .collect();
     let lines = given
         .iter()
         .map(String::as_str)
@@ -70,13 +70,40 @@ fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore
     rules.build().unwrap_or_else(|_| Gitignore::empty())
 }
 
+/// Opens a regular file. The volume's owner could use a symlink to read the Job's secrets, or a named pipe to block it.
+fn open_regular(path: &Path) -> Option<File> {
+    let is_regular = |found: io::Result<Metadata>| found.is_ok_and(|found| found.is_file());
+    if !is_regular(path.symlink_metadata()) {
+        return None;
+    }
+    // The application may have replaced the file meanwhile.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
+    is_regular(file.metadata()).then_some(file)
+}
+
 /// Whether the directory has a valid `CACHEDIR.TAG` file.
 pub(crate) fn is_cache(directory: &Path) -> bool {
-    let tag = directory.join("CACHEDIR.TAG");
     let mut start = [0; CACHE_SIGNATURE.len()];
-    tag.symlink_metadata().is_ok_and(|metadata| metadata.is_file())
-        && File::open(tag)
-            .and_then(|mut file| file.read_exact(&mut start))
-            .is_ok()
+    open_regular(&directory.join("CACHEDIR.TAG")).is_some_and(|mut file| file.read_exact(&mut start).is_ok())
         && start == CACHE_SIGNATURE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignore_file_that_is_a_symlink_is_not_read() -> io::Result<()> {
+        let volume = tempfile::tempdir()?;
+        let root = volume.path();
+        std::fs::write(root.join("password"), "guess")?;
+        std::os::unix::fs::symlink("password", root.join("link"))?;
+        for (name, expected) in [("password", true), ("link", false)] {
+            let mut directory = Directory::root(root);
+            directory.add_rules(&[], &[name.to_owned()]);
+            assert_eq!(directory.ignores(&root.join("guess"), false), expected, "{name}");
+        }
+        Ok(())
+    }
 }

@@ -28,9 +28,12 @@ pub mod survey;
 pub use backend::{Bucket, Location, S3Credentials, Service};
 pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, SourceId};
-pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};
+pub use restore::{
+    Attempt, Attribute, Existing, Milestone, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped,
+};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -268,6 +271,25 @@ pub trait Repository: Send {
     /// [`ErrorClass::Failed`] or [`ErrorClass::SourceUnreadable`] if that backup would fail.
     fn check_safety_backup(&self, _source: &SourceId, _root: &Path) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    /// Like [`Repository::back_up`], and first passes each request to `prepare` with a survey of its source. `prepare`
+    /// may add tags and set `force_hash_percent`. An engine that walks the source for its own checks surveys it meanwhile.
+    ///
+    /// # Errors
+    /// As for [`Repository::back_up`].
+    fn survey_and_back_up(
+        &mut self,
+        requests: &[BackupRequest],
+        prepare: &dyn Fn(&mut BackupRequest, survey::Survey),
+        taken: &mut dyn FnMut(usize, &SnapshotInfo),
+    ) -> Result<(), EngineError> {
+        let mut requests = requests.to_vec();
+        for request in &mut requests {
+            let survey = survey::Survey::of(&request.read_from, &request.options, EngineKind::Restic);
+            prepare(request, survey);
+        }
+        self.back_up(&requests, taken)
     }
 
     /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`. The backup of

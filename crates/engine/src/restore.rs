@@ -5,13 +5,46 @@ pub use holdfast_protocol::restore::Existing;
 use jiff::Timestamp;
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::SystemTime;
+use std::{fs, io};
+
+/// How a restore relates to other attempts on the same target (`docs/design/engines.md#resuming-a-restore`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Attempt {
+    /// The restore neither continues an earlier attempt nor prepares for a later one.
+    Single,
+    /// The restore reports [`Milestone::Resumable`] once a later attempt can continue it.
+    First,
+    /// An attempt with the same snapshot and paths reported that milestone at the time `since`, by the target's clock.
+    /// Only attempts of this restore have written to the target since.
+    Resumed { since: SystemTime },
+}
+
+impl Attempt {
+    #[must_use]
+    pub fn is_resumed(self) -> bool {
+        matches!(self, Self::Resumed { .. })
+    }
+}
+
+/// A point in a restore that the caller records in the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Milestone {
+    /// The checks have passed, and the target is about to be modified.
+    Writing,
+    /// No file that the target had before can be mistaken for a restored one, and no contents are written yet.
+    Resumable,
+}
 
 /// How files are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
+    /// Except with [`Attempt::Single`], the files are on stable storage when the restore returns. With `paths` or
+    /// `ignore_errors`, the first attempt must use [`Existing::Reject`].
+    pub attempt: Attempt,
     /// How to treat existing files. Restic applies [`Existing::Reject`] before writing anything, Kopia file by file.
     pub existing: Existing,
     /// Delete files that are not in the snapshot, except the [system directories](crate::SYSTEM_DIRECTORIES).
@@ -23,7 +56,8 @@ pub struct RestoreOptions {
     pub marker: Option<PathBuf>,
     /// Restore owners and groups.
     pub owners: bool,
-    /// Write runs of zeros as holes. Only for an empty target or with `delete_first`, since holes do not overwrite old data.
+    /// Write runs of zeros as holes. Only if the target has none of the files, or `delete_first` or an earlier attempt
+    /// deletes them, since holes do not overwrite old data.
     pub sparse: bool,
     /// Makes Kopia stop at the first permission error. Restic always continues and reports it.
     pub strict_metadata: bool,
@@ -42,6 +76,21 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
+    /// Flushes the filesystem of the target `to`, if a later attempt or the caller relies on what it holds.
+    pub(crate) fn sync(&self, to: &Path) -> Result<(), EngineError> {
+        if self.attempt == Attempt::Single {
+            return Ok(());
+        }
+        // The restored mode of the directory may exclude the Job's user.
+        let Ok(directory) = fs::File::open(to) else {
+            return Ok(());
+        };
+        match rustix::fs::syncfs(directory) {
+            Ok(()) | Err(rustix::io::Errno::NOSYS) => Ok(()),
+            Err(cause) => Err(EngineError::target(to, io::Error::from(cause))),
+        }
+    }
+
     /// Rejects `delete_extra` unless the restore reproduces a whole volume.
     pub(crate) fn check_deletion(&self, is_volume: bool) -> Result<(), EngineError> {
         if !self.delete_extra || (is_volume && !self.ignore_errors) {
@@ -64,6 +113,7 @@ impl RestoreOptions {
 impl Default for RestoreOptions {
     fn default() -> Self {
         Self {
+            attempt: Attempt::Single,
             existing: Existing::Replace,
             delete_extra: false,
             delete_first: false,
@@ -90,11 +140,12 @@ struct Counters {
     total: AtomicU64,
     done: AtomicU64,
     writing: AtomicBool,
+    resumable: AtomicBool,
     is_dry_run: bool,
-    before_writing: Option<Callback>,
+    on_milestone: Option<Callback>,
 }
 
-struct Callback(Box<dyn Fn() + Send + Sync + RefUnwindSafe + UnwindSafe>);
+struct Callback(Box<dyn Fn(Milestone) + Send + Sync + RefUnwindSafe + UnwindSafe>);
 
 impl fmt::Debug for Callback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -103,11 +154,13 @@ impl fmt::Debug for Callback {
 }
 
 impl ProgressCounter {
-    /// Counters for a restore that calls `callback` once, after its checks and before it modifies the target.
+    /// Counters for a restore that calls `callback` once for each milestone that it reaches.
     #[must_use]
-    pub fn before_writing(callback: impl Fn() + Send + Sync + RefUnwindSafe + UnwindSafe + 'static) -> Self {
+    pub fn with_milestones(
+        callback: impl Fn(Milestone) + Send + Sync + RefUnwindSafe + UnwindSafe + 'static,
+    ) -> Self {
         Self(Arc::new(Counters {
-            before_writing: Some(Callback(Box::new(callback))),
+            on_milestone: Some(Callback(Box::new(callback))),
             ..Counters::default()
         }))
     }
@@ -142,12 +195,26 @@ impl ProgressCounter {
 
     pub(crate) fn start_writing(&self) -> Result<(), EngineError> {
         if !self.0.writing.swap(true, Ordering::Relaxed)
-            && let Some(Callback(callback)) = &self.0.before_writing
+            && let Some(Callback(callback)) = &self.0.on_milestone
         {
-            callback();
+            callback(Milestone::Writing);
         }
         if self.0.is_dry_run {
             return Err(EngineError::not_restored("this is a dry run"));
+        }
+        Ok(())
+    }
+
+    /// Reports [`Milestone::Resumable`] for a first attempt, once its changes to the target `to` would survive a crash.
+    pub(crate) fn become_resumable(&self, to: &Path, options: &RestoreOptions) -> Result<(), EngineError> {
+        if options.attempt != Attempt::First || self.0.resumable.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        if options.existing == Existing::Replace {
+            options.sync(to)?;
+        }
+        if let Some(Callback(callback)) = &self.0.on_milestone {
+            callback(Milestone::Resumable);
         }
         Ok(())
     }

@@ -110,7 +110,7 @@ impl Sample {
             .0
             .iter()
             .map(|file| format!("{}-{}", file.metadata, file.contents));
-        (!self.0.is_empty()).then(|| Vec::from_iter(pairs).join(" "))
+        (!self.0.is_empty()).then(|| pairs.collect::<Vec<_>>().join(" "))
     }
 
     /// A file that has the same size and modification time as in the `previous` snapshot's tag, but other contents. If

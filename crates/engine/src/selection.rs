@@ -84,6 +84,8 @@ impl Selection {
             let exists = exists_as(to, path, entry.is_directory())?;
             match (self.contains(path), exists, options.existing) {
                 (false, false, _) => new_parents.push((to.join(path), entry)),
+                // An earlier attempt has created the parent.
+                (false, true, _) if options.attempt.is_resumed() => new_parents.push((to.join(path), entry)),
                 (false, true, _) => {}
                 (true, true, Existing::Reject) => {
                     return Err(rejected(

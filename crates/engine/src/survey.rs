@@ -45,7 +45,7 @@ impl Owners {
     /// At most [`OWNERS_LIMIT`] entries: first each user with its most common group, then further groups.
     #[must_use]
     pub fn most_common(&self) -> Vec<BackupUser> {
-        let mut all = Vec::from_iter(&self.0);
+        let mut all: Vec<_> = self.0.iter().collect();
         all.sort_by_key(|(_, count)| Reverse(**count));
         let mut seen = BTreeSet::new();
         let (users, groups): (Vec<_>, Vec<_>) = all.into_iter().partition(|((uid, _), _)| seen.insert(*uid));
@@ -82,7 +82,11 @@ impl Survey {
         root.add_rules(&ignore, &[]);
         let is_kopia = engine == EngineKind::Kopia;
         let skips_caches = options.ignore_cache_dirs.unwrap_or(is_kopia);
-        let ignore_files = Vec::from_iter(is_kopia.then(|| ".kopiaignore".to_owned()));
+        let ignore_files = if is_kopia {
+            vec![".kopiaignore".to_owned()]
+        } else {
+            Vec::new()
+        };
         let mut survey = Self::default();
         // One level at a time, because recursion could overflow the stack.
         let mut level = vec![root];
@@ -93,12 +97,7 @@ impl Survey {
                 .map(|directory| Self::directory(directory, &ignore_files, engine))
                 .collect();
             for (found, subdirectories) in scanned {
-                survey.bytes = survey.bytes.saturating_add(found.bytes);
-                survey.savings += found.savings;
-                for (owner, count) in found.owners.0 {
-                    *survey.owners.0.entry(owner).or_default() += count;
-                }
-                survey.candidates.merge(found.candidates);
+                survey.merge(found);
                 level.extend(subdirectories);
             }
         }
@@ -116,19 +115,36 @@ impl Survey {
         for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
             let path = entry.path();
             let Ok(found) = entry.metadata() else { continue };
-            // The owner of a symlink or a socket does not affect access to the data.
-            if !(found.is_dir() || found.is_file()) || directory.ignores(&path, found.is_dir()) {
+            if directory.ignores(&path, found.is_dir()) {
                 continue;
             }
-            survey.owners.add(found.uid(), found.gid(), found.is_dir());
+            survey.add(&path, &found, engine);
             if found.is_dir() {
                 subdirectories.push(directory.child(path));
-            } else {
-                survey.candidates.add(&path, &found);
-                survey.bytes = survey.bytes.saturating_add(found.len());
-                survey.savings += Savings::of(&path, &found, engine);
             }
         }
         (survey, subdirectories)
+    }
+
+    /// Counts an entry that the backup includes.
+    pub(crate) fn add(&mut self, path: &Path, found: &Metadata, engine: EngineKind) {
+        // The owner of a symlink or a socket does not affect access to the data.
+        if found.is_dir() || found.is_file() {
+            self.owners.add(found.uid(), found.gid(), found.is_dir());
+        }
+        if found.is_file() {
+            self.candidates.add(path, found);
+            self.bytes = self.bytes.saturating_add(found.len());
+            self.savings += Savings::of(path, found, engine);
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.savings += other.savings;
+        for (owner, count) in other.owners.0 {
+            *self.owners.0.entry(owner).or_default() += count;
+        }
+        self.candidates.merge(other.candidates);
     }
 }

@@ -138,8 +138,9 @@ pub(crate) fn suggest_user(
     };
     let class = failed.failure.class;
     let is_source = [FailureClass::SourceUnreadable, FailureClass::OperationFailed].contains(&class);
-    let repository = repository.filter(|_| own != default && class != FailureClass::SourceUnreadable);
-    let is_locked = repository.is_some_and(|root| first_denied(root, LIST | Access::WRITE_OK).is_some());
+    let is_locked = own != default
+        && class != FailureClass::SourceUnreadable
+        && repository.is_some_and(|root| first_denied(root, LIST | Access::WRITE_OK).is_some());
     if is_locked || (is_source && of_default_user().is_some()) {
         return Err(needs(failed.failure, default, None));
     }

@@ -41,11 +41,10 @@ pub(crate) fn run(
         None => repository.list()?,
     };
     for snapshot in before.snapshots.clone() {
-        let Some(uid) = snapshot
-            .snapshot_uid
-            .clone()
-            .filter(|_| snapshot.cluster.as_deref() == Some(cluster))
-        else {
+        if snapshot.cluster.as_deref() != Some(cluster) {
+            continue;
+        }
+        let Some(uid) = snapshot.snapshot_uid.clone() else {
             continue;
         };
         // With duplicates, an earlier attempt would have reported the oldest.
@@ -66,14 +65,18 @@ pub(crate) fn run(
                 ));
                 report(&item.uid, info, false, number == 0, &mut taken, &mut first);
             }
-            None => todo.push((number, request(engine, cluster, item, &before, &counter)?)),
+            None => todo.push((number, request(cluster, item)?)),
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
-    let mut sources = BTreeSet::from_iter(before.snapshots.iter().map(|s| s.source.clone()));
+    let mut sources: BTreeSet<_> = before.snapshots.iter().map(|s| s.source.clone()).collect();
     repository.track_backups(counter.clone());
+    let prepare = |request: &mut BackupRequest, survey: Survey| {
+        counter.add_total(survey.bytes);
+        record_survey(request, survey, &before, engine);
+    };
     let done = with_progress(&counter, client, || {
-        repository.back_up(&requests, &mut |index, info| {
+        repository.survey_and_back_up(&requests, &prepare, &mut |index, info| {
             let Some((number, request)) = todo.get(index) else {
                 return;
             };
@@ -188,16 +191,10 @@ fn restore_needs_root(tag: BackupMetadata) -> bool {
     users.choose(false).is_none()
 }
 
-/// Builds the engine's request, and adds the size of the source's files to the total of `counter`.
+/// Builds the engine's request.
 ///
 /// Fails if the source is half restored. Only a safety backup reads such a source, and is marked as incomplete.
-fn request(
-    engine: EngineKind,
-    cluster: &str,
-    item: &BackupItem,
-    existing: &Listing,
-    counter: &ProgressCounter,
-) -> Result<BackupRequest, Failed> {
+fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
     let root = Path::new(&item.read_from);
     let mut request = BackupRequest {
         read_from: item.read_from.clone().into(),
@@ -208,24 +205,24 @@ fn request(
         description: item.description.clone(),
         options: item.options.clone(),
     };
-    let metadata = BackupMetadata::from_tags(&item.tags);
-    let is_safety_backup = metadata.as_ref().is_some_and(|tag| tag.safety);
-    let incomplete = match crate::marker::check_source(root) {
-        Ok(()) => false,
-        Err(_) if is_safety_backup => true,
-        Err(half_restored) => return Err(half_restored),
-    };
-    if let Some(mut metadata) = metadata {
-        metadata.incomplete = incomplete;
-        let survey = Survey::of(root, &item.options, engine);
-        counter.add_total(survey.bytes);
+    if let Err(half_restored) = crate::marker::check_source(root) {
+        let safety = BackupMetadata::from_tags(&item.tags).filter(|tag| tag.safety);
+        let mut metadata = safety.ok_or(half_restored)?;
+        metadata.incomplete = true;
+        request.tags.extend([metadata.tag()]);
+    }
+    Ok(request)
+}
+
+/// Adds what a restore and the next backup have to know about the source to the request's tags.
+fn record_survey(request: &mut BackupRequest, survey: Survey, existing: &Listing, engine: EngineKind) {
+    if let Some(mut metadata) = BackupMetadata::from_tags(&request.tags) {
         metadata.owners = survey.owners.most_common();
         metadata.unallocated = Some(survey.savings.holes);
         metadata.compressed = Some(survey.savings.compressed);
         request.tags.extend([metadata.tag()]);
-        crate::reread::if_stale(&mut request, survey.candidates, existing, engine);
+        crate::reread::if_stale(request, survey.candidates, existing, engine);
     }
-    Ok(request)
 }
 
 fn report(

@@ -1,6 +1,7 @@
 //! Restores the snapshot of a block volume onto a device.
 //!
-//! Every check precedes the first write. A target counts as empty only if all of its bytes are zero.
+//! Every check precedes the first write. A target counts as empty only if all of its bytes are zero, or if
+//! it has only the data of an earlier attempt of the same restore.
 
 use crate::restore::{incomplete, rejected};
 use crate::run::{Failed, failure_of, log};
@@ -61,7 +62,11 @@ pub(crate) fn restore(
             &format!("Restore into a PVC of at least {}Mi", bytes.div_ceil(1 << 20)),
         ));
     }
-    if existing == Existing::Reject && !device.is_blank().map_err(|cause| inaccessible(&cause))? {
+    let is_resumed = item.exclusive && device.is_partly_restored_by(&item.uid);
+    if existing == Existing::Reject
+        && !is_resumed
+        && !device.is_blank().map_err(|cause| inaccessible(&cause))?
+    {
         let message = "the target block volume is not empty: it has data, or a part of an interrupted restore. \
             Nothing was written. Create a new Restore with spec.options.overwriteFiles";
         return Err(rejected(Rejection::TargetNotEmpty, message.to_owned()));
@@ -74,7 +79,7 @@ pub(crate) fn restore(
         units::bytes(bytes),
         snapshot.id
     ));
-    match image.restore(&device, meter) {
+    match image.restore(&device, &item.uid, meter) {
         Ok(()) => Ok(Restored {
             files: 1,
             bytes,
@@ -83,9 +88,11 @@ pub(crate) fn restore(
         }),
         Err(error) if !meter.has_started_writing() => Err(error.into()),
         // Another attempt would find the target not empty.
-        Err(error) if existing == Existing::Reject => Err(incomplete(failure_of(&error).map(|why| {
-            format!("{why}. {PARTLY_WRITTEN}: create a new Restore with spec.options.overwriteFiles")
-        }))),
+        Err(error) if existing == Existing::Reject && !item.exclusive => {
+            Err(incomplete(failure_of(&error).map(|why| {
+                format!("{why}. {PARTLY_WRITTEN}: create a new Restore with spec.options.overwriteFiles")
+            })))
+        }
         Err(error) => Err(failure_of(&error)
             .map(|why| format!("{why}. {PARTLY_WRITTEN}"))
             .into()),

@@ -20,7 +20,7 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 /// The snapshots of each group, newest first. The groups are in random order, so that measurements that run out of
 /// time do not always omit the same ones.
 fn groups(snapshots: &[SnapshotInfo], by: MeasureBy) -> Vec<Vec<&SnapshotInfo>> {
-    let mut newest_first = Vec::from_iter(snapshots);
+    let mut newest_first: Vec<_> = snapshots.iter().collect();
     newest_first.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.start));
     let mut groups: HashMap<_, Vec<_>> = HashMap::new();
     for snapshot in newest_first {

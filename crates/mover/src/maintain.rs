@@ -18,7 +18,7 @@ pub fn run(
     ownership: &Ownership,
     abandoned: Option<&Abandoned>,
 ) -> Result<OperationResult, Failed> {
-    // Precedes the check of the owner, because no other client knows that this cluster's backups have ended.
+    // This runs even if another client owns maintenance, because only this cluster knows that its backups have ended.
     if effort == Effort::Full
         && let Some(abandoned) = abandoned
         && let Some(kopia) = repository.as_kopia()

@@ -4,19 +4,21 @@
 //! files. A marker in a snapshot is restored like any other file, because the snapshot holds the incomplete files too.
 //! The application can write markers, so their contents are untrusted.
 
+use crate::preflight::Method;
 use crate::run::{Failed, failure, log};
 use holdfast_engine::files::{FileInfo, FileKind};
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::outcome::FailureClass;
-use holdfast_protocol::restore::RestoreItem;
+use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
+use std::time::SystemTime;
 
 const PREFIX: &str = ".holdfast-restore-";
 /// Maximum number of bytes read from a marker.
@@ -33,6 +35,26 @@ pub(crate) struct Marker {
     paths: Vec<PathBuf>,
     /// With `skipExisting` on an engine that writes in place: the outermost paths that the target lacked.
     missing: Option<BTreeSet<String>>,
+    /// Set once a later attempt can continue the restore, which it must do in the same way.
+    resume_with: Option<ResumeWith>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct ResumeWith {
+    method: Method,
+    options: WriteOptions,
+}
+
+/// The JSON in a marker file.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Contents {
+    message: String,
+    #[serde(rename = "snapshotID")]
+    snapshot_id: Option<String>,
+    paths: Vec<String>,
+    missing: Option<BTreeSet<String>>,
+    resume_with: Option<ResumeWith>,
 }
 
 /// A selected path, relative to the volume's root.
@@ -52,7 +74,7 @@ fn scope<'a>(selected: impl Iterator<Item = &'a str>) -> Vec<PathBuf> {
     }
 }
 
-fn read_json(path: &Path) -> Option<Value> {
+fn read_json(path: &Path) -> Option<Contents> {
     // Opening a named pipe would block.
     path.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
     serde_json::from_reader(io::BufReader::new(File::open(path).ok()?.take(SIZE_LIMIT))).ok()
@@ -68,11 +90,10 @@ pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
     }
     // The engine reports an unreadable source.
     let entries = fs::read_dir(root).into_iter().flatten().flatten();
-    let names = Vec::from_iter(
-        entries
-            .map(|entry| entry.file_name())
-            .filter(|name| is_marker(name)),
-    );
+    let names: Vec<_> = entries
+        .map(|entry| entry.file_name())
+        .filter(|name| is_marker(name))
+        .collect();
     let Some(marker) = Marker::read_all(root, &names).find(|marker| marker.paths.contains(&PathBuf::new()))
     else {
         return Ok(());
@@ -108,6 +129,7 @@ impl Marker {
             snapshot_id: Some(item.snapshot_id.clone()),
             paths: scope(item.paths.iter().map(String::as_str)),
             missing: None,
+            resume_with: None,
         }
     }
 
@@ -116,13 +138,13 @@ impl Marker {
         let markers = names.iter().filter(|name| is_marker(name));
         markers.map(move |name| {
             let contents = read_json(&root.join(name)).unwrap_or_default();
-            let paths = contents["paths"].as_array().into_iter().flatten();
             Self {
                 root: root.to_owned(),
                 name: name.clone(),
-                snapshot_id: contents["snapshotID"].as_str().map(str::to_owned),
-                paths: scope(paths.filter_map(Value::as_str)),
-                missing: serde_json::from_value(contents["missing"].clone()).ok(),
+                snapshot_id: contents.snapshot_id,
+                paths: scope(contents.paths.iter().map(String::as_str)),
+                missing: contents.missing,
+                resume_with: contents.resume_with,
             }
         })
     }
@@ -163,18 +185,39 @@ impl Marker {
         self.missing.is_some()
     }
 
+    /// This marker as it is once a later attempt can continue the restore with this method and these options.
+    pub(crate) fn resumable_with(self, method: Method, options: WriteOptions) -> Self {
+        Self {
+            resume_with: Some(ResumeWith { method, options }),
+            ..self
+        }
+    }
+
+    /// If `item` can continue the restore: its method, and the time at which it began to write contents. That is the
+    /// file's modification time, because later attempts leave the file alone. An edited Restore starts over.
+    pub(crate) fn resume_point(&self, item: &RestoreItem) -> Option<(Method, SystemTime)> {
+        let ResumeWith { method, options } = self.resume_with?;
+        if options != item.options || self.paths != Self::of(item).paths {
+            return None;
+        }
+        let stored = self.root.join(&self.name).symlink_metadata().ok()?;
+        Some((method, stored.modified().ok()?))
+    }
+
     /// Whether another attempt would find the marker and know which files to write again.
-    pub(crate) fn is_resumable(&self) -> bool {
+    pub(crate) fn has_stored_missing(&self) -> bool {
         Self::read_all(&self.root, std::slice::from_ref(&self.name)).any(|stored| stored.lists_missing())
     }
 
     /// Records which of the snapshot's paths the target lacks, and deletes the incomplete files that the `earlier`
-    /// attempt left under such paths.
+    /// attempt left under such paths. If no application has used the volume meanwhile (`exclusive`), it deletes all files
+    /// there, because a lost node may have stored their times without their contents.
     pub(crate) fn record_missing(
         &mut self,
         repository: &dyn Repository,
         snapshot: &SnapshotInfo,
         earlier: Option<&Self>,
+        exclusive: bool,
     ) -> Result<(), Failed> {
         let mut missing = earlier
             .and_then(|marker| marker.missing.clone())
@@ -191,7 +234,7 @@ impl Marker {
                 missing.extend((!is_listed).then(|| path.to_string_lossy().into_owned()));
                 return false;
             };
-            if is_listed && is_incomplete(&found, info) {
+            if is_listed && ((exclusive && found.is_file()) || is_incomplete(&found, info)) {
                 incomplete.push(self.root.join(path));
             }
             found.is_dir()
@@ -222,18 +265,21 @@ impl Marker {
 
     /// Writes the file. A failure is logged, because the root may belong to another user.
     pub(crate) fn create(&self) {
-        let contents = json!({
-            "message": "A Holdfast restore into this volume has not finished. Files may be incomplete.",
-            "snapshotID": self.snapshot_id,
-            "paths": self.paths,
-            "missing": self.missing,
-        });
+        let contents = Contents {
+            message: "A Holdfast restore into this volume has not finished. Files may be incomplete."
+                .to_owned(),
+            snapshot_id: self.snapshot_id.clone(),
+            paths: self.paths.iter().map(|path| path.display().to_string()).collect(),
+            missing: self.missing.clone(),
+            resume_with: self.resume_with,
+        };
         self.change("create", |path| {
             // The application may have put a symlink or a named pipe in its place.
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
             let mut file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o644))?);
-            file.write_all(format!("{contents}\n").as_bytes())?;
-            file.sync_all()
+            file.write_all(format!("{}\n", serde_json::to_string(&contents)?).as_bytes())?;
+            file.sync_all()?;
+            File::open(&self.root)?.sync_all()
         });
     }
 

@@ -63,7 +63,9 @@ pub(crate) fn plan(
             Action::Delete => justified(member, &groups),
             Action::AlreadyGone | Action::Keep(_) => decided,
         };
-        if let Some(id) = other.filter(|_| decided == Action::Delete) {
+        if decided == Action::Delete
+            && let Some(id) = other
+        {
             rewritten.insert(number, id.to_owned());
         }
         actions.push(decided);

@@ -2,7 +2,9 @@
 //!
 //! The repository is only read. A non-empty target is rejected unless the job spec allows it or a marker file
 //! shows an earlier attempt of the same restore. A target that contains a backup repository is always
-//! rejected, and so is a restore that would keep the files of an unfinished one. Metadata that cannot be restored is logged and counted.
+//! rejected, and so is a restore that would keep the files of an unfinished one. Metadata that cannot be restored is
+//! logged and counted. A restore that has the volume to itself continues where its last attempt stopped
+//! (`docs/design/engines.md#resuming-a-restore`).
 
 use crate::access;
 use crate::block;
@@ -16,8 +18,8 @@ use crate::run::{Failed, failure, failure_of, log};
 use crate::settings::Settings;
 use holdfast_core::units;
 use holdfast_engine::{
-    Attribute, EngineError, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored,
-    SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
+    Attempt, Attribute, EngineError, ErrorClass, Listing, Milestone, Mismatch, ProgressCounter, Repository,
+    RestoreOptions, Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -29,6 +31,8 @@ use std::path::Path;
 
 /// Maximum log lines about unrestored metadata.
 const MAX_LOG_LINES: usize = 10_000;
+/// The exit code of a container that ran out of memory.
+const KILLED: i32 = 137;
 /// Directories where file servers expose volume snapshots. On some servers, deleting an entry destroys the
 /// snapshot.
 const SERVER_SNAPSHOTS: [&str; 2] = [".snapshot", ".zfs"];
@@ -85,42 +89,51 @@ fn restore_files(
         crate::backup::check_safety_backup(repository, &item.source, to)?;
     }
     let resumed = prepared.earlier.is_some();
-    let method = if resumed && !item.options.delete_extra {
-        Method::Overwrite
-    } else {
-        preflight::check(repository, snapshot, item, engine).map_err(refuse)?
-    };
+    let (method, attempt) =
+        plan(repository, snapshot, item, engine, prepared.earlier.as_ref()).map_err(refuse)?;
     let mut marker = Marker::of(item);
     if item.options.existing == Existing::Keep && !renames {
-        match marker.record_missing(repository, snapshot, prepared.earlier.as_ref()) {
+        match marker.record_missing(repository, snapshot, prepared.earlier.as_ref(), item.exclusive) {
             // The engine skips the unreadable directories. Without the record, the restore is not resumed.
             Err(_) if item.options.ignore_errors && !resumed => {}
             recorded => recorded?,
         }
     }
-    let options = engine_options(item, resumed, method);
+    let options = engine_options(item, resumed, method, attempt);
     let meter = if item.dry_run {
         ProgressCounter::dry_run()
     } else {
         log(&format!("restoring snapshot {id} into {}", to.display()));
-        let marker = marker.clone();
-        ProgressCounter::before_writing(move || marker.create())
+        let (marker, resumable) = (
+            marker.clone(),
+            marker.clone().resumable_with(method, item.options),
+        );
+        ProgressCounter::with_milestones(move |milestone| match milestone {
+            Milestone::Writing if attempt.is_resumed() => {}
+            Milestone::Writing => marker.create(),
+            Milestone::Resumable => resumable.create(),
+        })
     };
     let restored = match with_progress(&meter, client, || {
         repository.restore_listed(snapshot, to, &options, &meter)
     }) {
         Ok(restored) => restored,
+        Err(error) if item.exclusive && error.class() == ErrorClass::Killed => {
+            // With cgroup v1, the kernel kills only kopia. The operator counts the containers that end in this way.
+            eprintln!("{error}");
+            std::process::exit(KILLED);
+        }
         Err(error) if !meter.has_started_writing() => {
-            let is_rejected = error.class() == holdfast_engine::ErrorClass::Failed && !item.paths.is_empty();
+            let is_rejected = error.class() == ErrorClass::Failed && !item.paths.is_empty();
             let advice = is_rejected
                 .then(|| locate_missing(repository, id, item))
                 .flatten();
             return Err(refuse(advice.unwrap_or_else(|| error.into())));
         }
         Err(_) if item.dry_run => return Ok(OperationResult::Restore(RestoreResult::Checked)),
-        Err(error) => return Err(while_writing(error, item, renames || marker.is_resumable())),
+        Err(error) => return Err(while_writing(error, item, renames || marker.has_stored_missing())),
     };
-    // A skipped file keeps the contents that an earlier attempt left.
+    // A file that `ignoreErrors` skipped may have incomplete contents from an earlier attempt, so the marker then stays.
     let is_complete = restored.skipped.is_empty();
     if is_complete || !resumed {
         marker.remove();
@@ -131,6 +144,37 @@ fn restore_files(
         }
     }
     to_result(id.clone(), restored, item.options.strict_metadata)
+}
+
+/// Chooses how this attempt writes, given the marker of an `earlier` one. Runs the checks that no attempt has passed yet.
+fn plan(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    item: &RestoreItem,
+    engine: EngineKind,
+    earlier: Option<&Marker>,
+) -> Result<(Method, Attempt), Failed> {
+    // Preparing existing files for a later attempt needs the whole volume at once, and may delete a file that
+    // `ignoreErrors` could not replace.
+    let can_prepare = item.paths.is_empty() && !item.options.ignore_errors;
+    let is_resumable = item.exclusive && (can_prepare || item.options.existing == Existing::Reject);
+    // A resumed attempt needs no more room than the first one did.
+    if is_resumable && let Some((method, since)) = earlier.and_then(|marker| marker.resume_point(item)) {
+        return Ok((method, Attempt::Resumed { since }));
+    }
+    let method = if earlier.is_some() && !item.options.delete_extra {
+        Method::Overwrite
+    } else {
+        preflight::check(repository, snapshot, item, engine)?
+    };
+    Ok((
+        method,
+        if is_resumable {
+            Attempt::First
+        } else {
+            Attempt::Single
+        },
+    ))
 }
 
 /// Classifies a failure before this attempt's first write. It is a rejection unless the repository is unavailable, or an
@@ -156,6 +200,10 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
 /// Classifies a failure after the first write. `knows_own_files` means that another attempt would not keep an incomplete
 /// file of this one.
 fn while_writing(error: EngineError, item: &RestoreItem, knows_own_files: bool) -> Failed {
+    if item.exclusive {
+        let failure = failure_of(&error).map(|why| format!("{why}. The target is partly restored"));
+        return failure.into();
+    }
     // Overwriting again could destroy what the application has written in the meantime.
     let can_resume = match item.options.existing {
         Existing::Reject => true,
@@ -178,7 +226,11 @@ fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> 
     let selected = [listing.find(id)?];
     let mut paths = item.paths.iter().map(|path| tree::relative(path));
     let path = paths.find(|path| matches!(tree::look_up(&*reader, &selected, path)[..], [Ok(None)]))?;
-    let all = Vec::from_iter(listing.snapshots.iter().filter(|info| info.source == item.source));
+    let all: Vec<_> = listing
+        .snapshots
+        .iter()
+        .filter(|info| info.source == item.source)
+        .collect();
     let time = tree::newest_with(&*reader, &all, &path)?.start;
     let message = format!(
         "{path:?} is not in the snapshot. Nothing was written. The newest backup that has it started at {time:.0}: \
@@ -187,16 +239,19 @@ fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> 
     Some(failure(FailureClass::OperationFailed, message).into())
 }
 
-fn engine_options(item: &RestoreItem, resumed: bool, method: Method) -> RestoreOptions {
+fn engine_options(item: &RestoreItem, resumed: bool, method: Method, attempt: Attempt) -> RestoreOptions {
     let delete_first = method == Method::DeleteFirst;
     RestoreOptions {
+        attempt,
         existing: match item.options.existing {
-            // The target holds only files from an earlier attempt.
-            Existing::Reject if resumed && requires_empty_target(item) => Existing::Replace,
+            // The files that exist are from an earlier attempt.
+            Existing::Reject if resumed && (item.exclusive || requires_empty_target(item)) => {
+                Existing::Replace
+            }
             Existing::Reject | Existing::Replace | Existing::Keep => item.options.existing,
         },
         delete_extra: item.options.delete_extra,
-        delete_first,
+        delete_first: delete_first && !attempt.is_resumed(),
         marker: Some(Marker::of(item).name().into()),
         owners: item.options.owners,
         sparse: item.options.sparse && (delete_first || item.options.existing == Existing::Reject),
@@ -277,7 +332,7 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     );
     incomplete(Failure {
         class: FailureClass::OperationFailed,
-        // The paths are parsed from kopia's error messages.
+        // The paths come from kopia's error messages, which the tenants of central movers must not read.
         details: Some(format!("{message}. First: {examples:?}")),
         message,
     })
@@ -373,7 +428,12 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
     let (earlier, others): (Vec<_>, Vec<_>) =
         Marker::read_all(to, &names).partition(|marker| marker.name() == own.name());
     let earlier = earlier.into_iter().next();
-    if earlier.is_some() && requires_empty_target(item) {
+    // The first attempt has passed the checks below. The files that it wrote since could fail them.
+    let is_checked = earlier.as_ref().is_some_and(|marker| {
+        let knows_own_files = item.options.existing != Existing::Keep || renames || marker.lists_missing();
+        requires_empty_target(item) || (item.exclusive && knows_own_files)
+    });
+    if is_checked {
         log("resuming an earlier attempt of this restore");
         return Ok(Prepared { others, earlier });
     }
@@ -385,7 +445,9 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
     let servers = SERVER_SNAPSHOTS
         .iter()
         .find(|system_dir| names.iter().any(|name| name == *system_dir));
-    if let Some(name) = servers.filter(|_| item.options.delete_extra) {
+    if item.options.delete_extra
+        && let Some(name) = servers
+    {
         let message = format!(
             "spec.options.enableFileDeletion would delete the file server's snapshots in the target's \
              {name:?} directory. Nothing was written. Hide that directory on the server, or use \
@@ -406,7 +468,9 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
     let first = names
         .iter()
         .find(|name| SYSTEM_DIRECTORIES.iter().all(|system_dir| name != system_dir));
-    if let Some(name) = first.filter(|_| requires_empty_target(item)) {
+    if requires_empty_target(item)
+        && let Some(name) = first
+    {
         let name = name.to_string_lossy();
         let message = format!(
             "the target volume is not empty (it contains {name:?}). Nothing was written. Create a new \
@@ -453,6 +517,7 @@ mod tests {
             check_repository: false,
             dry_run: false,
             check_safety_backup: false,
+            exclusive: false,
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
             source: SourceId {

@@ -51,7 +51,7 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
         ErrorClass::Unreachable => FailureClass::BackendUnreachable,
         ErrorClass::RepositoryFull => FailureClass::RepositoryFull,
         ErrorClass::SourceUnreadable => FailureClass::SourceUnreadable,
-        ErrorClass::TargetUnwritable | ErrorClass::Damaged | ErrorClass::Failed => {
+        ErrorClass::TargetUnwritable | ErrorClass::Damaged | ErrorClass::Killed | ErrorClass::Failed => {
             FailureClass::OperationFailed
         }
     };
@@ -69,7 +69,9 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
 /// Makes the details the message, unless tenants of central movers read it.
 fn disclose(mut failed: Failed, spec: &MoverJobSpec) -> Failed {
     let Failure { message, details, .. } = &mut failed.failure;
-    if let Some(details) = details.take_if(|_| !spec.central) {
+    if !spec.central
+        && let Some(details) = details.take()
+    {
         *message = details;
     } else if details.is_some() {
         message.push_str(". An administrator can find the details in the operator's log");
@@ -181,7 +183,7 @@ fn engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     // An intact copy in a persistent cache would hide damage in the repository.
     let checks_data = matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_));
-    let cache = repository.cache.filter(|_| !checks_data);
+    let cache = if checks_data { None } else { repository.cache };
     // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
     let directory = Some(&settings.cache).filter(|path| access::is_writable(path));
     match repository.engine {

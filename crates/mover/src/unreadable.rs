@@ -26,7 +26,10 @@ pub(crate) fn explain(error: &EngineError, items: &[BackupItem], engine: EngineK
     let reported = failure_of(error);
     let is_denied = error.class() == ErrorClass::SourceUnreadable
         && error.why().to_lowercase().contains("permission denied");
-    let Some(item) = items.first().filter(|_| is_denied) else {
+    if !is_denied {
+        return reported;
+    }
+    let Some(item) = items.first() else {
         return reported;
     };
     let root = Path::new(&item.read_from);
@@ -55,19 +58,18 @@ fn find_denied(root: &Path, report: &str) -> Vec<Denied> {
         gid: file.gid(),
         mode: file.mode() & 0o777,
     });
-    let mut found = Vec::from_iter(all.filter(|file| report.contains(&file.path)));
+    let mut found: Vec<_> = all.filter(|file| report.contains(&file.path)).collect();
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
 }
 
 /// `denied` must not be empty. If the user `owns_files` too, only root can read them all.
 fn message(denied: &[Denied], user: u32, owns_files: bool) -> String {
-    let files = Vec::from_iter(
-        denied
-            .iter()
-            .take(NAMED)
-            .map(|Denied { path, uid, gid, mode }| format!("/{path} (owner {uid}:{gid}, mode {mode:04o})")),
-    );
+    let files: Vec<_> = denied
+        .iter()
+        .take(NAMED)
+        .map(|Denied { path, uid, gid, mode }| format!("/{path} (owner {uid}:{gid}, mode {mode:04o})"))
+        .collect();
     let owner = denied[0].uid;
     let owner_can_read = denied
         .iter()

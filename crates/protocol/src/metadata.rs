@@ -89,7 +89,7 @@ impl SourceVolume {
     /// because selectors and Helm use short ones.
     #[must_use]
     pub fn truncated(mut self) -> Self {
-        let mut labels = Vec::from_iter(std::mem::take(&mut self.labels));
+        let mut labels: Vec<_> = std::mem::take(&mut self.labels).into_iter().collect();
         labels.sort_by_key(|(key, value)| key.len() + value.len());
         for (key, value) in labels {
             self.labels.insert(key.clone(), value);

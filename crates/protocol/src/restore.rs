@@ -91,6 +91,11 @@ pub struct RestoreItem {
     /// In a dry run, also check that a safety backup of the target would hold every file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_safety_backup: bool,
+    /// Only attempts of this restore have written to the target since the first one started, and the previous attempt has
+    /// ended. The mover then continues where that attempt stopped, and reports a failure after the first write with its
+    /// own class instead of [`RestoreResult::Incomplete`]. All attempts must have the same `uid`, snapshot and options.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exclusive: bool,
 }
 
 /// How files are written.

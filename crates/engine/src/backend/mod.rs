@@ -191,7 +191,9 @@ impl fmt::Display for Location {
 
 /// Appends a path, which need not be UTF-8, to `flag`.
 pub(crate) fn path_flag(flag: &str, path: &Path) -> OsString {
-    OsString::from_iter([flag.as_ref(), path.as_os_str()])
+    let mut argument = OsString::from(flag);
+    argument.push(path);
+    argument
 }
 
 /// The keys of a backend's Secret and its CA bundle, one file each.

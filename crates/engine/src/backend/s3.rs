@@ -85,7 +85,7 @@ impl Bucket {
             insecure_skip_verify.then(|| "--disable-tls-verification".to_owned()),
             point_in_time.map(|time| format!("--point-in-time={time}")),
         ];
-        let mut arguments = Vec::<OsString>::from_iter(flags.into_iter().flatten().map(Into::into));
+        let mut arguments: Vec<OsString> = flags.into_iter().flatten().map(Into::into).collect();
         if let Some(pem) = &self.ca_bundle {
             let file = home.join(BACKEND_CA);
             fs::write(&file, pem)?;

@@ -2,6 +2,7 @@
 
 use super::{KopiaStorage, MountedFiles, path_flag};
 use crate::{EngineError, Password};
+use percent_encoding::percent_decode_str;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -102,9 +103,11 @@ impl Service {
     pub(super) fn web_dav(url: &str, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
         const USERNAME: &str = "KOPIA_WEBDAV_USERNAME";
         const PASSWORD: &str = "KOPIA_WEBDAV_PASSWORD";
+        // kopia percent-encodes the URL itself.
+        let decoded = percent_decode_str(url).decode_utf8_lossy();
         Ok(Self {
             description: format!("the WebDAV collection {url}"),
-            arguments: vec!["webdav".to_owned(), format!("--url={url}")],
+            arguments: vec!["webdav".to_owned(), format!("--url={decoded}")],
             // The username is not secret and may be a common word.
             environment: vec![(USERNAME, files.required(USERNAME)?)],
             secrets: vec![(PASSWORD, Password::new(files.required(PASSWORD)?))],

@@ -26,7 +26,8 @@ pub(super) fn should_bypass(directory: &Path, sizes: Sizes) -> bool {
         && index_bytes(directory).is_ok_and(|bytes| bytes <= MAX_INDEX_BYTES)
 }
 
-fn index_bytes(directory: &Path) -> io::Result<u64> {
+/// The size of the repository's indexes in the cache `directory`.
+pub(super) fn index_bytes(directory: &Path) -> io::Result<u64> {
     fs::read_dir(directory.join("indexes"))?
         .map(|entry| Ok(entry?.metadata()?.len()))
         .sum()

@@ -47,7 +47,7 @@ impl Connection {
         let list = || self.list_snapshots(&context, &["--all"]);
         let measure =
             || self.list_snapshots(&context, &[source.as_str(), "--storage-stats", "--max-results=2"]);
-        // Measuring walks both snapshots.
+        // Measuring the added bytes walks this snapshot and the previous one.
         let (after, measured) = if before.is_some_and(|before| is_unchanged(created, before)) {
             (list(), Ok(Listing::default()))
         } else {

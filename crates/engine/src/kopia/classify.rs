@@ -30,6 +30,7 @@ pub(super) enum CommandPhase {
 /// Messages that indicate a storage backend error, besides those in [`diagnosis`].
 const STORAGE: &[&str] = &[
     "unable to complete PutBlob(",
+    "unable to complete GetBlob(",
     "cannot access storage path",
     "can't connect to storage",
     "cannot open storage",
@@ -37,6 +38,7 @@ const STORAGE: &[&str] = &[
     "BLOB not found",
     "error reading directory",
     "error listing blobs",
+    "error listing index blobs",
     "unable to write content",
     "input/output error",
     "not a directory",
@@ -222,7 +224,7 @@ pub(super) fn advice(class: ErrorClass) -> &'static str {
         }
         ErrorClass::TargetUnwritable => TARGET_ADVICE,
         ErrorClass::Damaged => DAMAGED_ADVICE,
-        ErrorClass::Failed => "See the log of the Job's pod",
+        ErrorClass::Killed | ErrorClass::Failed => "See the log of the Job's pod",
     }
 }
 

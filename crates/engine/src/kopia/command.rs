@@ -12,6 +12,7 @@ use super::{progress, sandbox};
 use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
 use holdfast_protocol::work::Throttle;
+use rustix::process::{Pid, Signal};
 use serde_json::{Map, Value};
 use std::env;
 use std::ffi::OsString;
@@ -151,6 +152,8 @@ pub(super) struct Call<'a> {
     pub(super) stderr_limit: usize,
     /// Enables progress output and receives the bytes done.
     pub(super) on_progress: Option<&'a (dyn Fn(u64) + Sync)>,
+    /// Called repeatedly with kopia's process while [`Session::run`] waits for it.
+    pub(super) while_running: Option<&'a (dyn Fn(Pid) + Sync)>,
     /// Runs kopia in the [`sandbox`], with these directories readable. Incompatible with `stdin`.
     pub(super) confined_to: Option<Vec<&'a Path>>,
     filter: Option<LineFilter<'a>>,
@@ -171,6 +174,7 @@ impl<'a> Call<'a> {
             stdin: None,
             stderr_limit: STDERR_LIMIT,
             on_progress: None,
+            while_running: None,
             confined_to: None,
             filter: None,
         }
@@ -358,8 +362,8 @@ impl Session {
     /// Runs a command to completion. A non-zero exit code is not an error here.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] if kopia cannot be started or is killed. [`ErrorClass::Unreachable`] on timeout. The
-    /// command may have taken effect.
+    /// [`ErrorClass::Failed`] if kopia cannot be started or crashes, [`ErrorClass::Killed`] if it is killed, and
+    /// [`ErrorClass::Unreachable`] on timeout. The command may have taken effect.
     pub(super) fn run(&self, call: &Call<'_>) -> Result<Output, EngineError> {
         let run_error = |cause| self.run_error(call, &cause);
         let started = Instant::now();
@@ -388,7 +392,11 @@ impl Session {
                 loop {
                     match finished.recv_timeout(POLL_INTERVAL) {
                         Ok(()) => break true,
-                        Err(RecvTimeoutError::Timeout) if !call.is_over(started) => {}
+                        Err(RecvTimeoutError::Timeout) if !call.is_over(started) => {
+                            if let Some(while_running) = call.while_running {
+                                while_running(Pid::from_child(&child.0));
+                            }
+                        }
                         Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break false,
                     }
                 }
@@ -510,7 +518,12 @@ fn check_not_killed(context: &str, status: ExitStatus) -> Result<(), EngineError
     };
     let why = format!("kopia was killed by signal {signal}");
     let advice = "Signal 9 usually means that the Job ran out of memory: raise the memory limit of its pod";
-    Err(EngineError::explained(ErrorClass::Failed, context, why, advice))
+    let class = if signal == Signal::KILL.as_raw() {
+        ErrorClass::Killed
+    } else {
+        ErrorClass::Failed
+    };
+    Err(EngineError::explained(class, context, why, advice))
 }
 
 fn copy_config(

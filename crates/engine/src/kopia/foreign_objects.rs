@@ -106,7 +106,7 @@ mod tests {
             "secrets.tgz",
             "site/",
             "_config.yml",
-            // Another repository, whose prefix has no slash.
+            // This object belongs to another repository, whose prefix does not end with a slash.
             "pap9b337c7f8448a9aacce8356c69796def-s1e04ec98bdc5f7ca148",
             "p9b337c7f8448a9aacce8356c69796def-notes",
             "p9b337c7f8448a9aacce8356c69796def.bak",

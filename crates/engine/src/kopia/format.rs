@@ -31,6 +31,24 @@ pub(super) fn create_flags(format: &KopiaFormat) -> Vec<std::ffi::OsString> {
 const LOCKED_PREFIXES: [&str; 6] = ["p", "q", "x", "n", "kopia.repository", "kopia.blobcfg"];
 
 impl Connection {
+    /// Gives a new repository epochs of six hours, unless the user has chosen their length. Every Job downloads one index
+    /// blob for each backup of the last epochs, which kopia's default of 24 hours makes four times as many.
+    pub(super) fn shorten_epochs(&self) {
+        if self.settings.format.epoch_min_seconds.is_some() {
+            return;
+        }
+        let arguments = ["repository", "set-parameters", "--epoch-min-duration=6h"];
+        let call = Call::new(
+            "cannot shorten the repository's epochs",
+            Access::ReadWrite,
+            arguments,
+        );
+        // The repository exists and works by now, so a second attempt would not get here.
+        if let Err(error) = self.session.run_checked(&call) {
+            eprintln!("{error}");
+        }
+    }
+
     /// The `repository set-parameters` flags for the configured parameters that differ from the repository's.
     fn parameter_changes(&self, context: &str) -> Result<Vec<String>, EngineError> {
         let status = self.full_status(context, CommandPhase::Working)?;

@@ -37,7 +37,7 @@ fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
         return None;
     }
     let Some(root) = at.directory() else {
-        // A new thread can start a runtime whatever the caller's thread runs.
+        // Starting a runtime panics on a thread that already runs one, so this uses a new thread.
         return thread::scope(|scope| scope.spawn(|| download(at, blob, timeout)).join()).ok()?;
     };
     match fs::read(root.join(format!("{blob}.f"))) {

@@ -174,7 +174,7 @@ impl Connection {
         };
         Ok(Reclaimed {
             marked_bytes,
-            // Net of the blobs that maintenance writes.
+            // The blobs that maintenance writes reduce this figure.
             freed_bytes: before.saturating_sub(self.blob_bytes()?),
         })
     }

@@ -62,10 +62,10 @@ impl Walk {
                 .ok_or_else(|| failed("out of time"))
         };
         while !self.directories.is_empty() {
-            let level = Vec::from_iter(std::mem::take(&mut self.directories));
-            let entries = Vec::from_iter(level.iter().map(|((id, _), _)| Entry::root(id)));
+            let level: Vec<_> = std::mem::take(&mut self.directories).into_iter().collect();
+            let entries: Vec<_> = level.iter().map(|((id, _), _)| Entry::root(id)).collect();
             check_time()?;
-            objects.directories(&Vec::from_iter(&entries), &mut |index, children| {
+            objects.directories(&entries.iter().collect::<Vec<_>>(), &mut |index, children| {
                 let ((_, group), position) = level[index];
                 for child in children {
                     self.claim_entry(&child.object.to_string_lossy(), group, position);
@@ -75,11 +75,12 @@ impl Walk {
         }
         while !self.chunk_lists.is_empty() {
             check_time()?;
-            let batch =
-                Vec::from_iter(std::iter::from_fn(|| self.chunk_lists.pop_first()).take(LISTS_PER_CALL));
-            let entries = Vec::from_iter(batch.iter().map(|((id, _), _)| Entry::root(id)));
+            let batch: Vec<_> = std::iter::from_fn(|| self.chunk_lists.pop_first())
+                .take(LISTS_PER_CALL)
+                .collect();
+            let entries: Vec<_> = batch.iter().map(|((id, _), _)| Entry::root(id)).collect();
             let mut json = Vec::new();
-            objects.contents(&Vec::from_iter(&entries), &mut json)?;
+            objects.contents(&entries.iter().collect::<Vec<_>>(), &mut json)?;
             let mut lists = serde_json::Deserializer::from_slice(&json).into_iter::<ChunkList>();
             for ((id, group), position) in batch {
                 self.claim(&id, group, position);
@@ -130,7 +131,7 @@ impl Connection {
             }
         }
         walk.run(&Objects(&self.session), deadline)?;
-        let mut sizes = Vec::from_iter(groups.iter().map(|snapshots| vec![0; snapshots.len()]));
+        let mut sizes: Vec<_> = groups.iter().map(|snapshots| vec![0; snapshots.len()]).collect();
         let call = Call::new(CONTEXT, Access::ReadOnly, ["content", "list", "--compression"]);
         self.session.stream(&call, |output| {
             for line in BufReader::new(output).lines() {

@@ -277,7 +277,10 @@ impl Connection {
             [_] => &["show"],
             _ => &["content", "show"],
         };
-        let ids = Vec::from_iter(directories.iter().map(|directory| directory.id.as_str()));
+        let ids: Vec<_> = directories
+            .iter()
+            .map(|directory| directory.id.as_str())
+            .collect();
         let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().chain(&ids));
         call.timeout = Some(timeout);
         let displayed = self

@@ -32,6 +32,7 @@ mod progress;
 mod reader;
 mod replica;
 mod restore;
+mod resume;
 mod sandbox;
 mod server;
 mod source_check;
@@ -40,6 +41,7 @@ mod source_scan;
 mod transcript_tests;
 mod verify;
 
+use crate::survey::Survey;
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
     Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceId,
@@ -155,6 +157,7 @@ impl Engine for Kopia {
                 classify::failed(CONTEXT, CommandPhase::Connecting, &result)
             });
         }
+        connection.shorten_epochs();
         connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
@@ -373,8 +376,9 @@ impl Connection {
 
     fn create_snapshot(
         &self,
-        request: &BackupRequest,
+        mut request: BackupRequest,
         files: &policy::Files,
+        prepare: &dyn Fn(&mut BackupRequest, Survey),
     ) -> Result<SnapshotInfo, EngineError> {
         let context = "the backup failed".to_owned();
         let unreadable = |why: String| source_unreadable(&context, why);
@@ -389,11 +393,11 @@ impl Connection {
             ignore_files: &files.ignore_dot_files,
             central: self.settings.central,
         };
-        check.run()?;
-        let omitted = source_scan::omissions(&read_from, files, &request.options, is_safety)?;
-        let arguments = create_arguments(request, &read_from, omitted);
+        let (survey, omitted) = source_scan::scan(&check, files, &request.options, is_safety)?;
+        prepare(&mut request, survey);
+        let arguments = create_arguments(&request, &read_from, omitted);
         let result = self.run_backup(&context, arguments, BackupInput::Directory(&read_from))?;
-        self.created_snapshot(&context, request, &result)
+        self.created_snapshot(&context, &request, &result)
     }
 
     /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.
@@ -590,13 +594,21 @@ impl Repository for Connection {
             ignore_files: &files.ignore_dot_files,
             central: self.settings.central,
         };
-        check.run()?;
-        source_scan::omissions(root, &files, &crate::BackupOptions::default(), true).map(drop)
+        source_scan::scan(&check, &files, &crate::BackupOptions::default(), true).map(drop)
     }
 
     fn back_up(
         &mut self,
         requests: &[BackupRequest],
+        taken: &mut dyn FnMut(usize, &SnapshotInfo),
+    ) -> Result<(), EngineError> {
+        self.survey_and_back_up(requests, &|_, _| {}, taken)
+    }
+
+    fn survey_and_back_up(
+        &mut self,
+        requests: &[BackupRequest],
+        prepare: &dyn Fn(&mut BackupRequest, Survey),
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
@@ -633,9 +645,11 @@ impl Repository for Connection {
                 applied = Some((&request.source, &request.options, is_device));
             }
             let created = if is_device {
-                self.snapshot_device(request)?
+                let mut request = request.clone();
+                prepare(&mut request, Survey::default());
+                self.snapshot_device(&request)?
             } else {
-                self.create_snapshot(request, &files)?
+                self.create_snapshot(request.clone(), &files, prepare)?
             };
             let (done, after) = self.read_back(&created, listing.as_ref())?;
             listing = Some(after);
@@ -654,15 +668,15 @@ impl Repository for Connection {
         // A single absent id makes kopia delete none of the ids.
         let listing = self.list()?;
         let present: BTreeSet<&String> = ids.iter().filter(|id| listing.contains(id)).collect();
-        self.delete_manifests(CONTEXT, &Vec::from_iter(present.into_iter().cloned()))
+        let present: Vec<String> = present.into_iter().cloned().collect();
+        self.delete_manifests(CONTEXT, &present)
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot pin or unpin the snapshot";
-        // kopia treats any other string as an object id.
         let listing = self.list()?;
-        let found = listing.find(id).filter(|_| output::is_manifest_id(id));
-        let Some(found) = found else {
+        // kopia would take anything but a full snapshot ID for an object ID.
+        let Some(found) = listing.find(id).filter(|found| output::is_manifest_id(&found.id)) else {
             return Err(request::unknown_snapshot(CONTEXT, id));
         };
         if found.pin_is_ours == on {
@@ -712,7 +726,7 @@ impl Repository for Connection {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         // A snapshot of a single file has no directory.
         root.map_or(Ok(()), |_| {
-            self.walk_all(root, |path, info| Ok(visit(path, info)))
+            self.walk_entries(root, |path, entry| Ok(visit(path, entry.info())))
         })
     }
 

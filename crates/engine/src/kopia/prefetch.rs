@@ -1,120 +1,194 @@
-//! Downloads whole packs into kopia's cache while kopia restores many small files from remote storage.
+//! Downloads whole packs into kopia's cache for a restore of many small files from remote storage.
 //!
-//! kopia requests each small file separately, unless the pack (the storage object) that holds it is cached. The order of
-//! a restore cannot be predicted, so the prefetcher follows it: kopia caches every content that it had to request, and a
-//! pack with many such cache misses is downloaded with `kopia cache prefetch`.
+//! kopia requests each small file separately, unless the pack (the storage object) that holds it is cached. The prefetcher
+//! finds the packs that hold many of the files to restore. If the whole restore fits in the cache, it downloads them first.
+//! Otherwise it follows the restore, whose order cannot be predicted: kopia caches every content that it had to request,
+//! and after a few such cache misses in one pack, the restore is paused while `kopia cache prefetch` downloads that pack.
 //!
-//! The restore never waits for the prefetcher and ignores its errors. kopia authenticates cached data like any other.
+//! The restore ignores the prefetcher's errors, and kopia authenticates cached data like any other.
 //! `docs/design/engines.md#prefetching` gives the reasons for the limits.
 
 use super::command::{Access, Call, Session};
-use super::{Connection, memory};
+use super::metadata_diff::Entry;
+use super::{Connection, cache, memory};
 use crate::EngineError;
+use crate::selection::Selectable as _;
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::collections::HashMap;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use std::{fs, mem, thread};
 
 const CONTEXT: &str = "cannot prefetch packs";
 
-/// A restore of fewer files downloads no whole packs.
-const MIN_FILES: u64 = 1_000;
+/// For fewer files, starting the prefetcher's processes takes longer than requesting each file.
+const MIN_FILES: u64 = 200;
+/// Listing this many bytes of the repository's index takes about as long as requesting one file.
+const INDEX_BYTES_PER_FILE: u64 = 32 << 10;
 /// A smaller cache cannot hold a pack of the default size while the next pack is downloaded.
 const MIN_CACHE_BYTES: u64 = 64 << 20;
-/// The size from which a request is dominated by its transfer.
-const SMALL_BYTES: u64 = 128 << 10;
-/// The requests that take about as long as the download of a pack.
-const MISSES_PER_PACK: u64 = 32;
-/// kopia holds two copies of each pack of one command in memory.
-const BATCH_PACKS: usize = 3;
+/// The bytes whose transfer takes about as long as one more request.
+const REQUEST_BYTES: u64 = 128 << 10;
+/// The cache misses which show that the restore has reached a pack.
+const MISSES_PER_PACK: u64 = 8;
+/// The size of the packs of one command. kopia holds two copies of them in memory.
 const BATCH_BYTES: u64 = 64 << 20;
+/// The number of packs of one command, which keeps its arguments short.
+const BATCH_PACKS: usize = 1_000;
 /// The memory that must be available to start a command, which needs about two thirds of it.
 const COMMAND_MEMORY: u64 = 256 << 20;
-/// Downloads stop at this multiple of the restored size, plus one batch.
+/// Downloads stop at this multiple of the needed bytes, plus one batch.
 const MAX_AMPLIFICATION: u64 = 3;
-/// The bytes that encryption and the pack's own index add to each content.
-const CONTENT_OVERHEAD: u64 = 64;
-/// Limits of the index in memory. kopia lists contents by their hash, so the first ones are a fair sample.
-const MAX_CONTENTS: usize = 2_000_000;
-const MAX_PACKS: usize = 50_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The prefetching for one `snapshot restore` command.
 pub(super) struct Prefetcher<'a> {
     session: &'a Session,
     /// The hard limit of the content cache.
     cache_bytes: u64,
-    /// The stored size of the restored files, before compression.
-    needed_bytes: u64,
+    packs: Packs,
+    /// The cached contents that the last call of [`take_misses`] counted.
+    counted: Vec<PathBuf>,
+    has_failed: bool,
 }
 
 impl Connection {
-    /// The prefetcher for a restore of this many files and bytes, if it is worthwhile.
-    pub(super) fn prefetcher(&self, files: u64, bytes: u64) -> Option<Prefetcher<'_>> {
-        let sizes = self.settings.cache.as_ref().map(|cache| cache.sizes);
-        let cache_bytes = u64::from(sizes.unwrap_or_default().contents[1]) << 20;
-        let is_worthwhile = files >= MIN_FILES
-            && cache_bytes >= MIN_CACHE_BYTES
+    /// Whether a restore of this many files is worth looking for packs to prefetch.
+    pub(super) fn may_prefetch(&self, files: u64) -> bool {
+        let index_bytes = cache::index_bytes(&self.session.cache).unwrap_or(0);
+        files >= MIN_FILES
+            && files >= index_bytes / INDEX_BYTES_PER_FILE
+            && self.content_cache_bytes() >= MIN_CACHE_BYTES
             && self.at.directory().is_none()
-            // kopia throttles each process separately, so two processes would exceed the limit.
-            && self.session.throttle.download.is_none();
-        is_worthwhile.then_some(Prefetcher {
+            // kopia throttles each process separately, so each new process could exceed the limit.
+            && self.session.throttle.download.is_none()
+    }
+
+    fn content_cache_bytes(&self) -> u64 {
+        let sizes = self.settings.cache.as_ref().map(|cache| cache.sizes);
+        u64::from(sizes.unwrap_or_default().contents[1]) << 20
+    }
+
+    /// Finds the packs to prefetch for those files of the directory `root` that `is_needed` selects. Downloads them if
+    /// the whole restore fits in the cache. `None` if prefetching does not help or has failed.
+    pub(super) fn prefetcher(
+        &self,
+        root: &str,
+        is_needed: impl Fn(&Path, &Entry) -> bool,
+    ) -> Option<Prefetcher<'_>> {
+        self.try_prefetcher(root, is_needed).inspect_err(report).ok()?
+    }
+
+    fn try_prefetcher(
+        &self,
+        root: &str,
+        is_needed: impl Fn(&Path, &Entry) -> bool,
+    ) -> Result<Option<Prefetcher<'_>>, EngineError> {
+        let mut keys = Vec::new();
+        let mut small_files = 0;
+        let mut bytes = 0_u64;
+        self.walk_entries(Some(root), |path, entry| {
+            if !entry.is_directory() && is_needed(path, entry) {
+                // A file of several chunks has no content ID, and is large enough to be requested by itself.
+                keys.extend(key(entry.obj.trim_start_matches('Z')));
+                small_files += u64::from(entry.bytes() < REQUEST_BYTES);
+                bytes = bytes.saturating_add(entry.bytes());
+            }
+            Ok(true)
+        })?;
+        if small_files < MIN_FILES {
+            return Ok(None);
+        }
+        let mut prefetcher = Prefetcher {
             session: &self.session,
-            cache_bytes,
-            needed_bytes: bytes.saturating_add(files.saturating_mul(CONTENT_OVERHEAD)),
-        })
+            cache_bytes: self.content_cache_bytes(),
+            packs: Packs::new(keys, bytes),
+            counted: Vec::new(),
+            has_failed: false,
+        };
+        prefetcher.divide_cache()?;
+        prefetcher.list_packs()?;
+        if prefetcher.fits_in_cache() {
+            while prefetcher.has_room() {
+                let batch = prefetcher.packs.next_batch(0, prefetcher.batch_bytes());
+                if batch.is_empty() {
+                    break;
+                }
+                prefetcher.download(batch)?;
+            }
+        }
+        Ok(Some(prefetcher))
     }
 }
 
-/// Sets the flag when dropped, also during a panic.
-struct SetOnDrop<'a>(&'a AtomicBool);
+fn report(error: &EngineError) {
+    eprintln!("{error}. The restore continues without prefetching");
+}
 
-impl Drop for SetOnDrop<'_> {
+/// A process that is stopped until this value is dropped.
+struct Paused(Pid);
+
+impl Paused {
+    fn new(process: Pid) -> Self {
+        let _ = kill_process(process, Signal::STOP);
+        Self(process)
+    }
+}
+
+impl Drop for Paused {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+        let _ = kill_process(self.0, Signal::CONT);
     }
 }
 
 impl Prefetcher<'_> {
-    /// Calls `restore` with the connection that it must use, and prefetches until it returns.
-    pub(super) fn run_during<T>(&self, restore: impl FnOnce(Access) -> T) -> T {
-        let report = |error: EngineError| eprintln!("{error}. The restore continues without prefetching");
-        if let Err(error) = self.divide_cache() {
-            report(error);
-            return restore(Access::ReadOnly);
+    /// The connection that the restore must use. kopia starts by evicting whatever exceeds its connection's limit.
+    pub(super) fn access(&self) -> Access {
+        if self.fits_in_cache() {
+            Access::Prefetching
+        } else {
+            Access::Restoring
         }
-        let finished = AtomicBool::new(false);
-        let result = thread::scope(|scope| {
-            let guard = SetOnDrop(&finished);
-            let prefetching = thread::Builder::new().spawn_scoped(scope, || {
-                if let Err(error) = self.prefetch(&finished)
-                    && !finished.load(Ordering::Relaxed)
-                {
-                    report(error);
-                }
-            });
-            let result = restore(Access::Restoring);
-            drop(guard);
-            // Joining keeps a panic of the thread from failing the restore.
-            let _ = prefetching.map(thread::ScopedJoinHandle::join);
-            result
-        });
-        // kopia never removes the temporary files of an interrupted download.
-        let _ = fs::remove_dir_all(self.directory());
-        result
     }
 
-    fn directory(&self) -> PathBuf {
-        self.session.cache.join("contents")
+    /// Downloads the packs that the running `restore` has reached, if any. The restore is paused meanwhile, because it
+    /// would request the same files one by one.
+    pub(super) fn follow(&mut self, restore: Pid) {
+        if self.has_failed || self.fits_in_cache() {
+            return;
+        }
+        let directory = self.session.cache.join("contents");
+        self.packs.count(&take_misses(&directory, &mut self.counted));
+        let Some(reached) = self.packs.reached() else {
+            return;
+        };
+        if !self.has_room() {
+            return;
+        }
+        let _paused = Paused::new(restore);
+        self.packs.count(&take_misses(&directory, &mut self.counted));
+        let batch = self.packs.next_batch(reached, self.batch_bytes());
+        self.has_failed = self.download(batch).inspect_err(report).is_err();
     }
 
     /// The share of the cache that holds packs. The rest is for the contents that the restore requests.
     fn pack_bytes(&self) -> u64 {
         self.cache_bytes / 4 * 3
+    }
+
+    fn batch_bytes(&self) -> u64 {
+        BATCH_BYTES.min(self.pack_bytes() / 2)
+    }
+
+    fn fits_in_cache(&self) -> bool {
+        self.packs.cached_bytes <= self.pack_bytes()
+    }
+
+    fn has_room(&self) -> bool {
+        let volume = rustix::fs::statvfs(&self.session.cache);
+        let free_bytes = volume.map_or(0, |volume| volume.f_bavail.saturating_mul(volume.f_frsize));
+        memory::is_available(COMMAND_MEMORY) && free_bytes >= 2 * self.batch_bytes()
     }
 
     /// A kopia process does not count what other processes add to the cache later, so each gets a share of the limit.
@@ -134,71 +208,36 @@ impl Prefetcher<'_> {
         Ok(())
     }
 
-    fn prefetch(&self, finished: &AtomicBool) -> Result<(), EngineError> {
-        let wait = || {
-            thread::sleep(POLL_INTERVAL);
-            !finished.load(Ordering::Relaxed)
-        };
-        let directory = self.directory();
-        let batch_bytes = BATCH_BYTES.min(self.pack_bytes() / 2);
-        let has_room = || {
-            let volume = rustix::fs::statvfs(&self.session.cache);
-            memory::is_available(COMMAND_MEMORY)
-                && volume
-                    .is_ok_and(|volume| volume.f_bavail.saturating_mul(volume.f_frsize) >= 2 * batch_bytes)
-        };
-        let mut seen = Vec::new();
-        let mut missed = 0;
-        // A restore of large files never needs the index.
-        while missed < MISSES_PER_PACK || !has_room() {
-            if !wait() {
-                return Ok(());
-            }
-            missed += take_misses(&directory, &mut seen).len() as u64;
-        }
-        let mut packs = self.list_packs(finished)?;
-        while wait() {
-            packs.count(&take_misses(&directory, &mut seen));
-            if !has_room() {
-                continue;
-            }
-            let batch = packs.next_batch(batch_bytes, self.needed_bytes);
-            if !batch.is_empty() {
-                // kopia makes room by evicting the oldest packs.
-                let fixed = ["cache", "prefetch", "--hint=blobs"].map(str::to_owned);
-                let mut call = Call::new(CONTEXT, Access::Prefetching, fixed.into_iter().chain(batch));
-                call.cancel = Some(finished);
-                self.session.run_checked(&call)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn list_packs(&self, finished: &AtomicBool) -> Result<Packs, EngineError> {
-        let packs = Mutex::new(Packs::default());
+    fn list_packs(&mut self) -> Result<(), EngineError> {
+        let packs = Mutex::new(&mut self.packs);
         let add = |line: &[u8]| {
             packs.lock().add(&String::from_utf8_lossy(line));
             false
         };
         let arguments = ["content", "list", "--long", "--non-prefixed"];
-        let mut call = Call::new(CONTEXT, Access::Prefetching, arguments).filter_stdout(&add);
-        call.cancel = Some(finished);
-        self.session.run_checked(&call)?;
-        let mut packs = mem::take(&mut *packs.lock());
-        packs.contents.sort_unstable();
-        Ok(packs)
+        self.session
+            .run_checked(&Call::new(CONTEXT, Access::Prefetching, arguments).filter_stdout(&add))?;
+        self.packs.select(self.batch_bytes());
+        Ok(())
+    }
+
+    /// kopia makes room by evicting the oldest packs.
+    fn download(&self, contents: Vec<String>) -> Result<(), EngineError> {
+        let command = ["cache", "prefetch", "--hint=blobs"].map(str::to_owned);
+        let call = Call::new(CONTEXT, Access::Prefetching, command.into_iter().chain(contents));
+        self.session.run_checked(&call).map(drop)
     }
 }
 
-/// The start of a content id. A collision only miscounts a miss.
-fn key(id: &str) -> Option<u32> {
-    u32::from_str_radix(id.get(..8)?, 16).ok()
+/// The start of a content ID, which is a hash.
+fn key(id: &str) -> Option<u64> {
+    u64::from_str_radix(id.get(..16)?, 16).ok()
 }
 
-/// The keys of the small contents that kopia has cached since the last call. `seen` holds their files until the next
+/// The keys of the small contents that kopia has cached since the last call. `counted` holds their files until the next
 /// call deletes them, because kopia still reads the time of a file that it has just written.
-fn take_misses(directory: &Path, seen: &mut Vec<PathBuf>) -> Vec<u32> {
-    for file in seen.drain(..) {
+fn take_misses(directory: &Path, counted: &mut Vec<PathBuf>) -> Vec<u64> {
+    for file in counted.drain(..) {
         let _ = fs::remove_file(file);
     }
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
@@ -209,50 +248,70 @@ fn take_misses(directory: &Path, seen: &mut Vec<PathBuf>) -> Vec<u32> {
             let name = format!("{}{}", shard.file_name().display(), file.file_name().display());
             if name.ends_with(".f")
                 && name.matches('.').count() == 4
-                && file.metadata().is_ok_and(|found| found.len() < SMALL_BYTES)
+                && file.metadata().is_ok_and(|found| found.len() < REQUEST_BYTES)
             {
                 keys.extend(key(&name));
-                seen.push(file.path());
+                counted.push(file.path());
             }
         }
     }
     keys
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pack {
-    /// The id of any content, by which `cache prefetch` finds the pack.
+    /// The ID of any needed content, by which `cache prefetch` finds the pack.
     content: String,
-    /// Identifies the kopia process that wrote the pack.
-    session: String,
-    /// In seconds since the epoch.
+    /// When that content was written, in seconds since the epoch.
     written: i64,
     bytes: u64,
-    small_contents: u64,
+    needed_contents: u64,
+    needed_bytes: u64,
+    /// Whether the pack is downloaded as a whole.
+    is_selected: bool,
     misses: u64,
     downloads: u32,
 }
 
 impl Pack {
     /// A pack that was evicted too early needs eight times as many misses again, which limits thrashing.
-    fn is_due(&self) -> bool {
+    fn is_reached(&self) -> bool {
         self.misses >= MISSES_PER_PACK.saturating_mul(8_u64.saturating_pow(self.downloads))
     }
 }
 
-/// The repository's packs, and what the restore has needed of them.
-#[derive(Debug, Default)]
+/// The repository's packs, and what the restore needs of them.
+#[derive(Debug)]
 struct Packs {
     all: Vec<Pack>,
-    /// Positions in `all`, by pack id.
-    positions: HashMap<String, u32>,
-    /// The key of each small content and the position of its pack. Sorted once complete.
-    contents: Vec<(u32, u32)>,
-    last_batch: Vec<usize>,
-    downloaded_bytes: u64,
+    /// Positions in `all`, by pack ID.
+    positions: HashMap<String, usize>,
+    /// The key of each needed content and, once listed, the position of its pack. Sorted.
+    needed: Vec<(u64, Option<u32>)>,
+    /// The room that the restore takes in a cache without a limit: its own size and the other data in the selected packs.
+    cached_bytes: u64,
+    /// The bytes that may still be downloaded.
+    budget: u64,
 }
 
 impl Packs {
+    /// Starts with the `keys` of the needed contents and the size of the restore.
+    fn new(mut keys: Vec<u64>, bytes: u64) -> Self {
+        keys.sort_unstable();
+        keys.dedup();
+        Self {
+            all: Vec::new(),
+            positions: HashMap::new(),
+            needed: keys.into_iter().map(|key| (key, None)).collect(),
+            cached_bytes: bytes,
+            budget: 0,
+        }
+    }
+
+    fn find(&self, key: u64) -> Option<usize> {
+        self.needed.binary_search_by_key(&key, |(key, _)| *key).ok()
+    }
+
     /// Adds a line of `content list --long`: `<id> <size> <date> <time> <zone> <pack> <offset>+<length> ...`. Other
     /// lines are ignored.
     fn add(&mut self, line: &str) -> Option<()> {
@@ -262,85 +321,94 @@ impl Packs {
         let time = words.next()?;
         let name = words.nth(1)?;
         let (offset, length) = words.next()?.split_once('+')?;
-        let key = key(id)?;
         let offset = offset.parse::<u64>().ok()?;
         let length = length.parse::<u64>().ok()?;
-        let position = match self.positions.get(name).copied() {
-            Some(position) => position,
-            None if self.all.len() < MAX_PACKS => {
-                let position = u32::try_from(self.all.len()).ok()?;
-                self.all.push(Pack {
-                    content: id.to_owned(),
-                    session: name.split_once('-').unwrap_or_default().1.to_owned(),
-                    written: format!("{date}T{time}Z").parse::<Timestamp>().ok()?.as_second(),
-                    bytes: 0,
-                    small_contents: 0,
-                    misses: 0,
-                    downloads: 0,
-                });
-                self.positions.insert(name.to_owned(), position);
-                position
-            }
-            None => return None,
-        };
-        let pack = &mut self.all[position as usize];
+        let needed = self.find(key(id)?);
+        let position = *self.positions.entry(name.to_owned()).or_insert_with(|| {
+            self.all.push(Pack::default());
+            self.all.len() - 1
+        });
+        let pack = &mut self.all[position];
         pack.bytes = pack.bytes.max(offset.saturating_add(length));
-        if length < SMALL_BYTES && self.contents.len() < MAX_CONTENTS {
-            pack.small_contents += 1;
-            self.contents.push((key, position));
+        if let Some(needed) = needed {
+            if pack.content.is_empty() {
+                pack.written = format!("{date}T{time}Z").parse::<Timestamp>().ok()?.as_second();
+                id.clone_into(&mut pack.content);
+            }
+            pack.needed_contents += 1;
+            pack.needed_bytes = pack.needed_bytes.saturating_add(length);
+            self.needed[needed].1 = position.try_into().ok();
         }
         Some(())
     }
 
-    fn count(&mut self, misses: &[u32]) {
+    /// Selects the packs that download faster than their needed contents, starting with those that save the most
+    /// requests for their size. Call it once all contents are added.
+    fn select(&mut self, batch_bytes: u64) {
+        let needed_bytes: u64 = self.all.iter().map(|pack| pack.needed_bytes).sum();
+        self.budget = needed_bytes
+            .saturating_mul(MAX_AMPLIFICATION)
+            .saturating_add(batch_bytes);
+        let mut faster: Vec<&mut Pack> = self.all.iter_mut().collect();
+        faster.retain(|pack| {
+            let saved_requests = pack.needed_contents.saturating_sub(1);
+            saved_requests > 0
+                && pack.bytes <= batch_bytes.min(pack.needed_bytes + saved_requests * REQUEST_BYTES)
+        });
+        faster.sort_by_key(|pack| pack.bytes / pack.needed_contents);
+        let mut selected_bytes = 0;
+        for pack in faster {
+            selected_bytes += pack.bytes;
+            if selected_bytes > self.budget {
+                break;
+            }
+            pack.is_selected = true;
+            self.cached_bytes += pack.bytes.saturating_sub(pack.needed_bytes);
+        }
+    }
+
+    fn count(&mut self, misses: &[u64]) {
         for miss in misses {
-            if let Ok(found) = self.contents.binary_search_by_key(miss, |(key, _)| *key) {
-                self.all[self.contents[found].1 as usize].misses += 1;
+            if let Some(position) = self.find(*miss).and_then(|found| self.needed[found].1) {
+                self.all[position as usize].misses += 1;
             }
         }
     }
 
-    /// Chooses the packs to download now and returns one content id for each. These are the packs that are due, followed
-    /// by those that the same backup wrote at about the same time, whose files the restore is likely to need next.
-    fn next_batch(&mut self, batch_bytes: u64, needed_bytes: u64) -> Vec<String> {
-        // These misses happened during the download.
-        for position in self.last_batch.drain(..) {
-            self.all[position].misses = 0;
-        }
-        let fitting = || {
-            self.all
-                .iter()
-                .enumerate()
-                .filter(|(_, pack)| pack.bytes <= batch_bytes)
-        };
-        let due = fitting().filter(|(_, pack)| pack.is_due());
-        let Some((_, first)) = due.max_by_key(|(_, pack)| pack.misses) else {
-            return Vec::new();
-        };
-        let is_neighbor = |pack: &Pack| {
-            pack.downloads == 0 && pack.session == first.session && pack.small_contents >= MISSES_PER_PACK
-        };
-        let mut candidates = Vec::from_iter(fitting().filter(|(_, pack)| pack.is_due() || is_neighbor(pack)));
-        candidates.sort_by_key(|(_, pack)| (!pack.is_due(), pack.written.abs_diff(first.written)));
-        let most = needed_bytes
-            .saturating_mul(MAX_AMPLIFICATION)
-            .saturating_add(batch_bytes);
-        let mut bytes = 0;
-        for (position, pack) in candidates {
-            let budget = if pack.is_due() { most } else { needed_bytes };
-            if self.last_batch.len() < BATCH_PACKS
-                && bytes + pack.bytes <= batch_bytes
-                && self.downloaded_bytes + bytes + pack.bytes <= budget
-            {
-                bytes += pack.bytes;
-                self.last_batch.push(position);
-            }
-        }
-        self.downloaded_bytes += bytes;
+    /// The selected packs that the budget still allows.
+    fn available(&self) -> impl Iterator<Item = (usize, &Pack)> {
+        let all = self.all.iter().enumerate();
+        all.filter(|(_, pack)| pack.is_selected && pack.bytes <= self.budget)
+    }
+
+    /// The time at which the pack with the most misses was written, if the restore has reached any.
+    fn reached(&self) -> Option<i64> {
+        let reached = self.available().filter(|(_, pack)| pack.is_reached());
+        reached
+            .max_by_key(|(_, pack)| pack.misses)
+            .map(|(_, pack)| pack.written)
+    }
+
+    /// Chooses the packs to download now and returns one content ID for each. These are the packs that the restore has
+    /// reached, followed by the new ones that were written closest to the time `around`, which it is likely to need next.
+    fn next_batch(&mut self, around: i64, batch_bytes: u64) -> Vec<String> {
+        let mut candidates: Vec<_> = self
+            .available()
+            .filter(|(_, pack)| pack.is_reached() || pack.downloads == 0)
+            .map(|(position, pack)| (!pack.is_reached(), pack.written.abs_diff(around), position))
+            .collect();
+        candidates.sort_unstable();
+        let mut room = batch_bytes.min(self.budget);
         let mut contents = Vec::new();
-        for position in &self.last_batch {
-            let pack = &mut self.all[*position];
+        for (_, _, position) in candidates.into_iter().take(BATCH_PACKS) {
+            let pack = &mut self.all[position];
+            if pack.bytes > room {
+                break;
+            }
+            room -= pack.bytes;
+            self.budget -= pack.bytes;
             pack.downloads += 1;
+            pack.misses = 0;
             contents.push(pack.content.clone());
         }
         contents
@@ -351,58 +419,60 @@ impl Packs {
 mod tests {
     use super::*;
 
-    const PACK_BYTES: u64 = 20_000_000;
+    const CONTENTS: u64 = 1_000;
+    const CONTENT_BYTES: u64 = 20_000;
 
-    /// Packs of 100 small contents, written one second apart. The contents of pack `n` have keys from `n << 24`.
-    fn packs(sessions: &[&str]) -> Packs {
-        let mut packs = Packs::default();
-        for (number, session) in sessions.iter().enumerate() {
-            for content in 0..100 {
+    /// Packs of 20 MB, written one second apart, with the given numbers of needed contents. The contents of pack `n` have
+    /// keys from `n << 32`.
+    fn packs(needed: &[u64]) -> Packs {
+        let keys = |(pack, count): (u64, &u64)| (pack << 32)..(pack << 32) + count;
+        let bytes = needed.iter().sum::<u64>() * CONTENT_BYTES;
+        let mut packs = Packs::new((0..).zip(needed).flat_map(keys).collect(), bytes);
+        for pack in 0..needed.len() {
+            for content in 0..CONTENTS {
                 let line = format!(
-                    "{number:02x}{content:06x} 72 2026-01-02 03:04:{number:02} UTC p{number}-s{session} {}+100 -",
-                    PACK_BYTES - 100
+                    "{pack:08x}{content:08x} 72 2026-01-02 03:04:{pack:02} UTC p{pack}-s1 {}+{CONTENT_BYTES} -",
+                    content * CONTENT_BYTES
                 );
                 assert_eq!(packs.add(&line), Some(()), "{line}");
             }
         }
+        packs.select(BATCH_BYTES);
         packs
     }
 
-    /// The numbers of the packs that are downloaded after these misses, for a restore of `needed` packs.
-    fn download(packs: &mut Packs, pack: u32, misses: usize, needed: u64) -> Vec<u32> {
-        packs.count(&vec![pack << 24; misses]);
-        let batch = packs.next_batch(BATCH_BYTES, needed * PACK_BYTES);
-        batch
-            .iter()
-            .filter_map(|id| key(id))
-            .map(|key| key >> 24)
-            .collect()
+    /// The numbers of the packs that are downloaded after these misses.
+    fn download(packs: &mut Packs, pack: u64, misses: usize) -> Vec<u64> {
+        packs.count(&vec![pack << 32; misses]);
+        let batch = packs.reached().map(|time| packs.next_batch(time, BATCH_BYTES));
+        let keys = batch.iter().flatten().filter_map(|id| key(id));
+        keys.map(|key| key >> 32).collect()
     }
 
     #[test]
-    fn pack_with_many_misses_is_downloaded_with_its_neighbors() {
-        let mut packs = packs(&["a", "a", "a", "b", "a", "a"]);
-        assert!(download(&mut packs, 5, 31, 10).is_empty());
-        assert_eq!(download(&mut packs, 5, 1, 10), [5, 4, 2]);
-        assert!(
-            download(&mut packs, 5, 1_000, 10).is_empty(),
-            "missed during the download"
-        );
-        assert_eq!(download(&mut packs, 1, 32, 10), [1, 0]);
-        assert!(download(&mut packs, 5, 255, 10).is_empty());
-        assert_eq!(download(&mut packs, 5, 1, 10), [5], "evicted too early");
+    fn reached_pack_is_downloaded_with_the_needed_packs_next_to_it() {
+        let mut packs = packs(&[1_000, 1_000, 1_000, 0, 1_000, 1_000]);
+        assert!(download(&mut packs, 5, 7).is_empty());
+        assert_eq!(download(&mut packs, 5, 1), [5, 4, 2]);
+        assert_eq!(download(&mut packs, 1, 8), [1, 0]);
+        assert!(download(&mut packs, 5, 63).is_empty());
+        assert_eq!(download(&mut packs, 5, 1), [5], "evicted too early");
     }
 
     #[test]
-    fn downloads_are_limited_by_the_restored_size() {
-        let mut packs = packs(&["a"; 10]);
-        let batches = Vec::from_iter((0..10).map(|pack| download(&mut packs, pack, 32, 1)));
-        assert_eq!(batches.concat(), [0, 1, 2, 3, 4, 5]);
-        assert_eq!(batches[0], [0], "the first pack may be all that is needed");
-        assert!(
-            packs.next_batch(PACK_BYTES - 1, u64::MAX).is_empty(),
-            "no pack fits"
-        );
+    fn packs_with_few_needed_contents_are_not_downloaded() {
+        let mut packs = packs(&[1_000, 100, 500]);
+        assert_eq!(packs.cached_bytes, 42_000_000);
+        assert!(download(&mut packs, 1, 100).is_empty());
+        assert_eq!(packs.next_batch(0, BATCH_BYTES).len(), 2);
+    }
+
+    #[test]
+    fn downloads_are_limited_by_the_needed_bytes() {
+        let mut packs = packs(&[150; 20]);
+        let downloads: usize = (0..20).map(|pack| download(&mut packs, pack, 10_000).len()).sum();
+        // Three times 60 MB, plus one batch.
+        assert_eq!(downloads, 12);
     }
 
     #[test]
@@ -411,16 +481,16 @@ mod tests {
         let shard = cache.path().join("0a");
         fs::create_dir(&shard)?;
         for (name, bytes) in [
-            ("000001ff.0.3.0.f", 1),
-            ("000002ff.0.3.0.f", SMALL_BYTES),
-            ("000003ff.0.3.0.f.tmp.1f", 1),
-            ("000004ff-s1p.f", 1),
+            ("00000000000001ff.0.3.0.f", 1),
+            ("00000000000002ff.0.3.0.f", REQUEST_BYTES),
+            ("00000000000003ff.0.3.0.f.tmp.1f", 1),
+            ("00000000000004ff-s1p.f", 1),
         ] {
             fs::File::create(shard.join(name))?.set_len(bytes)?;
         }
-        let mut seen = Vec::new();
-        assert_eq!(take_misses(cache.path(), &mut seen), [0x0a00_0001]);
-        assert!(take_misses(cache.path(), &mut seen).is_empty());
+        let mut counted = Vec::new();
+        assert_eq!(take_misses(cache.path(), &mut counted), [0x0a00_0000_0000_0001]);
+        assert!(take_misses(cache.path(), &mut counted).is_empty());
         assert_eq!(fs::read_dir(shard)?.count(), 3);
         Ok(())
     }

@@ -4,15 +4,19 @@
 
 use super::classify::{CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
+use super::metadata_diff::Entry;
+use super::prefetch::Prefetcher;
+use super::resume::{self, Finished};
 use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
-use crate::files::{FileInfo, FileKind};
+use crate::files::FileKind;
 use crate::selection::{Selectable, Selection, make_writable, set_access};
 use crate::{
-    EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored,
+    Attempt, EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored,
     SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
@@ -58,6 +62,7 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
             "--write-files-atomically",
         ),
         (options.ignore_errors, "--ignore-errors"),
+        (options.attempt != Attempt::Single, "--flush-files"),
     ];
     flags.extend(
         optional
@@ -105,7 +110,8 @@ pub(super) fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
     let (messages, summary) = stderr.rsplit_once("\nRestored ").unwrap_or((&stderr, ""));
     let parse = |message: &str| {
         let message = message.trim_end_matches('\n');
-        // Both parts may contain " on ". A file's path is repeated in the reason, and a directory exists.
+        // The reason and the path may both contain " on ". The right split yields a path that the reason repeats, as it
+        // does for a file, or that is a directory in the target.
         let mut splits = message
             .match_indices(" on ")
             .map(|(at, on)| (&message[..at], &message[at + on.len()..]));
@@ -188,13 +194,14 @@ impl Connection {
         let is_stream = options.delete_extra && root.is_some() && self.is_stream(root)?;
         options.check_deletion(root.is_some() && !is_stream)?;
         if !options.paths.is_empty() {
-            return self.restore_selected(id, root, &to, options, progress);
+            let restored = self.restore_selected(id, root, &to, options, progress)?;
+            return options.sync(&to).map(|()| restored);
         }
         if !options.sparse {
             self.check_symlinks(root, &to, options)?;
         }
         let mut access = Access::ReadOnly;
-        if self.prefetcher(files, bytes).is_none() && cache::should_bypass(&self.session.cache, sizes) {
+        if !self.may_prefetch(files) && cache::should_bypass(&self.session.cache, sizes) {
             access = Access::Uncached;
             self.open(CONTEXT, access, CommandPhase::Working)?;
         }
@@ -210,7 +217,8 @@ impl Connection {
             bytes,
             access,
         };
-        self.restore_entry(source, root, &to, options, progress)
+        let restored = self.restore_entry(source, root, &to, options, progress)?;
+        options.sync(&to).map(|()| restored)
     }
 
     /// Fails if kopia would write through a symlink in the target.
@@ -220,7 +228,7 @@ impl Connection {
         to: &Path,
         options: &RestoreOptions,
     ) -> Result<(), EngineError> {
-        // Such symlinks count as extra files.
+        // A symlink in the place of a directory or a file is deleted as an extra file before kopia writes.
         if options.delete_extra {
             return Ok(());
         }
@@ -229,8 +237,8 @@ impl Connection {
         if conflict.is_some() && root.is_some() {
             conflict = None;
             let parents = parents(links.iter());
-            self.walk_all(root, |path, info| {
-                if info.kind != FileKind::Symlink && links.contains(path) {
+            self.walk_entries(root, |path, entry| {
+                if entry.info().kind != FileKind::Symlink && links.contains(path) {
                     conflict = Some(path.to_owned());
                 }
                 Ok(parents.contains(path))
@@ -264,33 +272,39 @@ impl Connection {
             return Ok(());
         }
         let mut extra = Extra::new(to, is_volume, options)?;
-        self.walk_all(root, |path, info| extra.keep(path, info.kind))?;
+        self.walk_entries(root, |path, entry| extra.keep(path, entry.info().kind))?;
         progress.start_writing()?;
         extra.delete()
     }
 
     /// Walks a snapshot of any size. An unreadable directory is reported as an outage or as damage.
-    pub(super) fn walk_all(
+    pub(super) fn walk_entries(
         &self,
         root: Option<&str>,
-        mut visit: impl FnMut(&Path, FileInfo) -> Result<bool, EngineError>,
+        mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
     ) -> Result<(), EngineError> {
         let mut is_rejected = false;
         let walked = self.walk_within(root, None, |path, entry| {
-            visit(path, entry.info()).inspect_err(|_| is_rejected = true)
+            visit(path, entry).inspect_err(|_| is_rejected = true)
         });
         match walked {
             Ok(()) => Ok(()),
             Err(error) if is_rejected => Err(error),
-            Err(error) => {
-                self.check_reachable()?;
-                let why = error.why();
-                Err(if DAMAGE.iter().any(|pattern| why.contains(pattern)) {
-                    EngineError::new(ErrorClass::Damaged, CONTEXT, why, DAMAGED_ADVICE)
-                } else {
-                    EngineError::not_restored(why)
-                })
-            }
+            Err(error) => Err(self.explain_walk_error(error)),
+        }
+    }
+
+    /// Tells an outage, which may be over by now, from damage.
+    fn explain_walk_error(&self, error: EngineError) -> EngineError {
+        let why = error.why();
+        if let Err(unreachable) = self.check_reachable() {
+            unreachable
+        } else if DAMAGE.iter().any(|pattern| why.contains(pattern)) {
+            EngineError::new(ErrorClass::Damaged, CONTEXT, why, DAMAGED_ADVICE)
+        } else if error.class() == ErrorClass::Failed {
+            EngineError::not_restored(why)
+        } else {
+            error
         }
     }
 
@@ -301,10 +315,7 @@ impl Connection {
             entries.push(!entry.is_directory() && entry.access() == (0, 0, 0o777));
             Ok(false)
         });
-        if let Err(error) = walked {
-            self.check_reachable()?;
-            return Err(EngineError::not_restored(error.why()));
-        }
+        walked.map_err(|error| self.explain_walk_error(error))?;
         Ok(entries == [true])
     }
 
@@ -325,10 +336,7 @@ impl Connection {
             }
             Ok(is_needed)
         });
-        if let Err(error) = walked {
-            self.check_reachable()?;
-            return Err(EngineError::not_restored(error.why()));
-        }
+        walked.map_err(|error| self.explain_walk_error(error))?;
         for (path, entry) in found.iter().filter(|(path, _)| selection.contains(path)) {
             if entry.is_directory() && to.join(path).is_dir() {
                 self.check_symlinks(Some(&entry.obj), &to.join(path), options)?;
@@ -374,7 +382,20 @@ impl Connection {
         if root.is_some() && options.existing == Existing::Replace {
             self.unlock_target(root, to, options);
         }
-        let stderr = self.run_restore(source, to, options, progress)?;
+        let finished = match root {
+            Some(root) => match self.prepare_directory(root, to, options) {
+                // kopia skips the unreadable directories, and writes all other files again.
+                Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => {
+                    Finished::default()
+                }
+                prepared => prepared?,
+            },
+            None => resume::prepare_file(to, options).map(|()| Finished::default())?,
+        };
+        progress.become_resumable(to, options)?;
+        progress.add_total(source.bytes);
+        progress.add(finished.bytes);
+        let stderr = self.run_restore(source, root, finished, to, options, progress)?;
         let skipped = skipped_entries(&stderr, to);
         let mismatches = if skipped.is_empty() {
             root.and_then(|_| self.metadata_mismatches(root, to, options))
@@ -385,29 +406,27 @@ impl Connection {
             None
         };
         Ok(Restored {
-            files: restored_files(&stderr).unwrap_or_default(),
+            files: finished.files + restored_files(&stderr).unwrap_or_default(),
             bytes: source.bytes,
             mismatches,
             skipped,
         })
     }
 
-    /// Runs kopia and returns its stderr.
+    /// Runs kopia for the files that are not `finished`, and returns its stderr.
     fn run_restore(
         &self,
         source: RestoreSource<'_>,
+        root: Option<&str>,
+        finished: Finished,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<String, EngineError> {
-        let RestoreSource {
-            name,
-            files,
-            bytes,
-            access,
-        } = source;
+        let files = source.files.saturating_sub(finished.files);
+        let bytes = source.bytes.saturating_sub(finished.bytes);
         // Without `--mode`, a target named `*.tar` or `*.zip` makes kopia write an archive.
-        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", name]
+        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", source.name]
             .map(Into::into)
             .into();
         arguments.push(to.into());
@@ -415,23 +434,40 @@ impl Connection {
         if let Some(count) = options.parallel.or(self.tuning.restore_parallel) {
             arguments.push(format!("--parallel={count}").into());
         }
-        progress.add_total(bytes);
+        if finished.files > 0 {
+            arguments.push("--skip-existing".into());
+        }
+        let is_needed = |path: &Path, entry: &Entry| {
+            let exists = || {
+                to.join(path)
+                    .symlink_metadata()
+                    .is_ok_and(|found| resume::is_skipped(&found, entry.info()))
+            };
+            !((finished.files > 0 || options.existing == Existing::Keep) && exists())
+        };
+        let prefetcher = match root {
+            Some(root) if self.may_prefetch(files) => self.prefetcher(root, is_needed),
+            Some(_) | None => None,
+        };
+        let access = prefetcher.as_ref().map_or(source.access, Prefetcher::access);
+        let prefetcher = Mutex::new(prefetcher);
+        let follow = |kopia| {
+            if let Some(prefetcher) = &mut *prefetcher.lock() {
+                prefetcher.follow(kopia);
+            }
+        };
         let reported = AtomicU64::new(0);
         let on_progress = |done: u64| {
             // kopia rounds the byte counts.
             let done = done.min(bytes);
             progress.add(done.saturating_sub(reported.fetch_max(done, Ordering::Relaxed)));
         };
-        let restore = |access: Access| {
-            let mut call = Call::new(CONTEXT, access, arguments).without_timeout();
-            call.stderr_limit = FULL_STDERR_LIMIT;
-            self.session
-                .run_in(CommandPhase::Restoring, &call.with_progress(&on_progress))
-        };
-        let result = match self.prefetcher(files, bytes) {
-            Some(prefetcher) => prefetcher.run_during(restore),
-            None => restore(access),
-        };
+        let mut call = Call::new(CONTEXT, access, arguments)
+            .without_timeout()
+            .with_progress(&on_progress);
+        call.stderr_limit = FULL_STDERR_LIMIT;
+        call.while_running = Some(&follow);
+        let result = self.session.run_in(CommandPhase::Restoring, &call);
         if result
             .as_ref()
             .is_err_and(|error| error.class() == ErrorClass::Damaged)
@@ -452,8 +488,9 @@ impl Connection {
     /// Makes read-only entries writable if they are in the snapshot, from which kopia then restores their modes.
     fn unlock_target(&self, root: Option<&str>, to: &Path, options: &RestoreOptions) {
         make_writable(to);
-        // Only sparse files are written in place; other files are replaced by renaming.
-        let read_only = read_only_entries(to, options.sparse);
+        // Only sparse files are written in place, and a resumable restore keeps or removes those. Other files are
+        // replaced by renaming.
+        let read_only = read_only_entries(to, options.sparse && options.attempt == Attempt::Single);
         if read_only.is_empty() {
             return;
         }
@@ -512,6 +549,7 @@ mod tests {
         assert_eq!(restored_files(run["stderr"].as_str().unwrap()), Some(2));
         assert_eq!(restored_files("Restoring to local filesystem"), None);
         let options = RestoreOptions {
+            attempt: Attempt::Single,
             existing: Existing::Keep,
             delete_extra: false,
             delete_first: false,

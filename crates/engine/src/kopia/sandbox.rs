@@ -34,7 +34,7 @@ pub(super) fn spawn<'a>(
     readable: impl Iterator<Item = &'a Path>,
 ) -> io::Result<Child> {
     let config = fs::read(config)?;
-    let mut readable = Vec::from_iter(readable.map(Path::to_owned));
+    let mut readable: Vec<_> = readable.map(Path::to_owned).collect();
     readable.extend(SYSTEM.iter().map(PathBuf::from));
     for certificates in ["SSL_CERT_FILE", "SSL_CERT_DIR"]
         .into_iter()

@@ -1,10 +1,10 @@
 //! Rejects a source that could make kopia read or write anything outside of it.
 //!
-//! The check ignores all exclusions, so it does not depend on which entries kopia reads. A central mover's source is a
-//! private copy, which cannot change afterwards.
+//! The check of a central mover ignores all exclusions, so it does not depend on which entries kopia reads. Its source is a
+//! private copy, which cannot change afterwards. Other movers check only the directories that [`super::source_scan`] visits.
 
 use super::source_scan::display;
-use crate::{EngineError, ErrorClass, SYSTEM_DIRECTORIES};
+use crate::{EngineError, ErrorClass};
 use rayon::prelude::*;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
@@ -12,19 +12,23 @@ use std::{fs, io};
 /// kopia reads an entry with this suffix as a reference to any object in the repository.
 const PLACEHOLDER_SUFFIX: &str = ".kopia-entry";
 
+const RENAME: &str = "Rename it, or use a Restic repository";
+
 pub(super) struct SourceCheck<'a> {
     pub(super) root: &'a Path,
     /// The names of the files that kopia reads ignore rules from, following symlinks.
     pub(super) ignore_files: &'a [String],
     /// Whether the volume's owner must not obtain the repository's keys. Otherwise the check tolerates a live volume's
-    /// read errors, and skips the system directories, which can hold many copies of the volume.
+    /// read errors.
     pub(super) central: bool,
 }
 
 impl SourceCheck<'_> {
+    /// Checks every directory of a central mover's source.
+    ///
     /// # Errors
-    /// [`ErrorClass::SourceUnreadable`] for a placeholder, or an ignore file that links out of the volume. With
-    /// `central`, also for a name that is not UTF-8, or an entry that only kopia might be able to read.
+    /// [`ErrorClass::SourceUnreadable`] for a placeholder, an ignore file that links out of the volume, a name that is not
+    /// UTF-8, or an entry that only kopia might be able to read.
     pub(super) fn run(&self) -> Result<(), EngineError> {
         // One level at a time, because recursion could overflow the stack.
         let mut level = vec![self.root.to_owned()];
@@ -35,8 +39,8 @@ impl SourceCheck<'_> {
         Ok(())
     }
 
-    /// Checks a directory's entries, and returns its subdirectories.
-    fn directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
+    /// Fails if an ignore file of the directory links out of the volume.
+    pub(super) fn check_ignore_files(&self, directory: &Path) -> Result<(), EngineError> {
         // kopia opens these by name, even in a directory that it may not list.
         for file in self.ignore_files.iter().map(|name| directory.join(name)) {
             let found = self.accessible(&file, file.symlink_metadata())?;
@@ -45,6 +49,24 @@ impl SourceCheck<'_> {
                 return Err(self.rejected(&file, problem, "Replace it with a regular file, or delete it"));
             }
         }
+        Ok(())
+    }
+
+    /// Fails if kopia would read the entry as a placeholder.
+    pub(super) fn check_name(&self, path: &Path) -> Result<(), EngineError> {
+        if path
+            .as_os_str()
+            .as_encoded_bytes()
+            .ends_with(PLACEHOLDER_SUFFIX.as_bytes())
+        {
+            return Err(self.rejected(path, "has a suffix that kopia reserves", RENAME));
+        }
+        Ok(())
+    }
+
+    /// Checks a directory's entries, and returns its subdirectories.
+    fn directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
+        self.check_ignore_files(directory)?;
         let mut subdirectories = Vec::new();
         for entry in self
             .accessible(directory, fs::read_dir(directory))?
@@ -55,18 +77,13 @@ impl SourceCheck<'_> {
                 break;
             };
             let path = entry.path();
-            let name = entry.file_name();
-            let rename = "Rename it, or use a Restic repository";
-            if name.as_encoded_bytes().ends_with(PLACEHOLDER_SUFFIX.as_bytes()) {
-                return Err(self.rejected(&path, "has a suffix that kopia reserves", rename));
-            }
+            self.check_name(&path)?;
             // kopia can store two such names as one, and would then restore a file through a symlink.
-            if self.central && name.to_str().is_none() {
-                return Err(self.rejected(&path, "has a name that is not UTF-8", rename));
+            if entry.file_name().to_str().is_none() {
+                return Err(self.rejected(&path, "has a name that is not UTF-8", RENAME));
             }
-            let is_system = directory == self.root && SYSTEM_DIRECTORIES.iter().any(|system| name == *system);
             let kind = self.accessible(&path, entry.file_type())?;
-            if kind.is_some_and(|kind| kind.is_dir()) && (self.central || !is_system) {
+            if kind.is_some_and(|kind| kind.is_dir()) {
                 subdirectories.push(path);
             }
         }
@@ -126,7 +143,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     /// Checks a volume that excludes everything, and in which `link` points to `target`.
-    fn is_rejected(central: bool, link: &[u8], target: &str) -> bool {
+    fn is_rejected(link: &[u8], target: &str) -> bool {
         let volume = tempfile::tempdir().unwrap();
         let root = volume.path();
         let link = root.join(OsStr::from_bytes(link));
@@ -143,7 +160,7 @@ mod tests {
         SourceCheck {
             root,
             ignore_files,
-            central,
+            central: true,
         }
         .run()
         .is_err()
@@ -151,17 +168,21 @@ mod tests {
 
     #[test]
     fn central_check_has_no_exemptions() {
-        for (path, central, local) in [
-            (&b"d/e/f"[..], false, false),
-            (b"d/e/f.kopia-entry", true, true),
-            (b"d.kopia-entry/f", true, true),
-            (b"d/e/.kopiaignore", true, true),
-            (b".zfs/.kopiaignore", true, false),
-            (b"lost+found/f.kopia-entry", true, false),
-            (b"d/\xff", true, false),
+        for (path, expected) in [
+            (&b"d/e/f"[..], false),
+            (b"d/e/f.kopia-entry", true),
+            (b"d.kopia-entry/f", true),
+            (b"d/e/.kopiaignore", true),
+            (b".zfs/.kopiaignore", true),
+            (b"lost+found/f.kopia-entry", true),
+            (b"d/\xff", true),
         ] {
-            let rejected = [true, false].map(|central| is_rejected(central, path, "/proc/self/environ"));
-            assert_eq!(rejected, [central, local], "{}", path.escape_ascii());
+            assert_eq!(
+                is_rejected(path, "/proc/self/environ"),
+                expected,
+                "{}",
+                path.escape_ascii()
+            );
         }
     }
 
@@ -175,7 +196,7 @@ mod tests {
             ("/proc/self/rootROOT/.kopiaignore", true),
             ("../outsideROOT/.kopiaignore", true),
         ] {
-            assert_eq!(is_rejected(true, b"d/.kopiaignore", target), expected, "{target}");
+            assert_eq!(is_rejected(b"d/.kopiaignore", target), expected, "{target}");
         }
     }
 }

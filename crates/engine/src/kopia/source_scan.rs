@@ -1,4 +1,4 @@
-//! Scans a source before a Kopia backup for data that kopia would silently change or omit.
+//! Scans a source before a Kopia backup for data that kopia would silently change or omit, and takes its [`Survey`].
 //!
 //! A name that kopia would change fails the backup, because files could overwrite each other on restore.
 //! Other omissions are summarized for the Snapshot's status. Read errors are left for kopia to report.
@@ -6,8 +6,11 @@
 //! The scan predicts which entries kopia includes, so security must not depend on it: see [`super::source_check`].
 
 use super::policy::Files;
+use super::source_check::SourceCheck;
 use crate::exclusions::{Directory, is_cache};
+use crate::survey::Survey;
 use crate::{BackupOptions, EngineError, ErrorClass, SYSTEM_DIRECTORIES};
+use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -18,20 +21,26 @@ use std::path::Path;
 const PATH_LIMIT: usize = 60;
 const NAMES_LIMIT: usize = 5;
 
-/// Summarizes the omissions under the effective `policy` that `options` did not request, if there are any.
+/// Walks the directories that the effective `policy` includes. Returns their survey, and a summary of the omissions that
+/// `options` did not request, if there are any.
 ///
 /// # Errors
-/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store.
+/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, or `check` rejects it.
 /// [`ErrorClass::Failed`] if the backup must contain every file (`needs_all_files`), but kopia's policy would
 /// exclude one.
-pub(super) fn omissions(
-    root: &Path,
+pub(super) fn scan(
+    check: &SourceCheck<'_>,
     policy: &Files,
     options: &BackupOptions,
     needs_all_files: bool,
-) -> Result<Option<String>, EngineError> {
+) -> Result<(Survey, Option<String>), EngineError> {
+    if check.central {
+        check.run()?;
+    }
+    let root = check.root;
     let scan = Scan {
         root,
+        check,
         policy,
         options,
     };
@@ -50,7 +59,7 @@ pub(super) fn omissions(
         let scanned: Vec<Findings> = level
             .into_par_iter()
             .map(|directory| scan.directory(directory))
-            .collect();
+            .collect::<Result<_, _>>()?;
         for findings in scanned {
             found.merge(findings);
         }
@@ -72,11 +81,12 @@ pub(super) fn omissions(
         .iter()
         .map(|(kind, (count, example))| format!("{kind} ({count}, such as {example})"))
         .collect();
-    Ok((!parts.is_empty()).then(|| parts.join("; ")))
+    Ok((found.survey, (!parts.is_empty()).then(|| parts.join("; "))))
 }
 
 #[derive(Default)]
 struct Findings {
+    survey: Survey,
     /// The count and the first path of each kind of omission.
     omitted: BTreeMap<&'static str, (usize, String)>,
     /// The first entry that a rule or the size limit excludes, other than a system directory.
@@ -99,6 +109,7 @@ impl Findings {
         for (kind, (count, example)) in other.omitted {
             self.omitted.entry(kind).or_insert((0, example)).0 += count;
         }
+        self.survey.merge(other.survey);
         self.excluded = self.excluded.take().or(other.excluded);
         self.invalid.extend(other.invalid);
         self.subdirectories.extend(other.subdirectories);
@@ -107,35 +118,36 @@ impl Findings {
 
 struct Scan<'a> {
     root: &'a Path,
+    check: &'a SourceCheck<'a>,
     policy: &'a Files,
     options: &'a BackupOptions,
 }
 
 impl Scan<'_> {
     /// Inspects a directory and those of its entries that the policy's rules and the ignore files include.
-    fn directory(&self, mut directory: Directory) -> Findings {
+    fn directory(&self, mut directory: Directory) -> Result<Findings, EngineError> {
         let root = self.root;
         let path = directory.path.as_path();
         let mut found = Findings::default();
-        for file in self.policy.ignore_dot_files.iter().map(|name| path.join(name)) {
-            if file.is_file() {
-                found.note("matches of ignore files", root, &file);
-            }
-        }
+        self.ignore_files(path, &mut found)?;
         self.attributes(path, &mut found);
         if self.policy.ignore_cache_dirs != Some(false) && is_cache(path) {
             if self.options.ignore_cache_dirs.is_none() {
                 found.note("contents of cache directories", root, path);
             }
-            return found;
+            return Ok(found);
         }
         let given: &[String] = if path == root { &self.policy.ignore } else { &[] };
         directory.add_rules(given, &self.policy.ignore_dot_files);
         for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
             let path = entry.path();
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            let is_system = self.is_system(&path);
+            if !is_system {
+                self.check.check_name(&path)?;
+            }
             if directory.ignores(&path, is_dir) {
-                if !SYSTEM_DIRECTORIES.iter().any(|name| path == root.join(name)) {
+                if !is_system {
                     found.excluded.get_or_insert_with(|| display(root, &path));
                 }
                 continue;
@@ -143,13 +155,50 @@ impl Scan<'_> {
             if entry.file_name().to_str().is_none() {
                 found.invalid.push(display(root, &path));
             }
+            if let Ok(metadata) = entry.metadata() {
+                if !is_system {
+                    found.survey.add(&path, &metadata, EngineKind::Kopia);
+                }
+                if !is_dir {
+                    self.file(&path, &metadata, &mut found);
+                }
+            }
             if is_dir {
                 found.subdirectories.push(directory.child(path));
-            } else if let Ok(metadata) = entry.metadata() {
-                self.file(&path, &metadata, &mut found);
             }
         }
-        found
+        Ok(found)
+    }
+
+    /// Whether `path` is a system directory or inside one. These can hold many copies of the volume.
+    fn is_system(&self, path: &Path) -> bool {
+        let relative = path.strip_prefix(self.root).unwrap_or(path);
+        SYSTEM_DIRECTORIES.iter().any(|name| relative.starts_with(name))
+    }
+
+    fn ignore_files(&self, directory: &Path, found: &mut Findings) -> Result<(), EngineError> {
+        if !self.is_system(directory) {
+            self.check.check_ignore_files(directory)?;
+        }
+        for file in self
+            .policy
+            .ignore_dot_files
+            .iter()
+            .map(|name| directory.join(name))
+        {
+            let Ok(metadata) = file.symlink_metadata() else {
+                continue;
+            };
+            if metadata.is_file() || metadata.is_symlink() {
+                found.note("matches of ignore files", self.root, &file);
+            }
+            // kopia follows the link and the scan does not, so its rules may exclude anything.
+            if metadata.is_symlink() {
+                let matches = format!("whatever the symlink {} matches", display(self.root, &file));
+                found.excluded.get_or_insert(matches);
+            }
+        }
+        Ok(())
     }
 
     /// Inspects any entry other than a directory.

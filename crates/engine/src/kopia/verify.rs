@@ -88,7 +88,9 @@ impl Connection {
             for root in roots {
                 reasons.extend(self.damage_under(root, &corrupt)?.map(|reason| (root, reason)));
             }
-            if let Some(first) = errors.first().filter(|_| reasons.is_empty()) {
+            if reasons.is_empty()
+                && let Some(first) = errors.first()
+            {
                 let advice = "Check the repository with `kopia snapshot verify`";
                 return Err(EngineError::new(ErrorClass::Damaged, CONTEXT, first, advice));
             }
@@ -139,7 +141,8 @@ impl Connection {
                 .ok()
         };
         let listed = String::from_utf8(run(vec!["content", "list", "--prefix=x"])?.stdout).ok()?;
-        for ids in Vec::from_iter(listed.lines()).chunks(IDS_PER_CALL) {
+        let all: Vec<&str> = listed.lines().collect();
+        for ids in all.chunks(IDS_PER_CALL) {
             let shown = run([&["content", "show"], ids].concat())?.stdout;
             let mut lists = serde_json::Deserializer::from_slice(&shown).into_iter::<ChunkList>();
             for id in ids {

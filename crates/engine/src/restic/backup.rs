@@ -68,7 +68,7 @@ impl Connection {
                     index = Some(ready);
                 }
                 // rustic deduplicates across sources, so its figure is right only if the repository had no data.
-                let summary = file.summary.as_ref().filter(|_| was_empty);
+                let summary = if was_empty { file.summary.as_ref() } else { None };
                 (
                     convert::info(hex(file.id), &file),
                     summary.map(|s| s.data_added_packed),
@@ -118,7 +118,8 @@ fn back_up_directory(
     };
     // Without a parent every file is read. rustic cannot do that for only some of the files.
     let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
-    let parent = parent.filter(|_| RandomState::new().hash_one(uid) % 100 >= percent);
+    let reads_every_file = RandomState::new().hash_one(uid) % 100 < percent;
+    let parent = if reads_every_file { None } else { parent };
     // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
     let parents = ParentOptions::default()
         .force(parent.is_none())

@@ -47,6 +47,8 @@ pub(super) fn classify(error: &RusticError) -> ErrorClass {
 pub(super) fn is_damage(error: &RusticError) -> bool {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     classify(error) == ErrorClass::Failed
+        // An object store answers HTTP 416 if the range starts after the end of a truncated pack.
+        || error.source().is_some_and(|cause| cause.to_string().contains("Range Not Satisfiable"))
         || causes.any(|cause| {
             let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
             // Only a local read ends early because of truncation; over HTTP it is a dropped connection.

@@ -109,7 +109,7 @@ mod tests {
     fn concurrently_rewritten_snapshot_appears_under_new_id() {
         assert_eq!(listed(&[&[1, 2]], &[1, 2]), (texts(&[1, 2]), vec![]));
         assert_eq!(listed(&[&[1, 2], &[2, 3]], &[2, 3]), (texts(&[2, 3]), vec![]));
-        // Rewritten a second time.
+        // The snapshot is rewritten again while its first replacement is read.
         assert_eq!(
             listed(&[&[1, 2], &[2, 3], &[2, 4]], &[2, 4]),
             (texts(&[2, 4]), vec![])

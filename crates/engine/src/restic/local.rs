@@ -62,11 +62,10 @@ fn files(path: &Path, deep: bool, found: &mut Vec<(Id, u32)>) -> RusticResult<()
             files(&entry.path(), false, found)?;
         }
         let name = entry.file_name();
-        let Some(id) = name
-            .to_str()
-            .filter(|_| kind.is_file())
-            .and_then(|n| n.parse::<Id>().ok())
-        else {
+        if !kind.is_file() {
+            continue;
+        }
+        let Some(id) = name.to_str().and_then(|n| n.parse::<Id>().ok()) else {
             continue;
         };
         let length = match entry.metadata() {

@@ -36,7 +36,7 @@ impl Connection {
         }
         let indexed = self.full_index().ok()?;
         let deadline = Instant::now() + ADDED_TIMEOUT;
-        let both = Vec::from_iter(previous.into_iter().chain([new]));
+        let both: Vec<_> = previous.into_iter().chain([new]).collect();
         let sizes = catch_panic(CONTEXT, || self.measure_group(&indexed, &both, deadline));
         sizes.ok()?.pop().map(|(_, bytes)| bytes)
     }

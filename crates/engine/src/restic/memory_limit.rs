@@ -6,6 +6,7 @@
 //! The limit is approximate: it counts compressed bytes and resets after [`STALL_TIMEOUT`] without progress. The
 //! container image sets `MALLOC_ARENA_MAX` so that threads reuse each other's freed memory.
 
+use super::outage::Outage;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
@@ -85,6 +86,8 @@ impl Drop for Part {
 pub(super) struct Throttled {
     pub(super) inner: Arc<dyn WriteBackend>,
     pub(super) budget: Arc<MemoryBudget>,
+    /// `None` reports each failed read at once, and still tries the next.
+    pub(super) outage: Option<Arc<Outage>>,
 }
 
 impl ReadBackend for Throttled {
@@ -108,12 +111,17 @@ impl ReadBackend for Throttled {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
+        let read_once = || self.inner.read_partial(tpe, id, cacheable, offset, length);
+        let read = || match &self.outage {
+            Some(outage) => outage.retry(read_once),
+            None => read_once(),
+        };
         // Cacheable reads are trees, which are never written to the target.
         if tpe != FileType::Pack || cacheable {
-            return self.inner.read_partial(tpe, id, cacheable, offset, length);
+            return read();
         }
         self.budget.acquire(length.into());
-        match self.inner.read_partial(tpe, id, cacheable, offset, length) {
+        match read() {
             Ok(bytes) if bytes.len() as u64 == u64::from(length) => Ok(Bytes::from_owner(Part {
                 bytes,
                 budget: Arc::clone(&self.budget),

@@ -15,6 +15,7 @@ mod lock;
 mod maintenance;
 mod measure;
 mod memory_limit;
+mod outage;
 mod reader;
 mod restore;
 mod root_dir;
@@ -228,6 +229,7 @@ impl Connection {
                 | ErrorClass::SourceUnreadable
                 | ErrorClass::TargetUnwritable
                 | ErrorClass::Damaged
+                | ErrorClass::Killed
                 | ErrorClass::Failed => replaced(format!(
                     "the repository config can no longer be decrypted ({})",
                     convert::reason(&e)
@@ -281,7 +283,8 @@ impl Connection {
     ) -> Result<T, EngineError> {
         let index_files = || {
             let ids = self.opened.list::<IndexId>();
-            ids.map(BTreeSet::from_iter).map_err(|e| failed(context, &e))
+            ids.map(Iterator::collect::<BTreeSet<_>>)
+                .map_err(|e| failed(context, &e))
         };
         let before = index_files()?;
         let result = self.storage.with_cached_index(|| catch_panic(context, read));

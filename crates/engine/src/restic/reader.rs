@@ -53,7 +53,7 @@ impl Blobs {
             return vec![read(id)];
         }
         thread::scope(|scope| {
-            let reads = Vec::from_iter(ids.iter().map(|id| scope.spawn(move || read(id))));
+            let reads: Vec<_> = ids.iter().map(|id| scope.spawn(move || read(id))).collect();
             let joined = reads.into_iter().map(|read| read.join());
             joined
                 .map(|blob| blob.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -113,7 +113,8 @@ impl Reader for Blobs {
                     continue;
                 }
                 let object = file.object.to_string_lossy();
-                for ids in Vec::from_iter(object.split_whitespace()).chunks(PARALLEL_READS) {
+                let all: Vec<&str> = object.split_whitespace().collect();
+                for ids in all.chunks(PARALLEL_READS) {
                     for blob in self.blobs(ids) {
                         write(&blob?)?;
                     }

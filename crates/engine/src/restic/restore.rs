@@ -6,12 +6,13 @@
 
 use super::convert::{self, failed};
 use super::memory_limit::{MemoryBudget, Throttled};
+use super::outage::Outage;
 use super::tree::{Indexed, Root, Walk};
 use super::{Connection, files, panic_text, root_dir};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
 use crate::restore::{
-    Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped, posix_mode,
+    Attempt, Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped, posix_mode,
     whole_seconds,
 };
 use crate::selection::{Selectable, Selection, make_writable};
@@ -105,14 +106,17 @@ impl Connection {
             )));
         }
         let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
-        let reader = Reader::open(self, progress).map_err(|e| failed(CONTEXT, &e))?;
+        let reader = Reader::open(self, options, progress).map_err(|e| failed(CONTEXT, &e))?;
         let root = Root::find(&reader.indexed, &file, to).map_err(|e| reader.error(Path::new("/"), &e))?;
         options.check_deletion(root.is_volume)?;
-        if options.paths.is_empty() {
+        let restored = if options.paths.is_empty() {
             reader.restore(&root, to, options, progress)
         } else {
             reader.restore_selected(&root, to, options, progress)
-        }
+        };
+        // rustic replaces the error of a failed read.
+        let restored = restored.map_err(|error| reader.outage.error().unwrap_or(error))?;
+        options.sync(to).map(|()| restored)
     }
 }
 
@@ -140,12 +144,20 @@ struct Reader<'a> {
     connection: &'a Connection,
     indexed: Indexed,
     budget: Arc<MemoryBudget>,
+    outage: Arc<Outage>,
 }
 
 impl<'a> Reader<'a> {
-    fn open(connection: &'a Connection, progress: &ProgressCounter) -> RusticResult<Self> {
+    fn open(
+        connection: &'a Connection,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> RusticResult<Self> {
         let budget = Arc::new(MemoryBudget::default());
+        let outage = Arc::new(Outage::default());
         let storage = Throttled {
+            // The storage may fail for single objects, which `ignore_errors` skips.
+            outage: (!options.ignore_errors).then(|| Arc::clone(&outage)),
             inner: connection.storage.backend()?,
             budget: Arc::clone(&budget),
         };
@@ -159,6 +171,7 @@ impl<'a> Reader<'a> {
             connection,
             indexed,
             budget,
+            outage,
         })
     }
 
@@ -185,13 +198,16 @@ impl<'a> Reader<'a> {
         match options.existing {
             Existing::Replace => {
                 progress.start_writing()?;
-                remove_conflicts(nodes.clone(), to, |node, path| self.has_contents(node, path))?;
+                remove_conflicts(nodes.clone(), to, options.attempt, |node, path| {
+                    self.has_contents(node, path)
+                })?;
             }
             Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
             Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
         }
         progress.start_writing()?;
-        self.write(Walk::new(&self.indexed, root, &untouched), to, options)?;
+        progress.become_resumable(to, options)?;
+        self.write(Walk::new(&self.indexed, root, &untouched), to, options, progress)?;
         if let Some(directory) = &root.directory {
             root_dir::set(directory, to, options);
         }
@@ -209,13 +225,13 @@ impl<'a> Reader<'a> {
         progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         let selection = Selection::parse(&options.paths)?;
-        let children = |path: &Path, node: &Node| match node.subtree.filter(|_| node.is_dir()) {
-            Some(id) => self
+        let children = |path: &Path, node: &Node| match node.subtree {
+            Some(id) if node.is_dir() => self
                 .indexed
                 .get_tree(&id)
                 .map(|tree| tree.nodes)
                 .map_err(|error| self.error(path, &error)),
-            None => Ok(Vec::new()),
+            Some(_) | None => Ok(Vec::new()),
         };
         let mut found = BTreeMap::new();
         let mut pending = vec![(PathBuf::new(), root.children.clone())];
@@ -319,7 +335,13 @@ impl<'a> Reader<'a> {
             })
     }
 
-    fn write(&self, walk: Walk<'_>, to: &Path, options: &RestoreOptions) -> Result<(), EngineError> {
+    fn write(
+        &self,
+        walk: Walk<'_>,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<(), EngineError> {
         let target = to
             .to_str()
             .ok_or_else(|| EngineError::target(to, "the path is not UTF-8"))?;
@@ -338,6 +360,9 @@ impl<'a> Reader<'a> {
             let plan = self
                 .indexed
                 .prepare_restore(&settings, nodes.clone(), &destination, false)?;
+            // rustic counts only the bytes that it writes.
+            progress.add_total(plan.matched_size);
+            progress.add(plan.matched_size);
             self.indexed.restore(plan, &settings, nodes.clone(), &destination)
         };
         match catch_unwind(AssertUnwindSafe(write)) {
@@ -413,12 +438,19 @@ fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(
 fn remove_conflicts(
     nodes: impl Iterator<Item = Entry> + Clone,
     to: &Path,
+    attempt: Attempt,
     has_contents: impl Fn(&Node, &Path) -> bool,
 ) -> Result<(), EngineError> {
     prepare_directories(nodes.clone(), to)?;
+    let mut linked_files = HashSet::new();
     for entry in nodes {
         let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(path);
+        // rustic writes a file with hard links under its first name, and fails if another name exists.
+        let is_written = node.meta.links <= 1
+            || (attempt.is_resumed()
+                && node.is_file()
+                && linked_files.insert((node.meta.device_id, node.meta.inode)));
         let Some(found) = existing(&path)?.filter(|found| !found.is_dir()) else {
             continue;
         };
@@ -429,7 +461,7 @@ fn remove_conflicts(
                 && has_contents(&node, &path)
         };
         let can_overwrite = node.is_file()
-            && node.meta.links <= 1
+            && is_written
             && found.is_file()
             && found.nlink() == 1
             && found.mode() & 0o200 != 0
@@ -503,7 +535,8 @@ fn compare(
         }
         let matches = match &node.node_type {
             NodeType::Dir => found.is_dir(),
-            // Each name of a changing file is read at a different time, and the first name's contents win.
+            // All hard links get the contents of the first one. The others record another size if the file changed
+            // during the backup.
             NodeType::File if found.nlink() > 1 && !inodes.insert(found.ino()) => found.is_file(),
             NodeType::File => found.is_file() && found.len() == node.meta.size,
             NodeType::Symlink { .. } => {
@@ -516,7 +549,7 @@ fn compare(
         }
         compare_attributes(&path, &node, &found, options, &mut report);
     }
-    // With skipped files, an empty result means unknown.
+    // Existing files were not compared, so finding no mismatch does not prove that there is none.
     restored.mismatches =
         (options.existing != Existing::Keep || !mismatches.is_empty()).then_some(mismatches);
     Ok(restored)
@@ -575,10 +608,10 @@ mod tests {
         let nodes = || ["a", "b"].map(|name| entry(name, NodeType::File));
         let all: Vec<_> = nodes().map(Result::unwrap).into();
         let again = all.into_iter().map(Ok);
-        assert!(remove_conflicts(again.clone(), dir.path(), |_, _| true).is_err());
+        assert!(remove_conflicts(again.clone(), dir.path(), Attempt::Single, |_, _| true).is_err());
         assert!(dir.path().join("a").is_symlink(), "still there");
         fs::remove_dir(dir.path().join("b")).unwrap();
-        remove_conflicts(again, dir.path(), |_, _| true).unwrap();
+        remove_conflicts(again, dir.path(), Attempt::Single, |_, _| true).unwrap();
         assert!(!dir.path().join("a").is_symlink(), "removed");
     }
 

@@ -59,7 +59,8 @@ impl Root {
             root.children = repository.get_tree(&subtree)?.nodes;
             root.directory = Some(node);
         }
-        // `backup .` in a `/data` that contains only `data` has the same tree. Only the target can reveal that.
+        // `restic backup /data` and `restic backup .` in a `/data` that contains only `data` store the same tree. If
+        // the target has such a directory and the snapshot's root does not, it was probably the second command.
         if !is_ours && let Some(first) = path.iter().next() {
             root.is_volume =
                 !target.join(path).is_dir() || root.children.iter().any(|node| node.name() == first);
@@ -98,7 +99,9 @@ impl<'a> Walk<'a> {
             for id in node.content.iter().flatten() {
                 node.meta.size += u64::from(self.repository.get_index_entry(id)?.data_length());
             }
-        } else if let Some(subtree) = node.subtree.filter(|_| node.is_dir()) {
+        } else if node.is_dir()
+            && let Some(subtree) = node.subtree
+        {
             let children = self.repository.get_tree(&subtree)?.nodes;
             self.stack.push((path.to_owned(), children.into_iter()));
         }

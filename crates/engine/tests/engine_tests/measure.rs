@@ -101,7 +101,7 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
             }
         }
         assert_eq!(
-            Vec::from_iter(kept.iter().map(added_units)),
+            kept.iter().map(added_units).collect::<Vec<_>>(),
             [5, usize::from(changing)]
         );
         let measure = |repository: &dyn Repository, timeout| {

@@ -65,7 +65,7 @@ impl View<'_> {
     }
 
     fn missing(&self, path: &Path) -> Response {
-        let all = Vec::from_iter(&self.listing.snapshots);
+        let all: Vec<_> = self.listing.snapshots.iter().collect();
         Response::Missing(tree::newest_with(&*self.reader, &all, path).map(backup))
     }
 
@@ -177,7 +177,7 @@ impl View<'_> {
     }
 
     fn find(&self, path: &Path, output: &mut impl Write) -> Answer {
-        let mut all = Vec::from_iter(&self.listing.snapshots);
+        let mut all: Vec<_> = self.listing.snapshots.iter().collect();
         all.sort_by_key(|snapshot| snapshot.start);
         for (snapshot, found) in all.iter().zip(tree::look_up(&*self.reader, &all, path)) {
             match found {

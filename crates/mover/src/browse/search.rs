@@ -40,8 +40,8 @@ pub(super) fn search(
         add(&mut next, PathBuf::new(), reader.root(snapshot), &[snapshot]);
     }
     while !next.is_empty() {
-        let level = Vec::from_iter(std::mem::take(&mut next));
-        let directories = Vec::from_iter(level.iter().map(|(_, (directory, _))| directory));
+        let level: Vec<_> = std::mem::take(&mut next).into_iter().collect();
+        let directories: Vec<_> = level.iter().map(|(_, (directory, _))| directory).collect();
         reader.directories(&directories, &mut |index, entries| {
             let ((parent, _), (_, snapshots)) = &level[index];
             for entry in entries {

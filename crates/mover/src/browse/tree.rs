@@ -35,7 +35,11 @@ pub(crate) fn look_up(reader: &dyn Reader, snapshots: &[&SnapshotInfo], path: &P
         let children = children(reader, &parents, name);
         for slot in &mut found {
             if let Ok(Some(parent)) = slot {
-                let child = children.get(&parent.object).filter(|_| parent.is_directory());
+                let child = if parent.is_directory() {
+                    children.get(&parent.object)
+                } else {
+                    None
+                };
                 *slot = child.cloned().unwrap_or(Ok(None));
             }
         }

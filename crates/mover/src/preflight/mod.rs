@@ -17,11 +17,12 @@ use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem};
 use holdfast_protocol::work::EngineKind;
 use room::Room;
+use serde::{Deserialize, Serialize};
 use std::path::Path;
 use volume::{Compression, Volume};
 
 /// How a restore treats the files that it replaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Method {
     /// Each file stays until the engine writes its replacement, which has no holes.
     Overwrite,
@@ -50,7 +51,8 @@ pub(crate) fn check(
         if !access::can_restore_into(to) {
             return Err(access::unwritable(to, Path::new("")));
         }
-        // Another tool's snapshot may have holes, and an attempt on an empty volume risks nothing.
+        // Another tool's snapshot does not record its holes, so an estimate could refuse data that fits. Running out of
+        // room on an empty volume destroys nothing.
         if item.options.existing == Existing::Reject
             && (recorded.is_none() || certainly_fits(snapshot, volume))
         {

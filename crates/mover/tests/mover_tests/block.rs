@@ -225,6 +225,29 @@ fn partly_restored_volume_is_not_backed_up_until_a_restore_completes(engine: Eng
     fixture.image_of("complete");
 }
 
+fn partly_restored_volume_is_resumed_only_by_the_same_restore(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let disk = fixture.path("disk");
+    let original = noise(2 * BLOCK);
+    fs::write(&disk, &original).unwrap();
+    let image = fixture.image_of("image");
+    let marker = b"Holdfast: a restore onto this volume is unfinished.\nsame\n";
+    fixture.device("disk", 2 * BLOCK).write_all_at(marker, 0).unwrap();
+    for (uid, exclusive, resumes) in [
+        ("other", true, false),
+        ("same", false, false),
+        ("same", true, true),
+    ] {
+        let item = RestoreItem {
+            uid: uid.to_owned(),
+            exclusive,
+            ..fixture.restore_onto(&image, "disk", Existing::Reject)
+        };
+        let run = fixture.run(Operation::Restore { item });
+        assert_eq!(fs::read(&disk).unwrap() == original, resumes, "{}", run.message);
+    }
+}
+
 macro_rules! on_both_engines {
     ($($name:ident),*) => {
         mod restic {
@@ -246,6 +269,7 @@ macro_rules! on_both_engines {
 
 on_both_engines!(
     partly_restored_volume_is_not_backed_up_until_a_restore_completes,
+    partly_restored_volume_is_resumed_only_by_the_same_restore,
     short_read_leaves_no_snapshot,
     unsuitable_target_is_rejected_before_writing
 );

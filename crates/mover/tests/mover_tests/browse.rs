@@ -96,7 +96,7 @@ fn session() -> Operation {
 fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
     let fixture = Fixture::with(engine);
     let ids = history(&fixture);
-    let ids = Vec::from_iter(ids.iter().map(String::as_str));
+    let ids: Vec<_> = ids.iter().map(String::as_str).collect();
     let mut command = fixture.command(&fixture.spec(session()));
     let mut mover = Mover(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut log = BufReader::new(mover.0.stdout.take().unwrap())
@@ -176,7 +176,7 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
         assert!(answer.contains("has no snapshot"), "{answer}");
     }
     drop(stream);
-    let rest = Vec::from_iter(log).join("\n");
+    let rest = log.collect::<Vec<_>>().join("\n");
     assert!(rest.contains("idle") && !rest.contains("secret-name"), "{rest}");
     assert!(mover.0.wait().unwrap().success());
 }

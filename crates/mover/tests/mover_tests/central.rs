@@ -2,7 +2,8 @@
 
 use crate::kopia::{connect, manifests};
 use crate::restores::restore_item;
-use crate::support::{Fixture, Run, batch, member, source};
+use crate::support::{Fixture, PASSWORD, Run, batch, member, source};
+use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{EngineKind, Operation, PinItem, VerifyTuning};
@@ -53,6 +54,31 @@ fn cache_directory_hides_neither_links_nor_placeholders() {
     fs::write(fixture.path("source/c/stolen.kopia-entry"), victim).unwrap();
     assert_rejected("c/stolen.kopia-entry");
     assert_eq!(manifests(&fixture).len(), 1);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn link_to_the_password_does_not_confirm_a_guess() {
+    let fixture = fixture();
+    symlink(
+        fixture.path("secret/KOPIA_PASSWORD"),
+        fixture.path("source/.kopiaignore"),
+    )
+    .unwrap();
+    let mut item = fixture.item("guess");
+    item.tags
+        .extend([BackupMetadata::new("data", Default::default(), false).tag()]);
+    let outputs = [PASSWORD, "wrong guess"].map(|guess| {
+        let file = fixture.path("source").join(guess);
+        fs::write(&file, "x").unwrap();
+        let run = fixture.run(Operation::Backup {
+            items: vec![item.clone()],
+        });
+        fs::remove_file(file).unwrap();
+        assert_eq!(run.class(), Some(FailureClass::SourceUnreadable));
+        run.message
+    });
+    assert_eq!(outputs[0], outputs[1]);
 }
 
 #[test]

@@ -152,11 +152,10 @@ fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
         }),
     });
     assert_eq!(run.code, Some(0), "{}", run.message);
-    let mut left = Vec::from_iter(
-        manifests(&fixture)
-            .iter()
-            .map(|row| row["source"]["path"].clone()),
-    );
+    let mut left: Vec<_> = manifests(&fixture)
+        .iter()
+        .map(|row| row["source"]["path"].clone())
+        .collect();
     left.dedup();
     assert_eq!(
         left,

@@ -81,6 +81,15 @@ fn precise_member(taken: &TakenSnapshot) -> BatchMember {
 
 #[test]
 #[ignore = "needs kopia"]
+fn new_repository_has_epochs_of_six_hours() {
+    let fixture = fixture();
+    connect(&fixture);
+    let status = kopia(&fixture, &["repository", "status"]);
+    assert!(status.contains("minimum 6h0m0s"), "{status}");
+}
+
+#[test]
+#[ignore = "needs kopia"]
 fn creates_backs_up_and_deletes() {
     let fixture = fixture();
     let again = fixture.run(Operation::Bootstrap { create: false });
@@ -472,7 +481,10 @@ fn throttle_applies_only_to_the_command_that_moves_data() {
     let run = fixture.finish(command);
     assert_eq!(run.class(), None, "{}", run.message);
     let calls = fs::read_to_string(calls).unwrap();
-    let limited = Vec::from_iter(calls.lines().filter(|call| call.contains("SpeedBytesPerSecond")));
+    let limited: Vec<_> = calls
+        .lines()
+        .filter(|call| call.contains("SpeedBytesPerSecond"))
+        .collect();
     let [call] = limited[..] else { panic!("{calls}") };
     for part in [
         "snapshot create",

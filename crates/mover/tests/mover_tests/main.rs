@@ -4,6 +4,7 @@
 mod batch_of_200;
 mod block;
 mod browse;
+mod bucket;
 mod central;
 mod failed_backups;
 mod kopia;
@@ -16,6 +17,7 @@ mod replication;
 mod requests;
 mod restic_locks;
 mod restores;
+mod resume;
 mod source_scan;
 mod support;
 mod sweep;

@@ -1,89 +1,19 @@
-//! Counts the S3 requests of health probes and small backups, and tests which changes a probe detects.
+//! Counts the S3 requests of health probes, small backups and restores, and tests which changes a probe detects.
 
+use crate::bucket::{Bucket, KEY_ID, SECRET};
 use crate::kopia::kopia;
-use crate::support::{Fixture, PASSWORD, Run};
-use holdfast_protocol::backend::{BackendAccess, BucketAccess};
-use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
-use holdfast_testkit::s3;
+use crate::privileged::walk;
+use crate::restores::restore_item;
+use crate::support::{Fixture, PASSWORD, random_bytes};
+use holdfast_protocol::restore::Existing;
+use holdfast_protocol::work::{BackupItem, CacheSizes, EngineKind, Operation};
 use std::fs;
-use std::net::SocketAddr;
 use std::process::Command;
-use std::sync::{Arc, mpsc};
-use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
-
-const KEY_ID: &str = "key-id";
-const SECRET: &str = "bucket-secret";
-
-/// A repository in the fixture's directory `repository`, which an S3 server serves as a bucket.
-struct Bucket {
-    fixture: Fixture,
-    address: SocketAddr,
-    requests: mpsc::Receiver<String>,
-    _server: Runtime,
-}
+use std::time::Duration;
 
 impl Bucket {
-    fn new(engine: EngineKind) -> Self {
-        let mut fixture = Fixture::empty();
-        fixture.engine = engine;
-        fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), KEY_ID).unwrap();
-        fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
-        let server = Runtime::new().unwrap();
-        let listener = server.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
-        let address = listener.local_addr().unwrap();
-        let (sender, requests) = mpsc::channel();
-        let record: s3::ErrorInjector = Arc::new(move |path| {
-            sender.send(path.to_owned()).unwrap();
-            None
-        });
-        let root = fixture.path("");
-        server.spawn(async move { s3::serve_with_errors(listener, &root, KEY_ID, SECRET, record).await });
-        let mut bucket = Self {
-            fixture,
-            address,
-            requests,
-            _server: server,
-        };
-        bucket.create();
-        bucket
-    }
-
-    fn create(&mut self) {
-        self.fixture.unique_id = None;
-        let created = self.run(Operation::Bootstrap { create: true });
-        self.fixture.unique_id.clone_from(&created.outcome().unique_id);
-    }
-
-    fn run(&self, operation: Operation) -> Run {
-        let mut spec = self.fixture.spec(operation);
-        spec.repository.backend = BackendAccess::S3(BucketAccess {
-            name: "repository".to_owned(),
-            prefix: String::new(),
-            endpoint: Some(self.address.to_string()),
-            region: None,
-            disable_tls: true,
-            insecure_skip_verify: false,
-            private_ca: false,
-            point_in_time: None,
-            workload_identity: false,
-        });
-        let mut command = self.fixture.command(&spec);
-        command.env("HOLDFAST_BACKEND_DIR", self.fixture.path("secret"));
-        let run = self.fixture.finish(command);
-        assert_eq!(run.class(), None, "{}", run.message);
-        run
-    }
-
     fn probe(&self) -> Option<String> {
         self.run(Operation::Probe).fingerprint()
-    }
-
-    /// The path of each request that `work` sends.
-    fn requests_of<T>(&self, work: impl FnOnce() -> T) -> Vec<String> {
-        self.requests.try_iter().for_each(drop);
-        work();
-        self.requests.try_iter().collect()
     }
 
     /// Writes a 2 KB file that differs for each `seed`, and returns the absolute path of its directory.
@@ -130,7 +60,7 @@ impl Bucket {
              --secret-access-key={SECRET}",
             self.address
         );
-        kopia(&client, &Vec::from_iter(connect.split(' ')));
+        kopia(&client, &connect.split(' ').collect::<Vec<_>>());
         kopia(&client, arguments);
     }
 }
@@ -216,12 +146,71 @@ fn restic_backup_needs_at_most_110_percent_of_the_requests_of_the_cli() {
 fn kopia_backup_needs_at_most_120_percent_of_the_requests_of_the_cli() {
     let bucket = Bucket::new(EngineKind::Kopia);
     // Each flush adds an index blob. More of them would make the limit easier to meet.
-    let sources =
-        Vec::from_iter((0..260).map(|n| bucket.write_file(&format!("history/{n}"), &n.to_string())));
+    let sources: Vec<_> = (0..260)
+        .map(|n| bucket.write_file(&format!("history/{n}"), &n.to_string()))
+        .collect();
     let mut arguments = vec!["snapshot", "create", "--flush-per-source"];
     arguments.extend(sources.iter().map(String::as_str));
     bucket.kopia(&arguments);
     check_large_repository(&bucket, 120, |source| {
         bucket.kopia(&["snapshot", "create", source])
     });
+}
+
+/// Backs up `files` random files of 20 kB, and returns the operation that restores them into an empty target.
+fn back_up_small_files(bucket: &Bucket, files: usize) -> Operation {
+    let fixture = &bucket.fixture;
+    for number in 0..files {
+        let directory = fixture.path(&format!("source/{}/{}", number / 1_000, number / 100));
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(number.to_string()), random_bytes(20_000)).unwrap();
+    }
+    let items = vec![fixture.item("small")];
+    let taken = bucket.run(Operation::Backup { items }).taken().remove(0);
+    fixture.directory("target", 0o755);
+    let mut item = restore_item(fixture, &taken, Existing::Reject);
+    item.exclusive = true;
+    Operation::Restore { item }
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn restore_of_5000_files_needs_at_most_150_requests() {
+    for engine in [EngineKind::Kopia, EngineKind::Restic] {
+        let bucket = Bucket::new(engine);
+        let restore = back_up_small_files(&bucket, 5_000);
+        let requests = bucket.requests_of(|| bucket.run(restore));
+        println!("{engine:?}: {} requests", requests.len());
+        assert!(requests.len() <= 150, "{requests:?}");
+        bucket.fixture.assert_restored("");
+    }
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_restore_that_exceeds_the_cache_downloads_packs_within_its_limit() {
+    const FILES: usize = 25_000;
+    let bucket = Bucket::new(EngineKind::Kopia);
+    let mut spec = bucket.fixture.spec(back_up_small_files(&bucket, FILES));
+    let sizes = CacheSizes::default();
+    spec.repository.cache = Some(sizes);
+    let cache = bucket.fixture.path("cache");
+    fs::create_dir_all(cache.join("contents")).unwrap();
+    let mut command = bucket.command(spec);
+    command.env("HOLDFAST_CACHE_DIR", &cache);
+    let mut peak = 0;
+    let requests = bucket.requests_of(|| {
+        let mut mover = command.spawn().unwrap();
+        while mover.try_wait().unwrap().is_none() {
+            let files = walk(&cache.join("contents"));
+            let sizes = files.iter().filter_map(|path| Some(path.metadata().ok()?.len()));
+            peak = peak.max(sizes.sum::<u64>());
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        assert!(mover.wait().unwrap().success());
+    });
+    println!("{} requests, {} MiB of cache", requests.len(), peak >> 20);
+    bucket.fixture.assert_restored("");
+    assert!(requests.len() < FILES / 10);
+    assert!(peak <= u64::from(sizes.contents[1]) << 20);
 }

@@ -90,7 +90,7 @@ fn owners_of_excluded_files_are_not_recorded() {
             },
         );
         let owners = fixture.found(0).unwrap().owners;
-        let users = Vec::from_iter(owners.iter().filter_map(|owner| owner.uid));
+        let users: Vec<_> = owners.iter().filter_map(|owner| owner.uid).collect();
         assert_eq!(users, expected, "{engine:?} {ignore_cache_dirs:?}");
     }
 }

@@ -7,6 +7,7 @@ use holdfast_protocol::work::{
 };
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -276,10 +277,35 @@ impl Fixture {
         }
     }
 
+    /// Asserts that `path` has the same entries, contents and link targets in the target as in the source.
+    #[track_caller]
+    pub fn assert_restored(&self, path: &str) {
+        let mut diff = Command::new("diff");
+        diff.args(["--recursive", "--brief", "--no-dereference"]);
+        let output = diff
+            .args(["source", "target"].map(|root| self.path(root).join(path)))
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stdout)
+        );
+    }
+
     /// Snapshot ids, read directly from the repository's files.
     pub fn ids(&self) -> Vec<String> {
         ids_in(&self.path("repository"))
     }
+}
+
+pub fn random_bytes(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    fs::File::open("/dev/urandom")
+        .unwrap()
+        .read_exact(&mut bytes)
+        .unwrap();
+    bytes
 }
 
 pub fn ids_in(repository: &Path) -> Vec<String> {

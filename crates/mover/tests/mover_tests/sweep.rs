@@ -5,14 +5,13 @@
 
 use crate::privileged::walk;
 use crate::restores::{restore_item, wanted};
-use crate::support::{Fixture, Run, batch, member, source};
+use crate::support::{Fixture, Run, batch, member, random_bytes, source};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::replication::Replication;
 use holdfast_protocol::restore::{Existing, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
 use std::fs;
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -51,10 +50,8 @@ fn succeeded(run: &Run) -> bool {
     run.class().is_none()
 }
 
-fn add_random_file(fixture: &Fixture, bytes: u32) {
-    let random = RandomState::new();
-    let content = Vec::from_iter((0..bytes / 8).flat_map(|n| random.hash_one(n).to_le_bytes()));
-    fs::write(fixture.path("source/large"), content).unwrap();
+fn add_random_file(fixture: &Fixture, bytes: usize) {
+    fs::write(fixture.path("source/large"), random_bytes(bytes)).unwrap();
 }
 
 /// A repository with two snapshots.
@@ -109,7 +106,10 @@ impl Stored {
         let mut spec = fixture.spec(Operation::Restore { item });
         spec.repository.backend = fixture.backend(directory);
         let is_restored = succeeded(&fixture.run_spec(&spec));
-        for name in ["a", "sub/b", "large"].into_iter().filter(|_| is_restored) {
+        if !is_restored {
+            return false;
+        }
+        for name in ["a", "sub/b", "large"] {
             let [original, restored] =
                 ["source", "target"].map(|root| fs::read(fixture.path(root).join(name)).ok());
             assert!(
@@ -117,7 +117,7 @@ impl Stored {
                 "{case}: {name} was restored with other contents"
             );
         }
-        is_restored
+        true
     }
 
     /// Describes the operations that misbehave on the damaged repository.

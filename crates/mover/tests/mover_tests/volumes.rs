@@ -510,7 +510,7 @@ fn dry_run_changes_nothing(fixture: &Fixture, taken: &TakenSnapshot) {
     let names = fs::read_dir(fixture.path("target"))
         .unwrap()
         .map(|entry| entry.unwrap().file_name());
-    assert_eq!(Vec::from_iter(names), ["extra"]);
+    assert_eq!(names.collect::<Vec<_>>(), ["extra"]);
     item.paths = vec!["absent".to_owned()];
     assert_refused(fixture, item, Rejection::SourceUnusable);
 }

@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+/// The size from which [`Mode::LargeDownloadsStalled`] delays a response.
+pub const LARGE_BYTES: u64 = 128 << 10;
+
 /// How the proxy treats requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -16,6 +19,9 @@ pub enum Mode {
     Healthy,
     /// Delays writes and reads of file contents until the mode changes, which keeps Jobs in mid-operation.
     Stalled,
+    /// Delays large responses until the mode changes, which stops restores but not backups. The responses are lost
+    /// unless the new mode is [`Self::Healthy`].
+    LargeDownloadsStalled,
     /// Executes each request, but closes the connection in the middle of the response.
     Dropping,
     /// Answers 503.
@@ -119,7 +125,7 @@ impl Proxy {
         loop {
             let mut state = self.state();
             let applies = match state.mode {
-                Mode::Healthy => false,
+                Mode::Healthy | Mode::LargeDownloadsStalled => false,
                 Mode::Stalled => request.is_write() || request.is_pack(),
                 Mode::Dropping | Mode::Unavailable => true,
                 Mode::Full => request.method == "PUT",
@@ -155,7 +161,9 @@ impl Proxy {
         while let length @ 1.. = client.read(&mut buffer)? {
             let bytes = &buffer[..length];
             match Request::parse(bytes).map_or(Mode::Healthy, |request| self.admit(&request)) {
-                Mode::Healthy | Mode::Stalled | Mode::Dropping => server.write_all(bytes)?,
+                Mode::Healthy | Mode::Stalled | Mode::LargeDownloadsStalled | Mode::Dropping => {
+                    server.write_all(bytes)?
+                }
                 Mode::Unavailable => {
                     return reject(
                         client,
@@ -181,6 +189,16 @@ impl Proxy {
     fn forward_responses(&self, mut server: &TcpStream, mut client: &TcpStream) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 16];
         while let length @ 1.. = server.read(&mut buffer)? {
+            if self.state().mode == Mode::LargeDownloadsStalled
+                && content_length(&buffer[..length]) >= Some(LARGE_BYTES)
+            {
+                while self.state().mode == Mode::LargeDownloadsStalled {
+                    thread::sleep(Duration::from_millis(100));
+                }
+                if self.state().mode != Mode::Healthy {
+                    return Ok(());
+                }
+            }
             if self.state().mode == Mode::Dropping {
                 return client.write_all(&buffer[..length / 2]);
             }
@@ -188,6 +206,13 @@ impl Proxy {
         }
         Ok(())
     }
+}
+
+/// The length of the body, if `bytes` are the start of a response.
+fn content_length(bytes: &[u8]) -> Option<u64> {
+    let head = String::from_utf8_lossy(bytes.strip_prefix(b"HTTP/1.1 ")?).to_lowercase();
+    let mut headers = head.lines().take_while(|line| !line.is_empty());
+    headers.find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())
 }
 
 /// The objects that make `NAME.default.svc:9000` lead to `address` on the cluster's gateway. Pods must not use that

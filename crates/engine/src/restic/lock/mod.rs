@@ -86,7 +86,7 @@ impl LockError {
         let lost = |advice| EngineError::explained(ErrorClass::Unreachable, context, self, advice);
         match self {
             Self::Storage(cause) => super::convert::failed(context, cause),
-            // The holder's name is not for the tenants of a central repository.
+            // The tenants of a central repository must not learn the name of the lock's holder.
             Self::Conflict(_) => EngineError::new(
                 ErrorClass::Unreachable,
                 context,

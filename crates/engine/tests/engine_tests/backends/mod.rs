@@ -6,6 +6,7 @@ mod servers;
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use holdfast_engine::kopia::Replica;
 use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
+use holdfast_protocol::backend::BackendAccess;
 use servers::Server;
 use std::fs;
 
@@ -141,6 +142,20 @@ fn replicates_in_both_directions(server: &mut Server) {
     assert_eq!(conformance::ids(&listing), [taken[0].id.as_str()]);
     assert_eq!(replica.repository.verify(&listing.snapshots, 100).unwrap(), []);
     server.assert_no_secret(&server.kopia_arguments());
+}
+
+#[test]
+#[ignore = "needs kopia, storage-servers"]
+fn web_dav_path_is_encoded_once() {
+    let server = servers::web_dav();
+    // The collection exists only under the decoded name.
+    server.location("my 100% backups");
+    let BackendAccess::WebDav { url } = &server.missing else {
+        panic!("not a WebDAV server");
+    };
+    let url = url.replace("mistyped", "my%20100%25%20backups");
+    let at = server.load(&BackendAccess::WebDav { url }, &server.keys);
+    server.kopia.initialize(&at, &password()).unwrap();
 }
 
 macro_rules! backends {

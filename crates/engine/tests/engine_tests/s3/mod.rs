@@ -183,6 +183,7 @@ macro_rules! on_both_engines {
 
 on_both_engines!(
     two_prefixes_of_one_bucket_are_two_repositories,
+    prefix_is_encoded_once,
     unreadable_bucket_is_not_empty,
     wrong_credentials_are_classified,
     denied_request_never_means_absent,
@@ -203,6 +204,19 @@ fn class<T>(result: Result<T, EngineError>) -> (ErrorClass, String) {
     let text = error.to_string();
     assert!(!text.contains(SECRET) && !text.contains(PASSWORD), "{text}");
     (error.class(), text)
+}
+
+fn prefix_is_encoded_once(engine: &dyn Engine) {
+    const PREFIX: &str = "my backups/100%25 é+/";
+    let fixture = Fixture::new();
+    fs::create_dir_all(fixture.repository()).unwrap();
+    let server = serve(fixture.repository().parent().unwrap());
+    let at = Location::S3(bucket(server, "repository", PREFIX));
+    let mut repository = engine.initialize(&at, &password()).unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    assert!(engine.fingerprint(&at).is_some());
+    assert!(fixture.repository().join(PREFIX).is_dir());
+    assert_eq!(fs::read_dir(fixture.repository()).unwrap().count(), 1);
 }
 
 fn two_prefixes_of_one_bucket_are_two_repositories(engine: &dyn Engine) {
@@ -404,7 +418,7 @@ fn restic_backup_downloads_each_snapshot_and_index_file_once() {
     fs::write(fixture.source().join("added"), "new data").unwrap();
     back_up(&fixture, repository.as_mut(), &["new"]);
     assert_eq!(repository.list_after_backup().unwrap().snapshots.len(), 3);
-    let requested = Vec::from_iter(paths.try_iter());
+    let requested: Vec<_> = paths.try_iter().collect();
     for id in [&oldest.id, &index_id] {
         assert_eq!(
             requested.iter().filter(|path| path.contains(id)).count(),

@@ -9,9 +9,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
-const FILES: usize = 1_500;
+const FILES: usize = 300;
 
 /// Logs each command, and rejects prefetching once the file `fail` exists.
 const WRAPPER: &str = r#"#!/bin/sh
@@ -62,8 +61,6 @@ fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
         Arc::new(move |path| {
             if path.starts_with("/repository/p") && !failed.exists() {
                 counter.fetch_add(1, Ordering::Relaxed);
-                // The latency of a remote server.
-                std::thread::sleep(Duration::from_millis(30));
             }
             None
         }),
@@ -76,7 +73,6 @@ fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
     let restore = |name: &str, path: Option<&str>, files: usize| {
         let options = RestoreOptions {
             paths: path.into_iter().map(str::to_owned).collect(),
-            parallel: Some(1),
             ..RestoreOptions::default()
         };
         requests.store(0, Ordering::Relaxed);
@@ -93,7 +89,7 @@ fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
     restore("one", Some("many/0"), 1);
     assert!(!calls().contains("cache prefetch"), "{}", calls());
     let count = restore("all", None, FILES);
-    assert!(count < FILES * 2 / 3, "{count} requests: {}", calls());
+    assert_eq!(count, 1, "{}", calls());
     fs::write(scratch.join("fail"), "").unwrap();
     restore("directory", Some("many"), FILES);
     assert!(scratch.join("failed").exists(), "{}", calls());

@@ -81,6 +81,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         check_repository: false,
         dry_run: restore.spec.dry_run,
         check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),
+        exclusive: Target::of(restore).is_exclusive(restore),
     }
 }
 

@@ -9,6 +9,7 @@ mod history;
 mod process;
 mod repository;
 mod requests;
+mod restore;
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -43,6 +44,8 @@ pub struct Limits {
     seconds_floor: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     prefetched_restore_ratio: f64,
+    /// S3 requests of a restore of 5,000 files.
+    restore_requests: f64,
     /// S3 requests of a periodic health probe.
     probe_requests: f64,
     /// S3 requests of a small Restic backup, relative to the CLI.
@@ -83,10 +86,20 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
                 Workload::SmallFiles { s3: true },
             ),
             (format!("data-path/large-{name}"), Workload::LargeFile),
+            (
+                format!("data-path/restore-requests-{name}"),
+                Workload::RestoreRequests,
+            ),
+            (
+                format!("data-path/restore-memory-{name}"),
+                Workload::RestoreMemory,
+            ),
         ];
         for (part, workload) in parts.into_iter().filter(|(part, _)| harness.selected(part)) {
             let parent = match workload {
-                Workload::SmallFiles { .. } => std::path::absolute(&args.scratch)?,
+                Workload::SmallFiles { .. } | Workload::RestoreRequests | Workload::RestoreMemory => {
+                    std::path::absolute(&args.scratch)?
+                }
                 Workload::LargeFile => harness.workspace.join("target"),
             };
             let Some(setup) = set_up(harness, engine, &parent)? else {
@@ -95,6 +108,8 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             let report = match workload {
                 Workload::SmallFiles { s3 } => small_files(setup, s3, args.files, harness.runs, limits),
                 Workload::LargeFile => large_file(&setup, args.large, harness.runs, limits),
+                Workload::RestoreRequests => restore::requests(setup, harness.runs, limits),
+                Workload::RestoreMemory => restore::memory(&setup, args.files, harness.runs),
             };
             harness.defer_error(report.map(|report| harness.finish(&part, &report)).context(part));
         }
@@ -106,6 +121,8 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
 enum Workload {
     SmallFiles { s3: bool },
     LargeFile,
+    RestoreRequests,
+    RestoreMemory,
 }
 
 /// Finds the programs and creates a directory in `parent`. Returns `None` if the engine is Kopia and kopia is missing.

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Read as _;
+use std::ops::Range;
 use std::path::Path;
 
 use anyhow::Result;
@@ -12,16 +13,18 @@ const RANDOM: &str = "/dev/urandom";
 
 /// Writes `count` files of up to 4 KiB, 100 per directory.
 pub fn write_small(root: &Path, count: u32) -> Result<()> {
+    write_many(root, 0..count, |number| 1 + number * 37 % 4096)
+}
+
+/// Writes a file of `length(number)` bytes for each number, 100 per directory.
+pub fn write_many(root: &Path, numbers: Range<u32>, length: impl Fn(usize) -> usize) -> Result<()> {
     let mut random = File::open(RANDOM)?;
-    let mut buffer = [0; 4096];
-    for number in 0..count as usize {
+    for number in numbers {
         let directory = root.join(format!("{:04}", number / 100));
-        if number % 100 == 0 {
-            fs::create_dir_all(&directory)?;
-        }
-        let length = 1 + number * 37 % buffer.len();
-        random.read_exact(&mut buffer[..length])?;
-        fs::write(directory.join(format!("{number:06}")), &buffer[..length])?;
+        fs::create_dir_all(&directory)?;
+        let mut contents = vec![0; length(number as usize)];
+        random.read_exact(&mut contents)?;
+        fs::write(directory.join(format!("{number:06}")), contents)?;
     }
     Ok(())
 }

@@ -142,6 +142,7 @@ impl<'a> Repository<'a> {
             Operation::Backup => json!({ "backup": { "items": [backup_item(&uid, &self.setup.source())] } }),
             Operation::Restore => json!({ "restore": { "item": {
                 "uid": uid, "source": source(), "snapshotId": self.snapshot_ids.last(), "to": target,
+                "exclusive": true,
                 "options": {
                     "existing": "reject", "deleteExtra": false, "owners": true, "sparse": true, "strictMetadata": false,
                 },

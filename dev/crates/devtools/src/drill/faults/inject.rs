@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Environment;
+use super::restores::Interruption;
 use super::workload::Workload;
 use crate::bench::audit::Recording;
 use crate::bench::etcd::Etcd;
@@ -48,6 +49,17 @@ pub enum Fault {
     RepositoryFull,
     /// S3 rejects uploads and deletions.
     RepositoryReadOnly,
+    /// S3 answers 503 until rollbacks and restores into new PVCs have given up their attempts.
+    RestoreOutage,
+    /// The pods of rollbacks and of restores into new PVCs are evicted.
+    RestoreEviction,
+}
+
+/// What a fault disturbs.
+pub(super) enum Injection {
+    /// The function injects the fault while the workload's Jobs are stalled.
+    Workload(fn(&Workload<'_>) -> Result<()>),
+    Restores(Interruption),
 }
 
 impl Fault {
@@ -56,21 +68,22 @@ impl Fault {
         matches!(self, Self::RepositoryFull | Self::RepositoryReadOnly)
     }
 
-    pub(super) fn inject(self, workload: &Workload<'_>) -> Result<()> {
-        let env = workload.env;
-        match self {
-            Self::Upgrade => upgrade(workload),
-            Self::ApiServerDown => stop_api_server(env),
-            Self::EtcdCompaction => compact_etcd(env),
-            Self::LeaderPaused => pause_leader(env),
-            Self::KubeletRestart => restart_kubelet(workload),
-            Self::MoverOom => exhaust_memory(workload),
-            Self::S3Drops => break_storage(env, Mode::Dropping, 2),
-            Self::S3Unavailable => break_storage(env, Mode::Unavailable, 2),
+    pub(super) fn injection(self) -> Injection {
+        Injection::Workload(match self {
+            Self::Upgrade => upgrade,
+            Self::ApiServerDown => |workload| stop_api_server(workload.env),
+            Self::EtcdCompaction => |workload| compact_etcd(workload.env),
+            Self::LeaderPaused => |workload| pause_leader(workload.env),
+            Self::KubeletRestart => restart_kubelet,
+            Self::MoverOom => exhaust_memory,
+            Self::S3Drops => |workload| break_storage(workload.env, Mode::Dropping, 2),
+            Self::S3Unavailable => |workload| break_storage(workload.env, Mode::Unavailable, 2),
             // Restic deletes snapshots without uploading anything.
-            Self::RepositoryFull => break_storage(env, Mode::Full, 1),
-            Self::RepositoryReadOnly => break_storage(env, Mode::ReadOnly, 2),
-        }
+            Self::RepositoryFull => |workload| break_storage(workload.env, Mode::Full, 1),
+            Self::RepositoryReadOnly => |workload| break_storage(workload.env, Mode::ReadOnly, 2),
+            Self::RestoreOutage => return Injection::Restores(Interruption::Outage),
+            Self::RestoreEviction => return Injection::Restores(Interruption::Eviction),
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 mod inject;
 mod invariants;
 mod repository;
+mod restores;
 pub(super) mod soak;
 mod workload;
 
@@ -11,19 +12,24 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
-use serde_json::Value;
+use holdfast_api::names;
+use holdfast_e2e::objects;
+use serde_json::{Value, json};
 
 pub use self::inject::Fault;
-use self::workload::Workload;
+use self::inject::Injection;
+use self::repository::KOPIA;
+use self::restores::{Applications, Interruption};
+use self::workload::{APP, Workload};
 use super::s3::S3;
 use super::site::Site;
 use super::{Context, items, name, text};
 use crate::bench::audit;
 use crate::cluster::Process;
 use crate::deploy;
-use crate::progress::print_line;
+use crate::progress::{ProgressStep, print_line};
 use crate::s3_proxy::{Mode, Proxy};
 
 const CLUSTER: &str = "drill-faults";
@@ -50,6 +56,7 @@ struct Environment<'a> {
     site: Site<'a>,
     storage: S3,
     proxy: Proxy,
+    plugin: PathBuf,
     /// The directory of the API server's audit log.
     audit: PathBuf,
 }
@@ -61,7 +68,11 @@ impl<'a> Environment<'a> {
         let mut flags = audit::flags(&audit)?;
         // The watch cache would hide a compaction from the operator.
         flags.extend(["--watch-cache=false", "--etcd-compaction-interval=0"].map(str::to_owned));
+        let step = ProgressStep::start("building the plugin");
+        let plugin = deploy::build_binaries(&context.workspace, &step, &["kubectl-holdfast"], &[])?.remove(0);
+        step.done("built");
         let env = Self {
+            plugin,
             context,
             site: Site::open(context, CLUSTER, &flags, keep)?,
             storage: S3::start(context, false)?,
@@ -98,6 +109,39 @@ impl<'a> Environment<'a> {
         )
     }
 
+    /// Creates a bucket, and returns a Repository in it. Only the Repository named [`KOPIA`] uses that engine.
+    fn repository(&self, namespace: &str, name: &str, bucket: &str) -> Result<Value> {
+        self.storage.bucket(bucket)?;
+        let mut repository = objects::repository(namespace, name, "", APP, None);
+        repository["spec"]["engine"] = json!(if name == KOPIA { "Kopia" } else { "Restic" });
+        repository["spec"]["backend"] = json!({ "s3": {
+            "bucket": bucket, "endpoint": self.storage.endpoint(), "tls": { "disableTls": true },
+            "auth": { "secretRef": { "name": APP } },
+        } });
+        Ok(repository)
+    }
+
+    /// The running pods of backup, restore and delete Jobs.
+    fn movers(&self, namespace: &str) -> Result<Vec<Value>> {
+        let mut pods = items(&self.site.get(namespace, "pods")?["items"]).to_vec();
+        pods.retain(|pod| {
+            let operation = text(&pod["metadata"]["labels"][names::OP_LABEL]);
+            pod["status"]["containerStatuses"][0]["state"]["running"].is_object()
+                && [names::OP_BACKUP, names::OP_RESTORE, names::OP_DELETE_BATCH].contains(&operation)
+        });
+        Ok(pods)
+    }
+
+    /// The host directory of a bound PVC.
+    fn volume(&self, namespace: &str, pvc: &str) -> Result<PathBuf> {
+        let pvc = self.site.get(namespace, &format!("pvc/{pvc}"))?;
+        let volume = self
+            .site
+            .get(namespace, &format!("pv/{}", text(&pvc["spec"]["volumeName"])))?;
+        let path = volume["spec"]["hostPath"]["path"].as_str();
+        Ok(path.context("the volume has no hostPath")?.into())
+    }
+
     fn operator_pods(&self) -> Result<Vec<Value>> {
         let mut pods = items(&self.site.get(deploy::NAMESPACE, "pods")?["items"]).to_vec();
         pods.retain(|pod| name(pod).starts_with("holdfast-operator-"));
@@ -122,6 +166,8 @@ impl<'a> Environment<'a> {
 /// A sequence of faults and its results. A failure does not end the sequence.
 struct Run<'a> {
     workload: Workload<'a>,
+    /// Created for the first fault that interrupts restores.
+    applications: Option<Applications<'a>>,
     operators: Vec<Process>,
     failures: Vec<String>,
 }
@@ -130,6 +176,7 @@ impl<'a> Run<'a> {
     fn start(env: &'a Environment<'a>, upgrade: bool) -> Result<Self> {
         let mut run = Self {
             workload: Workload::create(env)?,
+            applications: None,
             operators: Vec::new(),
             failures: Vec::new(),
         };
@@ -142,20 +189,37 @@ impl<'a> Run<'a> {
 
     fn round(&mut self, fault: Fault) {
         print_line(format!("== {fault:?}"));
-        let workload = &mut self.workload;
         let started = Instant::now();
-        let injected = workload
-            .start_round()
-            .map(|round| (round, fault.inject(workload)));
-        workload.env.proxy.set(Mode::Healthy);
-        let recovered = injected
-            .and_then(|(round, effect)| effect.and(workload.finish_round(&round, fault.may_fail_backups())));
+        let recovered = match fault.injection() {
+            Injection::Workload(inject) => self.disturb_workload(inject, fault.may_fail_backups()),
+            Injection::Restores(interruption) => self.interrupt_restores(interruption),
+        };
         self.record(
             &format!("{fault:?}: recovery ({} s)", started.elapsed().as_secs()),
             recovered,
         );
         let checked = invariants::check(&mut self.workload);
         self.record(&format!("{fault:?}: invariants"), checked);
+    }
+
+    fn disturb_workload(
+        &mut self,
+        inject: fn(&Workload<'_>) -> Result<()>,
+        may_fail_backups: bool,
+    ) -> Result<()> {
+        let workload = &mut self.workload;
+        let injected = workload.start_round().map(|round| (round, inject(workload)));
+        workload.env.proxy.set(Mode::Healthy);
+        let (round, effect) = injected?;
+        effect.and(workload.finish_round(&round, may_fail_backups))
+    }
+
+    fn interrupt_restores(&mut self, interruption: Interruption) -> Result<()> {
+        let applications = match &mut self.applications {
+            Some(applications) => applications,
+            none => none.insert(Applications::create(self.workload.env)?),
+        };
+        applications.interrupt_restores(interruption)
     }
 
     fn record(&mut self, check: &str, result: Result<()>) {
@@ -165,15 +229,24 @@ impl<'a> Run<'a> {
         print_line(format!("FAILED {check}: {error:#}"));
         self.failures.push(format!("{check}: {error:#}"));
         let Workload { env, namespace, .. } = &self.workload;
-        for output in [
-            env.site
-                .kubectl(namespace, &["get", "kopiarepo,kopiasnap,kopiarestore,jobs,pods"]),
-            env.site.kubectl(namespace, &["events", "--types=Warning"]),
-            env.site.kubectl(
-                deploy::NAMESPACE,
-                &["logs", "deployment/holdfast-operator", "--all-pods", "--tail=30"],
-            ),
-        ] {
+        let mut outputs = Vec::new();
+        for namespace in self
+            .applications
+            .iter()
+            .map(|apps| &apps.namespace)
+            .chain([namespace])
+        {
+            outputs.push(
+                env.site
+                    .kubectl(namespace, &["get", "kopiarepo,kopiasnap,kopiarestore,jobs,pods"]),
+            );
+            outputs.push(env.site.kubectl(namespace, &["events", "--types=Warning"]));
+        }
+        outputs.push(env.site.kubectl(
+            deploy::NAMESPACE,
+            &["logs", "deployment/holdfast-operator", "--all-pods", "--tail=30"],
+        ));
+        for output in outputs {
             print_line(output.unwrap_or_else(|error| format!("{error:#}")));
         }
     }

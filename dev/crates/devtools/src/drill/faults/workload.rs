@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::os::unix::fs::chown;
-use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use holdfast_api::names;
 use holdfast_e2e::objects;
 use serde_json::{Value, json};
@@ -20,7 +19,7 @@ use crate::drill::{condition, eventually, items, name, s3, text};
 use crate::progress::print_line;
 use crate::s3_proxy::Mode;
 
-const ACTIVE: [&str; 2] = ["restic", KOPIA];
+pub const ACTIVE: [&str; 2] = ["restic", KOPIA];
 pub const HELD: &str = "held";
 pub const REPOSITORIES: [&str; 3] = [ACTIVE[0], ACTIVE[1], HELD];
 /// The name of the source PVC, the Secret and the ResourceQuota.
@@ -92,13 +91,7 @@ impl<'a> Workload<'a> {
 
     /// The running pods of backup, restore and delete Jobs.
     pub fn movers(&self) -> Result<Vec<Value>> {
-        let mut pods = self.list("pods")?;
-        pods.retain(|pod| {
-            let operation = text(&pod["metadata"]["labels"][names::OP_LABEL]);
-            pod["status"]["containerStatuses"][0]["state"]["running"].is_object()
-                && [names::OP_BACKUP, names::OP_RESTORE, names::OP_DELETE_BATCH].contains(&operation)
-        });
-        Ok(pods)
+        self.env.movers(&self.namespace)
     }
 
     /// Starts a round and returns once all its Jobs are running. They cannot finish until the proxy's mode changes.
@@ -190,7 +183,7 @@ impl<'a> Workload<'a> {
     fn start_backups(&mut self, repositories: &[&'static str]) -> Result<Vec<String>> {
         let mut content = vec![0; 1 << 20];
         File::open("/dev/urandom")?.read_exact(&mut content)?;
-        let file = self.volume(APP)?.join("file");
+        let file = self.env.volume(&self.namespace, APP)?.join("file");
         fs::write(&file, &content)?;
         chown(&file, Some(APP_USER), Some(APP_USER))?;
         let mut snapshots = Vec::new();
@@ -236,17 +229,11 @@ impl<'a> Workload<'a> {
 
     /// Restores each Snapshot into a new PVC.
     pub fn start_restores(&self, snapshots: &[String]) -> Result<()> {
-        let restore = |snapshot: &String| {
-            let name = format!("from-{snapshot}");
-            json!({
-                "apiVersion": names::API_VERSION, "kind": "Restore",
-                "metadata": { "name": name, "namespace": self.namespace },
-                "spec": { "source": { "snapshotRef": { "name": snapshot } }, "target": { "pvc": { "name": name } } },
-            })
-        };
-        self.env
-            .site
-            .apply(&Vec::from_iter(snapshots.iter().map(restore)))
+        let restores: Vec<Value> = snapshots
+            .iter()
+            .map(|snapshot| restore_into_new_pvc(&self.namespace, snapshot))
+            .collect();
+        self.env.site.apply(&restores)
     }
 
     /// Compares the restored data with the source, and deletes the Restores and their PVCs even after a failure.
@@ -258,7 +245,7 @@ impl<'a> Workload<'a> {
             let completed = site.wait_phase(&self.namespace, &format!("kopiarestore/{name}"), "Completed");
             result = result.and(completed).and_then(|_| {
                 ensure!(
-                    only_file(&self.volume(&name)?)? == self.backups[snapshot].content,
+                    only_file(&self.env.volume(&self.namespace, &name)?)? == self.backups[snapshot].content,
                     "PVC {name} has wrong data"
                 );
                 Ok(())
@@ -276,19 +263,16 @@ impl<'a> Workload<'a> {
         }
         result
     }
+}
 
-    /// The host directory of a bound PVC.
-    fn volume(&self, pvc: &str) -> Result<PathBuf> {
-        let pvc = self.env.site.get(&self.namespace, &format!("pvc/{pvc}"))?;
-        let volume = self.env.site.get(
-            &self.namespace,
-            &format!("pv/{}", text(&pvc["spec"]["volumeName"])),
-        )?;
-        Ok(volume["spec"]["hostPath"]["path"]
-            .as_str()
-            .context("the volume has no hostPath")?
-            .into())
-    }
+/// A Restore of the Snapshot. The Restore and its PVC are named `from-SNAPSHOT`.
+pub fn restore_into_new_pvc(namespace: &str, snapshot: &str) -> Value {
+    let name = format!("from-{snapshot}");
+    json!({
+        "apiVersion": names::API_VERSION, "kind": "Restore",
+        "metadata": { "name": name, "namespace": namespace },
+        "spec": { "source": { "snapshotRef": { "name": snapshot } }, "target": { "pvc": { "name": name } } },
+    })
 }
 
 pub fn is_held(status: &Value) -> bool {
@@ -306,14 +290,8 @@ fn manifests(env: &Environment<'_>, namespace: &str) -> Result<Vec<Value>> {
         objects::pvc(namespace, APP),
     ];
     for name in REPOSITORIES {
-        env.storage.bucket(name)?;
-        let mut repository = objects::repository(namespace, name, "", APP, None);
+        let mut repository = env.repository(namespace, name, name)?;
         repository["spec"]["deletionProtection"] = json!({ "threshold": WAVE });
-        repository["spec"]["engine"] = json!(if name == KOPIA { "Kopia" } else { "Restic" });
-        repository["spec"]["backend"] = json!({ "s3": {
-            "bucket": name, "endpoint": env.storage.endpoint(), "tls": { "disableTls": true },
-            "auth": { "secretRef": { "name": APP } },
-        } });
         all.push(repository);
         all.extend((0..WAVE).map(|n| objects::policy(namespace, &format!("{name}-{n}"), name, APP, None)));
     }

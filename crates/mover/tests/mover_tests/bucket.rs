@@ -1,0 +1,142 @@
+//! Serves a test's repository through an S3 server that records requests and can have an outage.
+
+use crate::support::{Fixture, Run};
+use holdfast_protocol::backend::{BackendAccess, BucketAccess};
+use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
+use holdfast_testkit::s3;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+
+pub const KEY_ID: &str = "key-id";
+pub const SECRET: &str = "bucket-secret";
+
+/// A repository in the fixture's directory `repository`, which an S3 server serves as a bucket.
+pub struct Bucket {
+    pub fixture: Fixture,
+    pub address: SocketAddr,
+    state: Arc<Mutex<State>>,
+    _server: Runtime,
+}
+
+#[derive(Default)]
+struct State {
+    /// The paths of the requests that were served.
+    requests: Vec<String>,
+    /// The number of downloads that succeed before the outage starts.
+    downloads_left: Option<usize>,
+    is_down: bool,
+}
+
+impl State {
+    fn admit(&mut self, root: &Path, path: &str) -> Option<&'static str> {
+        if let Some(left) = &mut self.downloads_left
+            && is_download(root, path)
+        {
+            self.is_down |= *left == 0;
+            *left = left.saturating_sub(1);
+        }
+        if self.is_down {
+            return Some("ServiceUnavailable");
+        }
+        self.requests.push(path.to_owned());
+        None
+    }
+}
+
+/// Whether the request reads the contents of files. No other object of these tests is as large.
+fn is_download(root: &Path, path: &str) -> bool {
+    let object = root.join(path.trim_start_matches('/')).metadata();
+    object.is_ok_and(|object| object.is_file() && object.len() > 50_000)
+}
+
+impl Bucket {
+    pub fn new(engine: EngineKind) -> Self {
+        let mut fixture = Fixture::empty();
+        fixture.engine = engine;
+        fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), KEY_ID).unwrap();
+        fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
+        let server = Runtime::new().unwrap();
+        let listener = server.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = listener.local_addr().unwrap();
+        let state = Arc::new(Mutex::new(State::default()));
+        let admit: s3::ErrorInjector = {
+            let (state, root) = (Arc::clone(&state), fixture.path(""));
+            Arc::new(move |path| state.lock().unwrap().admit(&root, path))
+        };
+        let root = fixture.path("");
+        server.spawn(async move { s3::serve_with_errors(listener, &root, KEY_ID, SECRET, admit).await });
+        let mut bucket = Self {
+            fixture,
+            address,
+            state,
+            _server: server,
+        };
+        bucket.create();
+        bucket
+    }
+
+    pub fn create(&mut self) {
+        self.fixture.unique_id = None;
+        let created = self.run(Operation::Bootstrap { create: true });
+        self.fixture.unique_id.clone_from(&created.outcome().unique_id);
+    }
+
+    /// The mover's command for `spec`, with this bucket as the backend.
+    pub fn command(&self, mut spec: MoverJobSpec) -> Command {
+        spec.repository.backend = BackendAccess::S3(BucketAccess {
+            name: "repository".to_owned(),
+            prefix: String::new(),
+            endpoint: Some(self.address.to_string()),
+            region: None,
+            disable_tls: true,
+            insecure_skip_verify: false,
+            private_ca: false,
+            point_in_time: None,
+            workload_identity: false,
+        });
+        let mut command = self.fixture.command(&spec);
+        command.env("HOLDFAST_BACKEND_DIR", self.fixture.path("secret"));
+        command
+    }
+
+    /// Runs an operation that must succeed.
+    pub fn run(&self, operation: Operation) -> Run {
+        let run = self.fixture.finish(self.command(self.fixture.spec(operation)));
+        assert_eq!(run.class(), None, "{}", run.message);
+        run
+    }
+
+    /// The path of each request that `work` sends.
+    pub fn requests_of<T>(&self, work: impl FnOnce() -> T) -> Vec<String> {
+        self.state.lock().unwrap().requests.clear();
+        work();
+        std::mem::take(&mut self.state.lock().unwrap().requests)
+    }
+
+    /// The number of requests for the contents of files that `work` sends.
+    pub fn downloads_of<T>(&self, work: impl FnOnce() -> T) -> usize {
+        let root = self.fixture.path("");
+        let requests = self.requests_of(work);
+        requests.iter().filter(|path| is_download(&root, path)).count()
+    }
+
+    /// Answers every request with HTTP 503, starting with the download that follows this many.
+    pub fn go_down_after(&self, downloads: usize) {
+        self.state.lock().unwrap().downloads_left = Some(downloads);
+    }
+
+    pub fn is_down(&self) -> bool {
+        self.state.lock().unwrap().is_down
+    }
+
+    pub fn recover(&self) {
+        let mut state = self.state.lock().unwrap();
+        state.downloads_left = None;
+        state.is_down = false;
+    }
+}
