@@ -1,7 +1,7 @@
 # Builds the release images: `docker build --target operator .` and `docker build --target mover .` For development
 # clusters, `cargo xtask deploy` builds images without a container engine.
 
-# The workflows also use this stage, for the local test cluster, which needs Debian 12, and to build the plugin.
+# The workflows also use this stage, to run the tests and to build the plugin.
 FROM docker.io/library/rust:1.95-bookworm AS toolchain
 
 FROM toolchain AS build

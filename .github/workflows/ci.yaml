@@ -32,7 +32,7 @@ jobs:
         run: |
           docker build --target kopia --tag kopia .
           docker cp "$(docker create kopia):/bin/kopia" "$RUNNER_TEMP/kopia"
-      # The local cluster needs Debian 12, root, cgroups and loop devices.
+      # The local cluster needs root, cgroups and loop devices.
       - name: Run the default test tier
         run: |
           docker build --target toolchain --tag toolchain .

@@ -1,4 +1,5 @@
-//! Starts the local cluster's add-ons: a hostPath volume provisioner and a DNS server for Services.
+//! Starts the local cluster's add-ons: a hostPath volume provisioner, and either a DNS server for Services or, in a
+//! rootless cluster, the runner of mover pods.
 //!
 //! They need a Kubernetes client, which is slow to compile, so `devtools addons` implements them.
 
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::Running;
+use super::{Mode, Running};
 
 /// The provisioner's name in StorageClasses.
 pub const PROVISIONER_NAME: &str = "holdfast.local/hostpath";
@@ -26,31 +27,68 @@ pub struct Args {
     /// Directory that holds the volumes.
     #[arg(long)]
     pub volumes: PathBuf,
-    /// Listen address of the DNS server.
+    #[command(subcommand)]
+    pub addon: Addon,
+}
+
+/// The add-on that runs beside the provisioner.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Addon {
+    /// Resolve the names of Services.
+    Dns {
+        /// The listen address.
+        address: SocketAddr,
+    },
+    /// Run mover pods as local processes.
+    Runner(RunnerArgs),
+}
+
+/// Settings of the runner.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RunnerArgs {
+    /// Directory with the mover and kopia.
     #[arg(long)]
-    pub dns: SocketAddr,
+    pub programs: PathBuf,
+    /// Directory for the files of running pods.
+    #[arg(long)]
+    pub pods: PathBuf,
+    /// Directory for the pods' logs.
+    #[arg(long)]
+    pub logs: PathBuf,
+    /// Address of the operator's HTTPS server.
+    #[arg(long)]
+    pub operator: SocketAddr,
 }
 
 /// Creates the StorageClasses and starts the process.
 pub(crate) fn start(running: &mut Running, devtools: &Path) -> Result<()> {
-    running.apply("create the StorageClasses", &classes())?;
+    running.apply("create the StorageClasses", &classes(running.paths.mode))?;
     let data = running.paths.data.clone();
     let volumes = data.join("volumes");
     fs::create_dir_all(&volumes)?;
     // Use nothing under `target/`: it may be rebuilt or removed while the cluster runs.
     let program = data.join("devtools");
     fs::copy(devtools, &program).context("cannot copy the devtools binary")?;
-    let args = vec![
+    let mut args = vec![
         "addons".to_owned(),
         format!("--kubeconfig={}", data.join("pki/admin.kubeconfig").display()),
         format!("--volumes={}", volumes.display()),
-        format!("--dns={}:53", running.state.address),
     ];
+    match running.paths.mode {
+        Mode::Privileged => args.extend(["dns".to_owned(), format!("{}:53", running.state.address)]),
+        Mode::Rootless => args.extend([
+            "runner".to_owned(),
+            format!("--programs={}", running.paths.programs().display()),
+            format!("--pods={}", running.paths.run.display()),
+            format!("--logs={}", running.paths.pod_logs().display()),
+            format!("--operator=127.0.0.1:{}", running.state.ports().operator_https),
+        ]),
+    }
     running.start_in_net("addons", &program, args)
 }
 
 /// The StorageClasses as a manifest.
-fn classes() -> String {
+fn classes(mode: Mode) -> String {
     let class = |name: &str, default: bool, binding: &str| {
         format!(
             "---
@@ -66,5 +104,10 @@ volumeBindingMode: {binding}
 "
         )
     };
-    class(CLASS, true, "Immediate") + &class(CLASS_WAIT, false, "WaitForFirstConsumer")
+    let immediate = class(CLASS, true, "Immediate");
+    match mode {
+        Mode::Privileged => immediate + &class(CLASS_WAIT, false, "WaitForFirstConsumer"),
+        // Only a scheduler selects the first consumer.
+        Mode::Rootless => immediate,
+    }
 }

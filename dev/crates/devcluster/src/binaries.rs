@@ -99,7 +99,7 @@ pub fn containerd(workspace: &Path, kubernetes: &str) -> Result<PathBuf> {
     const MODULE: &str = "github.com/containerd/containerd/v2";
     // Debian ships containerd 1.x, which newer kubelets no longer support.
     if kubernetes < "1.35" && available("apt-get") {
-        return packages::unpack("containerd", "usr/bin", &CONTAINERD);
+        return packages::unpack(&["containerd"], &CONTAINERD);
     }
     let module = workspace.join("dev/containerd");
     let version = required(&module, MODULE)?;

@@ -1,7 +1,7 @@
 //! Generates the local cluster's CA, server and client certificates, and kubeconfigs.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +19,9 @@ use crate::paths::ClusterPaths;
 pub struct Pki {
     dir: PathBuf,
 }
+
+/// The name that movers expect in the operator's serving certificate.
+const OPERATOR_SERVICE: &str = "holdfast.holdfast-system.svc";
 
 /// Client certificates: file name, common name, organisation.
 const CLIENTS: [(&str, &str, Option<&str>); 7] = [
@@ -44,17 +47,20 @@ impl Pki {
     }
 
     /// Generates all files for an API server at `address`.
-    pub fn create(paths: &ClusterPaths, address: Ipv4Addr) -> Result<Self> {
+    pub fn create(paths: &ClusterPaths, address: SocketAddrV4) -> Result<Self> {
         let pki = Self::open(paths);
-        fs::create_dir_all(&pki.dir)?;
-        pki.generate(address)
+        fs::create_dir_all(pki.operator_directory())?;
+        pki.generate(*address.ip())
             .context("cannot generate the cluster's certificates")?;
         for (name, _, _) in CLIENTS {
             let file = pki.kubeconfig(name);
-            write_private(&file, &pki.kubeconfig_text(name, address)?)?;
+            write_private(&file, &pki.certificate_kubeconfig(name, address)?)?;
         }
         fs::create_dir_all(&paths.out)?;
-        write_private(&paths.kubeconfig(), &pki.kubeconfig_text("admin", address)?)?;
+        write_private(
+            &paths.kubeconfig(),
+            &pki.certificate_kubeconfig("admin", address)?,
+        )?;
         Ok(pki)
     }
 
@@ -88,6 +94,20 @@ impl Pki {
         server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self.sign("apiserver", server, &issuer)?;
 
+        // Only a rootless cluster uses these. The API server presents etcd's own certificate to etcd.
+        let mut etcd = CertificateParams::new(["127.0.0.1".to_owned()])?;
+        etcd.distinguished_name = name("etcd", None);
+        etcd.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
+        self.sign("etcd", etcd, &issuer)?;
+        let mut operator = CertificateParams::new(["127.0.0.1", OPERATOR_SERVICE].map(str::to_owned))?;
+        operator.distinguished_name = name("holdfast-operator", None);
+        operator.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        self.sign("operator/tls", operator, &issuer)?;
+        write_private(&self.file("operator/ca.crt"), &certificate.pem())?;
+
         for (file, common_name, organisation) in CLIENTS {
             let mut client = CertificateParams::new(Vec::<String>::new())?;
             client.distinguished_name = name(common_name, organisation);
@@ -118,24 +138,51 @@ impl Pki {
         self.dir.join(format!("{name}.kubeconfig"))
     }
 
-    fn kubeconfig_text(&self, client: &str, address: Ipv4Addr) -> Result<String> {
-        let data = |file: &str| -> Result<String> { Ok(BASE64_STANDARD.encode(fs::read(self.file(file))?)) };
-        let ca = data("ca.crt")?;
-        let certificate = data(&format!("{client}.crt"))?;
-        let key = data(&format!("{client}.key"))?;
+    /// The directory with the serving certificate of a rootless cluster's operator.
+    pub fn operator_directory(&self) -> PathBuf {
+        self.file("operator")
+    }
+
+    /// Writes the kubeconfig of a client with a bearer token, and returns its path.
+    pub fn write_token_kubeconfig(
+        &self,
+        client: &str,
+        token: &str,
+        address: SocketAddrV4,
+    ) -> Result<PathBuf> {
+        let file = self.kubeconfig(client);
+        write_private(
+            &file,
+            &self.kubeconfig_text(client, &format!("token: {token}"), address)?,
+        )?;
+        Ok(file)
+    }
+
+    fn base64(&self, file: &str) -> Result<String> {
+        Ok(BASE64_STANDARD.encode(fs::read(self.file(file))?))
+    }
+
+    fn certificate_kubeconfig(&self, client: &str, address: SocketAddrV4) -> Result<String> {
+        let certificate = self.base64(&format!("{client}.crt"))?;
+        let key = self.base64(&format!("{client}.key"))?;
+        let credentials = format!("client-certificate-data: {certificate}\n    client-key-data: {key}");
+        self.kubeconfig_text(client, &credentials, address)
+    }
+
+    fn kubeconfig_text(&self, client: &str, credentials: &str, address: SocketAddrV4) -> Result<String> {
+        let ca = self.base64("ca.crt")?;
         Ok(format!(
             "apiVersion: v1
 kind: Config
 clusters:
 - name: holdfast
   cluster:
-    server: https://{address}:6443
+    server: https://{address}
     certificate-authority-data: {ca}
 users:
 - name: {client}
   user:
-    client-certificate-data: {certificate}
-    client-key-data: {key}
+    {credentials}
 contexts:
 - name: holdfast
   context:

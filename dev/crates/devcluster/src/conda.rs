@@ -6,8 +6,35 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::binaries::{component_dir, populate};
+use crate::paths;
 use crate::progress::{ProgressStep, print_line};
-use crate::sh::{available, cmd, run};
+use crate::sh::{cmd, run, which};
+
+/// The shell command that installs micromamba for the current user.
+pub const INSTALL: &str = "bash <(curl -L https://micro.mamba.pm/install.sh)";
+
+/// Whether micromamba is installed.
+pub fn is_available() -> bool {
+    micromamba().is_some()
+}
+
+/// The installer defines a shell function and `MAMBA_EXE`, but does not add the program to `PATH`.
+fn micromamba() -> Option<PathBuf> {
+    which("micromamba").or_else(|| which(&std::env::var("MAMBA_EXE").ok()?))
+}
+
+/// Gives micromamba a home directory in the cache, because it writes there. The user's settings, such as mirrors, apply.
+fn environment() -> Result<Vec<(&'static str, PathBuf)>> {
+    let home = paths::cache()?.join("mamba");
+    let mut environment = vec![("MAMBA_ROOT_PREFIX", home.join("root")), ("HOME", home)];
+    for (name, file) in [("CONDARC", ".condarc"), ("MAMBARC", ".mambarc")] {
+        let file = std::env::home_dir().unwrap_or_default().join(file);
+        if file.exists() && std::env::var_os(name).is_none() {
+            environment.push((name, file));
+        }
+    }
+    Ok(environment)
+}
 
 /// Returns the cache directory containing `binaries`, taken from `version` of the conda `packages`.
 ///
@@ -22,15 +49,16 @@ pub fn fetch(
     if binaries.iter().all(|binary| dir.join(binary).exists()) {
         return Ok(Some(dir));
     }
-    if !available("micromamba") {
+    let Some(micromamba) = micromamba() else {
         return Ok(None);
-    }
+    };
     let step = ProgressStep::start(format!("{component} {version}"));
     let download = populate(&dir, binaries, |staging| {
         let prefix = staging.join("prefix");
         // These binaries link only against system libraries.
-        let mut command = cmd("micromamba", ["create", "--yes", "--quiet", "--no-deps"]);
+        let mut command = cmd(&micromamba, ["create", "--yes", "--no-deps"]);
         command
+            .envs(environment()?)
             .args(["--override-channels", "--channel=conda-forge"])
             .args(packages.iter().map(|package| format!("{package}={version}")))
             .arg("--prefix")

@@ -1,4 +1,4 @@
-//! Starts the local cluster's etcd, API server, controller manager and scheduler.
+//! Starts the local cluster's etcd, API server, controller manager and, unless the cluster is rootless, scheduler.
 //!
 //! For speed, etcd does not fsync, quotas resync every ten seconds and leader election is off. The garbage
 //! collector keeps its default rate limits, because Holdfast is tested against its timing.
@@ -9,35 +9,19 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::certs::Pki;
-use super::{Running, processes};
+use super::{Mode, Running, processes};
 use crate::sh::succeeds;
 
 /// The first address of the Service range: the API server's own Service.
 pub const KUBERNETES_SERVICE: &str = "10.96.0.1";
-/// The Service CIDR. Clusters can share it because each has its own network namespace.
+/// The Service CIDR. Clusters can share it because only their own network namespaces route it.
 pub const SERVICE_RANGE: &str = "10.96.0.0/16";
 
 /// Starts the control plane and waits until it is ready.
 pub fn start(running: &mut Running, pki: &Pki, etcd: &Path, api_server_flags: &[String]) -> Result<()> {
     let step = running.step("control plane");
     step.note("etcd");
-    let data = running.paths.data.join("etcd");
-    running.start_in_net(
-        "etcd",
-        etcd,
-        vec![
-            "--name=holdfast".into(),
-            format!("--data-dir={}", data.display()),
-            "--listen-client-urls=http://127.0.0.1:2379".into(),
-            "--advertise-client-urls=http://127.0.0.1:2379".into(),
-            "--listen-peer-urls=http://127.0.0.1:2380".into(),
-            "--initial-advertise-peer-urls=http://127.0.0.1:2380".into(),
-            "--initial-cluster=holdfast=http://127.0.0.1:2380".into(),
-            "--quota-backend-bytes=4294967296".into(),
-            "--logger=zap".into(),
-            "--unsafe-no-fsync".into(),
-        ],
-    )?;
+    start_etcd(running, pki, etcd)?;
     step.note("kube-apiserver");
     api_server(running, pki, api_server_flags)?;
     controllers(running, pki)?;
@@ -46,13 +30,49 @@ pub fn start(running: &mut Running, pki: &Pki, etcd: &Path, api_server_flags: &[
     Ok(())
 }
 
+/// The URL of an etcd port. Other users can connect to a rootless cluster's, so it requires a client certificate.
+fn etcd_url(running: &Running, port: u16) -> String {
+    match running.paths.mode {
+        Mode::Privileged => format!("http://127.0.0.1:{port}"),
+        Mode::Rootless => format!("https://127.0.0.1:{port}"),
+    }
+}
+
+fn start_etcd(running: &mut Running, pki: &Pki, etcd: &Path) -> Result<()> {
+    let ports = running.state.ports();
+    let (client, peer) = (etcd_url(running, ports.etcd), etcd_url(running, ports.etcd_peer));
+    let mut args = vec![
+        "--name=holdfast".into(),
+        format!("--data-dir={}", running.paths.data.join("etcd").display()),
+        format!("--listen-client-urls={client}"),
+        format!("--advertise-client-urls={client}"),
+        format!("--listen-peer-urls={peer}"),
+        format!("--initial-advertise-peer-urls={peer}"),
+        format!("--initial-cluster=holdfast={peer}"),
+        "--quota-backend-bytes=4294967296".into(),
+        "--logger=zap".into(),
+        "--unsafe-no-fsync".into(),
+    ];
+    if running.paths.mode == Mode::Rootless {
+        for prefix in ["--", "--peer-"] {
+            args.extend([
+                format!("{prefix}client-cert-auth"),
+                format!("{prefix}trusted-ca-file={}", pki.file("ca.crt").display()),
+                format!("{prefix}cert-file={}", pki.file("etcd.crt").display()),
+                format!("{prefix}key-file={}", pki.file("etcd.key").display()),
+            ]);
+        }
+    }
+    running.start_in_net("etcd", etcd, args)
+}
+
 fn api_server(running: &mut Running, pki: &Pki, flags: &[String]) -> Result<()> {
     let file = |flag: &str, name: &str| format!("--{flag}={}", pki.file(name).display());
     let address = running.state.address;
-    let args = vec![
-        "--etcd-servers=http://127.0.0.1:2379".into(),
-        "--bind-address=0.0.0.0".into(),
-        "--secure-port=6443".into(),
+    let ports = running.state.ports();
+    let mut args = vec![
+        format!("--etcd-servers={}", etcd_url(running, ports.etcd)),
+        format!("--secure-port={}", ports.api_server),
         format!("--advertise-address={address}"),
         format!("--service-cluster-ip-range={SERVICE_RANGE}"),
         "--allow-privileged=true".into(),
@@ -68,6 +88,18 @@ fn api_server(running: &mut Running, pki: &Pki, flags: &[String]) -> Result<()> 
         file("kubelet-client-certificate", "apiserver-kubelet.crt"),
         file("kubelet-client-key", "apiserver-kubelet.key"),
     ];
+    match running.paths.mode {
+        Mode::Privileged => args.push("--bind-address=0.0.0.0".into()),
+        Mode::Rootless => args.extend([
+            "--bind-address=127.0.0.1".into(),
+            "--anonymous-auth=false".into(),
+            // A loopback address is not a valid endpoint of the `kubernetes` Service.
+            "--endpoint-reconciler-type=none".into(),
+            file("etcd-cafile", "ca.crt"),
+            file("etcd-certfile", "etcd.crt"),
+            file("etcd-keyfile", "etcd.key"),
+        ]),
+    }
     let program = running.kubernetes("kube-apiserver");
     running.start_in_net("kube-apiserver", &program, [&args, flags].concat())
 }
@@ -92,23 +124,19 @@ fn controllers(running: &mut Running, pki: &Pki) -> Result<()> {
         "--resource-quota-sync-period=10s".into(),
     ]);
     // The controller manager and scheduler exit if the API server is not ready.
-    let kubectl = running.kubernetes("kubectl");
-    let kubeconfig = running.paths.kubeconfig();
     let needed: Vec<_> = running.state.processes.iter().collect();
     processes::wait_until(
         &running.paths,
         "the API server",
         Duration::from_secs(120),
         &needed,
-        || {
-            succeeds(
-                std::process::Command::new(&kubectl)
-                    .arg(format!("--kubeconfig={}", kubeconfig.display()))
-                    .args(["get", "--raw=/readyz", "--request-timeout=5s"]),
-            )
-        },
+        || succeeds(&mut running.kubectl(["get", "--raw=/readyz", "--request-timeout=5s"])),
     )?;
     let program = running.kubernetes("kube-controller-manager");
+    if running.paths.mode == Mode::Rootless {
+        manager.push("--secure-port=0".into());
+        return running.start_in_net("kube-controller-manager", &program, manager);
+    }
     running.start_in_net("kube-controller-manager", &program, manager)?;
     let program = running.kubernetes("kube-scheduler");
     running.start_in_net("kube-scheduler", &program, common("kube-scheduler"))

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use super::node::Node;
 use super::processes::{self, Process};
 use super::state::State;
-use super::{netns, sysctls, up};
+use super::{Mode, netns, sysctls, up};
 use crate::paths::ClusterPaths;
 use crate::sh::{cmd, succeeds};
 
@@ -45,9 +45,15 @@ pub fn clean(paths: &ClusterPaths) -> Result<()> {
             list.join(", ")
         );
     }
-    netns::remove(paths);
-    remove_cgroups(&container_ids(paths));
-    unmount(paths)?;
+    match paths.mode {
+        Mode::Privileged => {
+            netns::remove(paths);
+            remove_cgroups(&container_ids(paths));
+            unmount(paths)?;
+        }
+        // A volume may have read-only directories.
+        Mode::Rootless => _ = succeeds(cmd("chmod", ["-R", "u+rwX"]).arg(&paths.data)),
+    }
     for dir in [&paths.run, &paths.data] {
         remove_dir(dir)?;
     }
@@ -55,8 +61,10 @@ pub fn clean(paths: &ClusterPaths) -> Result<()> {
         let _ = fs::remove_file(paths.out.join(name));
     }
     let _ = fs::remove_dir(&paths.out);
-    let _machine = up::machine_lock()?;
-    sysctls::restore();
+    if paths.mode == Mode::Privileged {
+        let _machine = up::machine_lock()?;
+        sysctls::restore();
+    }
     Ok(())
 }
 

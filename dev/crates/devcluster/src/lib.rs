@@ -1,8 +1,7 @@
 //! Runs real Kubernetes clusters on this host without a container engine (`cargo xtask cluster`),
 //! and builds container images for them.
 //!
-//! Each cluster has its own network namespace, Service DNS and dynamic volumes. Requires Linux, root, and
-//! micromamba or Go; see [`preflight`].
+//! A cluster runs in one of two [`Mode`]s. Both require Linux, and micromamba or Go; see [`preflight`].
 
 pub mod addons;
 mod binaries;
@@ -21,6 +20,7 @@ pub mod paths;
 pub mod preflight;
 mod processes;
 pub mod progress;
+pub mod rootless;
 pub mod seaweed;
 pub mod second_node;
 pub mod sh;
@@ -39,8 +39,9 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, flux, helm, nextest, storage_servers, weed};
+pub use self::conda::{INSTALL as INSTALL_MICROMAMBA, is_available as has_micromamba};
 use self::node::Node;
-pub use self::packages::{chromium, e2fsprogs, etcd, lua, promtool, restic, sqlite, tinyproxy};
+pub use self::packages::{chromium, e2fsprogs, lua, promtool, restic, sqlite, tinyproxy};
 use self::processes::Namespaces;
 pub use self::processes::Process;
 use self::state::State;
@@ -52,6 +53,35 @@ use crate::progress::{ProgressStep, print_line, seconds};
 pub const NODE: &str = "holdfast";
 /// The name of the second node.
 pub const SECOND_NODE: &str = "holdfast-2";
+
+/// How a local cluster runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// In a network namespace of its own, with a node that runs containers and with Service DNS.
+    Privileged,
+    /// On the host's loopback interface, without a node. See [`rootless`].
+    Rootless,
+}
+
+impl Mode {
+    /// [`Self::Privileged`], unless the user passed `--rootless` or this process cannot run a node.
+    pub fn choose(rootless: bool) -> Self {
+        if rootless || preflight::node_obstacle().is_some() {
+            Self::Rootless
+        } else {
+            Self::Privileged
+        }
+    }
+}
+
+impl std::fmt::Display for Mode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Privileged => "privileged",
+            Self::Rootless => "rootless",
+        })
+    }
+}
 
 /// Arguments of `cargo xtask cluster`.
 #[derive(Debug, clap::Args)]
@@ -67,7 +97,7 @@ enum Action {
         /// Kubernetes minor version, from 1.32 to 1.37. Defaults to 1.34.
         #[arg(long)]
         kubernetes: Option<String>,
-        /// Only etcd, API server, controller manager and scheduler: no node, no pods.
+        /// Only the control plane: no node, no pods.
         #[arg(long)]
         control_plane_only: bool,
         /// Add a CSI driver with snapshots and clones (StorageClass holdfast-csi). Needs Go.
@@ -76,6 +106,9 @@ enum Action {
         /// Number of nodes. With two, --csi also adds node-local volumes (StorageClass holdfast-csi-local).
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2), conflicts_with = "control_plane_only")]
         nodes: u8,
+        /// Run without a node, even if this process has the privileges for one.
+        #[arg(long, conflicts_with_all = ["csi", "nodes"])]
+        rootless: bool,
         /// Name of the cluster within this checkout.
         #[arg(long, default_value = DEFAULT_CLUSTER)]
         name: String,
@@ -121,14 +154,20 @@ pub fn run(args: Args) -> Result<()> {
             name,
             csi,
             nodes,
+            rootless,
         } => {
             let workspace = workspace()?;
-            preflight::check(&workspace, kubernetes.as_deref())?;
+            if csi || nodes == 2 {
+                preflight::require_node("a cluster with --csi or --nodes")?;
+            }
+            let mode = Mode::choose(rootless);
+            preflight::check(&workspace, mode, kubernetes.as_deref(), rootless::LEFT_OUT)?;
             let mut cluster = up(&Options {
                 workspace,
                 name,
                 minor: kubernetes,
                 control_plane_only,
+                mode,
             })?;
             if nodes == 2 {
                 second_node::add(&mut cluster)?;
@@ -157,13 +196,14 @@ pub fn run(args: Args) -> Result<()> {
 
 /// Deletes the cluster `name` of the checkout at `workspace`, if it exists.
 pub fn down(workspace: &Path, name: &str) -> Result<()> {
-    require_root()?;
-    let paths = ClusterPaths::new(workspace, name)?;
-    let _lock = up::lock(&paths)?;
-    if !paths.data.exists() && !netns::exists(&paths) {
+    let Some(paths) = ClusterPaths::find(workspace, name)? else {
         print_line(format!("cluster {name} is not running"));
         return Ok(());
+    };
+    if paths.mode == Mode::Privileged && !preflight::is_privileged() {
+        bail!("cluster {name} was started with privileges: delete it as root");
     }
+    let _lock = up::lock(&paths)?;
     let started = Instant::now();
     down::clean(&paths)?;
     print_line(format!("cluster {name} deleted ({})", seconds(started.elapsed())));
@@ -207,9 +247,11 @@ pub struct Running {
 impl Running {
     /// The running cluster `name` of the checkout at `workspace`.
     pub fn open(workspace: &Path, name: &str) -> Result<Self> {
-        let paths = ClusterPaths::new(workspace, name)?;
-        let running = State::load(&paths)?.filter(|state| state.ready && state.dead().is_empty());
-        let Some(state) = running else {
+        let state = match ClusterPaths::find(workspace, name)? {
+            Some(paths) => State::load(&paths)?,
+            None => None,
+        };
+        let Some(state) = state.filter(|state| state.ready && state.dead().is_empty()) else {
             let named = if name == DEFAULT_CLUSTER {
                 String::new()
             } else {
@@ -219,7 +261,7 @@ impl Running {
         };
         Ok(Self {
             programs: binaries::component_dir("kubernetes", &state.kubernetes)?,
-            paths,
+            paths: state.paths()?,
             state,
         })
     }
@@ -234,17 +276,16 @@ impl Running {
         &self.state.kubernetes
     }
 
-    /// Whether the cluster can run pods.
-    pub fn has_node(&self) -> bool {
+    /// Whether the cluster has a node or, if it is rootless, the runner.
+    pub fn runs_pods(&self) -> bool {
         !self.state.control_plane_only
     }
 
     /// A kubectl command for this cluster.
     pub fn kubectl<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
-        let mut command = Command::new(self.kubernetes("kubectl"));
-        command
-            .arg(format!("--kubeconfig={}", self.kubeconfig().display()))
-            .args(args);
+        let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
+        let mut command = sh::cmd(self.kubernetes("kubectl"), [kubeconfig]);
+        command.args(args);
         command
     }
 
@@ -312,7 +353,11 @@ impl Running {
 
     fn start_in_net(&mut self, name: &str, program: &Path, args: Vec<String>) -> Result<()> {
         let netns = self.paths.netns();
-        let process = processes::spawn(&self.paths, Namespaces::Net(&netns), name, program, &args)?;
+        let namespaces = match self.paths.mode {
+            Mode::Privileged => Namespaces::Net(&netns),
+            Mode::Rootless => Namespaces::Host,
+        };
+        let process = processes::spawn(&self.paths, namespaces, name, program, &args)?;
         self.started(process)
     }
 
@@ -357,14 +402,4 @@ pub fn path_with(programs: &[PathBuf]) -> Result<OsString> {
         .filter_map(|program| program.parent().map(Path::to_owned));
     let path = std::env::var_os("PATH").unwrap_or_default();
     Ok(std::env::join_paths(own.chain(std::env::split_paths(&path)))?)
-}
-
-fn require_root() -> Result<()> {
-    if !rustix::process::geteuid().is_root() {
-        bail!(
-            "a local cluster needs root for namespaces, mounts and containers: run as root, or use an \
-             existing cluster with --kubeconfig"
-        );
-    }
-    Ok(())
 }

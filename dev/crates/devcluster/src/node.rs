@@ -206,7 +206,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
   runtime_type = "io.containerd.runc.v2"
 
 [plugins.'io.containerd.grpc.v1.cri'.containerd.runtimes.runc.options]
-  BinaryName = "/usr/sbin/runc"
+  BinaryName = "{runc}"
   SystemdCgroup = false
 "#,
             data = data.display(),
@@ -214,6 +214,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
             socket = socket.display(),
             cni = cni.display(),
             pause = image::PAUSE,
+            runc = sh::which("runc").context("runc is not on PATH")?.display(),
         ),
     )?;
     // containerd looks for its shim on PATH.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
 
+use crate::{Mode, netns};
+
 /// The name a cluster has when none is given.
 pub const DEFAULT_CLUSTER: &str = "default";
 
@@ -36,6 +38,14 @@ pub fn cache() -> Result<PathBuf> {
     Ok(PathBuf::from(home).join(".cache/holdfast"))
 }
 
+/// The directory with the data of all clusters in `mode`. For rootless clusters, it has only this user's.
+pub fn data_root(mode: Mode) -> Result<PathBuf> {
+    Ok(match mode {
+        Mode::Privileged => DATA_ROOT.into(),
+        Mode::Rootless => cache()?.join("clusters"),
+    })
+}
+
 /// The directories of one cluster.
 ///
 /// Data and sockets are outside the checkout, so removing `target/` does not break a running cluster.
@@ -45,6 +55,7 @@ pub struct ClusterPaths {
     pub name: String,
     /// Eight hex digits of the checkout's path and the name: unique on the machine.
     pub id: String,
+    pub mode: Mode,
     pub workspace: PathBuf,
     /// User-facing files: kubeconfig, and links to kubectl and the logs.
     pub out: PathBuf,
@@ -55,8 +66,19 @@ pub struct ClusterPaths {
 }
 
 impl ClusterPaths {
-    /// The directories of the cluster `name` of the checkout at `workspace`.
-    pub fn new(workspace: &Path, name: &str) -> Result<Self> {
+    /// The directories of the cluster `name` of the checkout at `workspace`, if anything of that cluster exists.
+    pub fn find(workspace: &Path, name: &str) -> Result<Option<Self>> {
+        for mode in [Mode::Rootless, Mode::Privileged] {
+            let paths = Self::new(workspace, name, mode)?;
+            if paths.exists() {
+                return Ok(Some(paths));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The directories that the cluster `name` of the checkout at `workspace` has in `mode`.
+    pub fn new(workspace: &Path, name: &str, mode: Mode) -> Result<Self> {
         let valid = !name.is_empty()
             && name.len() <= 32
             && name
@@ -74,14 +96,25 @@ impl ClusterPaths {
             DEFAULT_CLUSTER => workspace.join("target/cluster"),
             other => workspace.join(format!("target/cluster-{other}")),
         };
+        let data = data_root(mode)?.join(&id);
+        let run = match mode {
+            Mode::Privileged => Path::new(RUN_ROOT).join(&id),
+            Mode::Rootless => data.join("run"),
+        };
         Ok(Self {
             name: name.to_owned(),
+            mode,
             workspace: workspace.to_path_buf(),
             out,
-            data: PathBuf::from(DATA_ROOT).join(&id),
-            run: PathBuf::from(RUN_ROOT).join(&id),
+            data,
+            run,
             id,
         })
+    }
+
+    /// Whether the cluster is running or has left anything behind.
+    pub fn exists(&self) -> bool {
+        self.data.exists() || (self.mode == Mode::Privileged && netns::exists(self))
     }
 
     /// The admin kubeconfig.
@@ -97,6 +130,16 @@ impl ClusterPaths {
         self.data.join("logs")
     }
 
+    /// The logs of the pods that a rootless cluster has run, named `<namespace>_<pod>.log`.
+    pub fn pod_logs(&self) -> PathBuf {
+        self.logs().join("pods")
+    }
+
+    /// Holdfast's programs in a rootless cluster.
+    pub fn programs(&self) -> PathBuf {
+        self.data.join("bin")
+    }
+
     /// The socket of the cluster's containerd.
     pub fn containerd_socket(&self) -> PathBuf {
         self.run.join("containerd.sock")
@@ -108,9 +151,9 @@ impl ClusterPaths {
     }
 }
 
-/// Data of all clusters of this machine.
+/// Data of all privileged clusters of this machine.
 pub const DATA_ROOT: &str = "/var/lib/holdfast";
-/// Sockets of all clusters of this machine.
+/// Sockets of all privileged clusters of this machine.
 pub const RUN_ROOT: &str = "/run/holdfast";
 
 /// `bytes` in lower-case hex.
@@ -128,9 +171,9 @@ mod tests {
 
     #[test]
     fn paths_differ_by_checkout_and_name() {
-        let one = ClusterPaths::new(Path::new("/a"), DEFAULT_CLUSTER).expect("valid");
-        let other = ClusterPaths::new(Path::new("/b"), DEFAULT_CLUSTER).expect("valid");
-        let named = ClusterPaths::new(Path::new("/a"), "old").expect("valid");
+        let one = ClusterPaths::new(Path::new("/a"), DEFAULT_CLUSTER, Mode::Privileged).expect("valid");
+        let other = ClusterPaths::new(Path::new("/b"), DEFAULT_CLUSTER, Mode::Privileged).expect("valid");
+        let named = ClusterPaths::new(Path::new("/a"), "old", Mode::Privileged).expect("valid");
         assert_ne!(one.id, other.id);
         assert_ne!(one.id, named.id);
         assert_eq!(one.kubeconfig(), Path::new("/a/target/cluster/kubeconfig"));
@@ -144,7 +187,7 @@ mod tests {
     #[test]
     fn invalid_cluster_names_are_rejected() {
         for name in ["", "../x", "A", "a/b"] {
-            assert!(ClusterPaths::new(Path::new("/a"), name).is_err(), "{name}");
+            assert!(ClusterPaths::find(Path::new("/a"), name).is_err(), "{name}");
         }
     }
 }

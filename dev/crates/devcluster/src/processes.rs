@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::down;
 use crate::paths::ClusterPaths;
-use crate::sh;
+use crate::{rootless, sh};
 
 /// A process, identified by PID and start time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +97,8 @@ fn parse_stat(text: &str) -> Option<Stat> {
 /// The namespaces in which to run a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Namespaces<'a> {
+    /// In those of this process.
+    Host,
     /// In this network namespace and the host's mounts.
     Net(&'a str),
     /// In the network and mount namespaces of this process.
@@ -106,6 +108,7 @@ pub enum Namespaces<'a> {
 /// Returns a command that runs `program` in `namespaces`.
 pub fn at(namespaces: Namespaces<'_>, program: &Path) -> Command {
     match namespaces {
+        Namespaces::Host => Command::new(program),
         Namespaces::Net(name) => {
             // Not `ip netns exec`: it remounts /sys, which hides the cgroups from the kubelet.
             let mut command = Command::new("nsenter");
@@ -141,12 +144,12 @@ pub fn spawn(
         .with_context(|| format!("the log {} cannot be opened", log.display()))?;
     let inner = at(namespaces, program);
     // setsid and nsenter call exec, so the child's PID is the PID of the program.
-    let mut command = Command::new("setsid");
+    let mut command = sh::cmd("setsid", [inner.get_program()]);
     // csi-provisioner prefers this variable to its --kubeconfig flag, and would connect to the user's own cluster.
     command.env_remove("KUBECONFIG");
-    command.arg(inner.get_program()).args(inner.get_args()).args(args);
+    command.args(inner.get_args()).args(args);
     let mut child = command
-        .env("PATH", sh::path())
+        .envs(sh::NO_PROXY)
         // Trade memory for CPU time, which limits the speed of the tests.
         .env("GOGC", "300")
         // A soft limit. Without it, the API server grows past 20 GiB in the largest benchmark.
@@ -234,7 +237,7 @@ fn wait_gone(processes: &[Process], limit: Duration) {
 }
 
 /// Binaries whose arguments contain the cluster's directories.
-const PROGRAMS: [&str; 9] = [
+const PROGRAMS: [&str; 12] = [
     "etcd",
     "kube-apiserver",
     "kube-controller-manager",
@@ -244,6 +247,9 @@ const PROGRAMS: [&str; 9] = [
     "containerd",
     "containerd-shim-runc-v2",
     "devtools",
+    rootless::OPERATOR,
+    rootless::MOVER,
+    rootless::KOPIA,
 ];
 
 /// Finds the cluster's processes that the state file does not list, such as shims and containers, by their

@@ -11,9 +11,17 @@ use anyhow::{Context, Result, bail};
 /// A command for `program` with `args`, ready for [`run`].
 pub fn cmd<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, args: impl IntoIterator<Item = S>) -> Command {
     let mut command = Command::new(program);
-    command.args(args).env("PATH", path());
+    command.args(args).env("PATH", path()).envs(kubectl_cache());
     command
 }
+
+/// The environment variable that keeps kubectl and Helm from writing to `~/.kube`.
+pub fn kubectl_cache() -> Option<(&'static str, PathBuf)> {
+    Some(("KUBECACHEDIR", crate::paths::cache().ok()?.join("kubectl")))
+}
+
+/// The environment variables that turn off the user's proxy, which kube would also use for a local cluster.
+pub const NO_PROXY: [(&str, &str); 2] = [("HTTPS_PROXY", ""), ("https_proxy", "")];
 
 /// `PATH` plus the sbin directories, which some root shells omit.
 pub fn path() -> String {

@@ -3,14 +3,16 @@
 //! It is replaced atomically after each process starts, so cleanup also works after a crash.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::processes::Process;
-use crate::paths::{ClusterPaths, DATA_ROOT};
+use crate::Mode;
+use crate::paths::{self, ClusterPaths};
+use crate::rootless::Ports;
 
 /// The recorded state of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -21,12 +23,14 @@ pub struct State {
     pub workspace: PathBuf,
     /// The Kubernetes version, as in `1.37.2`.
     pub kubernetes: String,
-    /// Whether it has no node.
+    /// Whether it runs no pods.
     pub control_plane_only: bool,
-    /// The API server's address: the cluster end of the veth pair.
+    /// The API server's address: the cluster end of the veth pair, or loopback.
     pub address: Ipv4Addr,
-    /// The host end of the veth pair.
+    /// The host end of the veth pair, or loopback.
     pub host_address: Ipv4Addr,
+    /// Set only for a rootless cluster.
+    pub loopback_ports: Option<Ports>,
     pub started_at: jiff::Timestamp,
     /// Set once everything was ready.
     pub ready: bool,
@@ -62,7 +66,22 @@ impl State {
     }
 
     pub fn paths(&self) -> Result<ClusterPaths> {
-        ClusterPaths::new(&self.workspace, &self.name)
+        ClusterPaths::new(&self.workspace, &self.name, self.mode())
+    }
+
+    pub fn mode(&self) -> Mode {
+        match self.loopback_ports {
+            Some(_) => Mode::Rootless,
+            None => Mode::Privileged,
+        }
+    }
+
+    pub fn ports(&self) -> Ports {
+        self.loopback_ports.unwrap_or(Ports::STANDARD)
+    }
+
+    pub fn api_server(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address, self.ports().api_server)
     }
 
     /// The components that have exited.
@@ -75,10 +94,11 @@ impl State {
     }
 }
 
-/// The state of every cluster of this machine, other checkouts' included.
+/// The state of this machine's privileged clusters and this user's rootless ones, other checkouts' included.
 pub fn all() -> Vec<State> {
-    let mut states: Vec<State> = fs::read_dir(DATA_ROOT)
+    let mut states: Vec<State> = [Mode::Privileged, Mode::Rootless]
         .into_iter()
+        .filter_map(|mode| fs::read_dir(paths::data_root(mode).ok()?).ok())
         .flatten()
         .flatten()
         .filter_map(|entry| fs::read(entry.path().join("state.json")).ok())

@@ -36,7 +36,7 @@ pub fn print(workspace: &Path) {
             state.kubernetes.clone(),
             condition(state),
             state.started_at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-            format!("https://{}:6443", state.address),
+            format!("https://{}", state.api_server()),
             state.paths().map(|paths| paths.id).unwrap_or_default(),
             checkout,
         ]);
@@ -52,6 +52,6 @@ fn condition(state: &State) -> String {
     match (state.ready, state.control_plane_only) {
         (false, _) => "starting".to_owned(),
         (true, true) => "up, control plane only".to_owned(),
-        (true, false) => "up".to_owned(),
+        (true, false) => format!("up, {}", state.mode()),
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::state;
+use super::{Mode, state};
 use crate::paths::RUN_ROOT;
 
 /// The sysctls that the kubelet sets unless `protectKernelDefaults` is on.
@@ -39,9 +39,9 @@ pub fn save() -> Result<()> {
         .with_context(|| format!("{} cannot be written", saved_file().display()))
 }
 
-/// Restores the saved values if no cluster is left.
+/// Restores the saved values if no privileged cluster is left.
 pub fn restore() {
-    if !state::all().is_empty() {
+    if state::all().iter().any(|state| state.mode() == Mode::Privileged) {
         return;
     }
     let Ok(bytes) = fs::read(saved_file()) else {

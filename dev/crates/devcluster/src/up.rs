@@ -1,15 +1,19 @@
 //! Starts a local cluster: fetches binaries, creates the network, then starts the control plane and node.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
 use super::certs::Pki;
+use super::netns::VethPair;
+use super::rootless::Ports;
 use super::state::State;
 use super::{
-    Running, addons, binaries, cargo, control_plane, down, netns, node, packages, processes, require_root,
+    Mode, Running, addons, binaries, cargo, control_plane, down, netns, node, packages, preflight, processes,
     sysctls,
 };
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER, RUN_ROOT};
@@ -23,14 +27,48 @@ pub struct Options {
     pub name: String,
     /// Kubernetes minor version; `None` accepts a running cluster or starts the default version.
     pub minor: Option<String>,
-    /// Whether to leave out the node.
+    /// Whether to leave out everything that runs pods.
     pub control_plane_only: bool,
+    pub mode: Mode,
 }
 
-/// The programs that only a cluster with a node needs.
-struct NodePrograms {
-    containerd: PathBuf,
-    devtools: PathBuf,
+impl Options {
+    fn has_node(&self) -> bool {
+        self.mode == Mode::Privileged && !self.control_plane_only
+    }
+}
+
+/// The programs of a cluster.
+struct Programs {
+    etcd: PathBuf,
+    kubernetes: binaries::Kubernetes,
+    /// Set if the cluster has a node.
+    containerd: Option<PathBuf>,
+    /// Set if the cluster runs pods.
+    devtools: Option<PathBuf>,
+}
+
+impl Programs {
+    /// Downloads or builds the programs, and installs the system packages of a privileged cluster.
+    fn fetch(options: &Options) -> Result<Self> {
+        let workspace = &options.workspace;
+        let minor = options.minor.as_deref().unwrap_or(binaries::DEFAULT_MINOR);
+        let node = options.has_node();
+        if options.mode == Mode::Privileged {
+            packages::ensure(node)?;
+        }
+        if node {
+            packages::busybox()?;
+        }
+        Ok(Self {
+            etcd: packages::etcd(options.mode)?,
+            kubernetes: binaries::kubernetes(workspace, minor, node)?,
+            containerd: node.then(|| binaries::containerd(workspace, minor)).transpose()?,
+            devtools: (!options.control_plane_only)
+                .then(|| devtools(workspace))
+                .transpose()?,
+        })
+    }
 }
 
 /// Starts the cluster and waits until it is ready, or returns the already running cluster.
@@ -40,8 +78,11 @@ pub fn up(options: &Options) -> Result<Running> {
 
 /// Like [`up`], with additional flags for the API server of a new cluster.
 pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running> {
-    require_root()?;
-    let paths = ClusterPaths::new(&options.workspace, &options.name)?;
+    if options.mode == Mode::Privileged {
+        preflight::require_node(&format!("cluster {}", options.name))?;
+    }
+    preflight::check_existing(&options.workspace, &options.name, options.mode)?;
+    let paths = ClusterPaths::new(&options.workspace, &options.name, options.mode)?;
     let started = Instant::now();
     let _lock = lock(&paths)?;
     if let Some(running) = existing(options, &paths)? {
@@ -53,42 +94,30 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
         ));
         return Ok(running);
     }
-    if paths.data.exists() || netns::exists(&paths) {
+    if paths.exists() {
         print_line("cleaning up after an earlier failed start");
         down::clean(&paths)?;
     }
-    let node = !options.control_plane_only;
-    packages::ensure(node)?;
-    let etcd = packages::etcd()?;
-    let minor = options.minor.as_deref().unwrap_or(binaries::DEFAULT_MINOR);
-    let kubernetes = binaries::kubernetes(&options.workspace, minor, node)?;
-    let node_programs = if node {
-        packages::busybox()?;
-        Some(NodePrograms {
-            containerd: binaries::containerd(&options.workspace, minor)?,
-            devtools: devtools(&options.workspace)?,
-        })
-    } else {
-        None
-    };
+    let programs = Programs::fetch(options)?;
     let built = started.elapsed();
 
+    if options.mode == Mode::Rootless {
+        // Keeps other users from the keys and the world-writable volumes.
+        fs::DirBuilder::new().mode(0o700).create(&paths.data)?;
+    }
     fs::create_dir_all(paths.logs())?;
-    let outcome = assemble(
-        options,
-        &paths,
-        kubernetes,
-        &etcd,
-        node_programs,
-        api_server_flags,
-    );
-    let running = match outcome {
+    let running = match assemble(options, &paths, programs, api_server_flags) {
         Ok(running) => running,
         Err(error) => {
             keep_logs(&paths);
             down::clean(&paths).context("cleaning up after a failed start failed too")?;
+            let remedy = if options.has_node() {
+                "If this host cannot run a node, pass --rootless. "
+            } else {
+                ""
+            };
             return Err(error.context(format!(
-                "the cluster failed to start and was deleted; its logs are in {}",
+                "the cluster failed to start and was deleted. {remedy}The logs are in {}",
                 failed_logs(&paths).display()
             )));
         }
@@ -108,7 +137,7 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
 }
 
 /// The devtools binary in `HOLDFAST_PREBUILT`, or else one built from the checkout.
-fn devtools(workspace: &std::path::Path) -> Result<PathBuf> {
+fn devtools(workspace: &Path) -> Result<PathBuf> {
     let prebuilt = std::env::var_os("HOLDFAST_PREBUILT").map(|dir| PathBuf::from(dir).join(cargo::DEVTOOLS));
     match prebuilt.filter(|program| program.exists()) {
         Some(program) => Ok(program),
@@ -118,22 +147,24 @@ fn devtools(workspace: &std::path::Path) -> Result<PathBuf> {
 
 /// Locks the cluster against concurrent commands.
 pub fn lock(paths: &ClusterPaths) -> Result<File> {
-    locked(&lock_name(paths))
-}
-
-/// File name of the cluster's lock.
-pub fn lock_name(paths: &ClusterPaths) -> String {
-    format!("{}.lock", paths.id)
+    let directory = match paths.mode {
+        Mode::Privileged => &paths.run,
+        Mode::Rootless => &paths.data,
+    };
+    locked(&directory.with_extension("lock"))
 }
 
 /// Locks the host state that all clusters share.
 pub fn machine_lock() -> Result<File> {
-    locked("machine.lock")
+    locked(&Path::new(RUN_ROOT).join("machine.lock"))
 }
 
-fn locked(name: &str) -> Result<File> {
-    fs::create_dir_all(RUN_ROOT).with_context(|| format!("cannot create {RUN_ROOT}"))?;
-    let file = File::create(PathBuf::from(RUN_ROOT).join(name))?;
+fn locked(path: &Path) -> Result<File> {
+    let file = path
+        .parent()
+        .map_or(Ok(()), fs::create_dir_all)
+        .and_then(|()| File::create(path))
+        .with_context(|| format!("cannot create {}", path.display()))?;
     if file.try_lock().is_err() {
         print_line("waiting for another command that works on a cluster");
         file.lock().context("the cluster's lock cannot be taken")?;
@@ -155,9 +186,9 @@ fn existing(options: &Options, paths: &ClusterPaths) -> Result<Option<Running>> 
             running.version()
         );
     }
-    if !options.control_plane_only && !running.has_node() {
+    if !options.control_plane_only && !running.runs_pods() {
         bail!(
-            "cluster {name} has no node: delete it with `cargo xtask cluster down --name {name}`, or \
+            "cluster {name} has only a control plane: delete it with `cargo xtask cluster down --name {name}`, or \
              choose another --name"
         );
     }
@@ -169,29 +200,33 @@ fn existing(options: &Options, paths: &ClusterPaths) -> Result<Option<Running>> 
 fn assemble(
     options: &Options,
     paths: &ClusterPaths,
-    kubernetes: binaries::Kubernetes,
-    etcd: &std::path::Path,
-    node_programs: Option<NodePrograms>,
+    programs: Programs,
     api_server_flags: &[String],
 ) -> Result<Running> {
-    let pair = {
-        let _machine = machine_lock()?;
-        if node_programs.is_some() {
-            sysctls::save()?;
+    let (pair, loopback_ports) = match options.mode {
+        Mode::Privileged => {
+            let _machine = machine_lock()?;
+            if options.has_node() {
+                sysctls::save()?;
+            }
+            (netns::create(paths)?, None)
         }
-        netns::create(paths)?
+        Mode::Rootless => {
+            let (host, inner) = (Ipv4Addr::LOCALHOST, Ipv4Addr::LOCALHOST);
+            (VethPair { host, inner }, Some(Ports::find(paths)?))
+        }
     };
-    let pki = Pki::create(paths, pair.inner)?;
     let mut running = Running {
         paths: paths.clone(),
-        programs: kubernetes.dir,
+        programs: programs.kubernetes.dir,
         state: State {
             name: paths.name.clone(),
             workspace: options.workspace.clone(),
-            kubernetes: kubernetes.version,
+            kubernetes: programs.kubernetes.version,
             control_plane_only: options.control_plane_only,
             address: pair.inner,
             host_address: pair.host,
+            loopback_ports,
             started_at: jiff::Timestamp::now(),
             ready: false,
             keeper: None,
@@ -199,10 +234,13 @@ fn assemble(
         },
     };
     running.state.save(paths)?;
-    control_plane::start(&mut running, &pki, etcd, api_server_flags)?;
-    if let Some(programs) = node_programs {
-        addons::start(&mut running, &programs.devtools)?;
-        node::start(&mut running, node::Node::First, &pki, &programs.containerd)?;
+    let pki = Pki::create(paths, running.state.api_server())?;
+    control_plane::start(&mut running, &pki, &programs.etcd, api_server_flags)?;
+    if let Some(devtools) = &programs.devtools {
+        addons::start(&mut running, devtools)?;
+    }
+    if let Some(containerd) = &programs.containerd {
+        node::start(&mut running, node::Node::First, &pki, containerd)?;
     }
     running.state.ready = true;
     running.state.save(paths)?;

@@ -1,9 +1,11 @@
-//! Runs the local cluster's add-ons: a hostPath volume provisioner and a DNS server for Services.
+//! Runs the local cluster's add-ons: a hostPath volume provisioner, and either a DNS server for Services or, in a
+//! rootless cluster, the runner of mover pods.
 //!
-//! Both run in one detached process in the cluster's network namespace, and each restarts independently.
+//! Both run in one detached process in the cluster's network, and each restarts independently.
 
 mod dns;
 mod provisioner;
+mod runner;
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use anyhow::Result;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-use crate::cluster::addons::Args;
+use crate::cluster::addons::{Addon, Args};
 
 /// Serves until the process is killed.
 pub fn run(args: &Args) -> Result<()> {
@@ -23,9 +25,15 @@ pub fn run(args: &Args) -> Result<()> {
         .build()?;
     runtime.block_on(async {
         let client = client(&args.kubeconfig).await?;
+        let serve = || async {
+            match &args.addon {
+                Addon::Dns { address } => dns::serve(client.clone(), *address).await,
+                Addon::Runner(runner) => runner::serve(client.clone(), runner).await,
+            }
+        };
         tokio::join!(
             restart_on_error("volumes", || provisioner::serve(client.clone(), &args.volumes)),
-            restart_on_error("names", || dns::serve(client.clone(), args.dns)),
+            restart_on_error("add-on", serve),
         );
         Ok(())
     })

@@ -24,8 +24,6 @@ use xtask::deploy;
 enum Command {
     /// Run benchmarks and check them against dev/bench-limits.json.
     Bench(bench::Args),
-    /// Back up an application on a real cluster, and rescue backups from several accidents.
-    Demo(demo::Args),
     /// Build the documentation site.
     Docs,
     /// Rehearse disaster recovery, a migration or faults on clusters of its own.
@@ -33,7 +31,10 @@ enum Command {
     Drill(drill::Drill),
     /// Generate the CRDs, the chart's README and snapshots, and the reference pages.
     Generate(generate::Args),
-    /// Run the volume provisioner and DNS server (started by `cluster up`).
+    /// Run the demo (started by xtask after its checks).
+    #[command(hide = true)]
+    Demo(xtask::demo::Args),
+    /// Run the cluster's add-ons (started by `cluster up`).
     #[command(hide = true)]
     Addons(cluster::addons::Args),
 }

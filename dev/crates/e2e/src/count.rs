@@ -3,7 +3,7 @@
 
 use crate::lab::Lab;
 use crate::wait::{Poll, TIMEOUT, until};
-use crate::{objects, pods};
+use crate::{objects, pods, restores};
 use anyhow::{Context, Result, ensure};
 use holdfast_api::repository::{Engine, RepositoryStatus};
 use holdfast_api::{ClusterRepository, Repository, names};
@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::path::Path;
 
 /// Counts the files in restic's `snapshots` directory, or the entries of `kopia snapshot list`.
 pub async fn files(lab: &Lab, namespace: &str, claim: &str) -> Result<u64> {
@@ -45,14 +46,60 @@ struct Listed {
 
 async fn listed_by_kopia(lab: &Lab, namespace: &str, claim: &str, name: &str) -> Result<BTreeSet<String>> {
     let list = ["snapshot", "list", "--all", "--json", "--no-retention"];
-    let ended = kopia(lab, namespace, claim, name, Some("--readonly"), &list).await?;
-    let from = ended.log.find('[').context("the counting Job listed nothing")?;
-    let entries: Vec<Listed> = serde_json::from_str(&ended.log[from..])
-        .with_context(|| format!("unexpected output of the counting Job: {:?}", ended.log))?;
+    let log = match &lab.rootless_logs {
+        Some(logs) => local_kopia(lab, namespace, claim, &logs.join(name), &list).await?,
+        None => {
+            kopia(lab, namespace, claim, name, Some("--readonly"), &list)
+                .await?
+                .log
+        }
+    };
+    let from = log.find('[').context("kopia listed nothing")?;
+    let entries: Vec<Listed> =
+        serde_json::from_str(&log[from..]).with_context(|| format!("unexpected output of kopia: {log:?}"))?;
     let (count, ids): (usize, BTreeSet<String>) =
         (entries.len(), entries.into_iter().map(|row| row.id).collect());
-    ensure!(ids.len() == count, "an id is listed twice: {:?}", ended.log);
+    ensure!(ids.len() == count, "an id is listed twice: {log:?}");
     Ok(ids)
+}
+
+/// Runs a read-only kopia command on this machine, with its own files in the temporary directory `home`.
+async fn local_kopia(
+    lab: &Lab,
+    namespace: &str,
+    claim: &str,
+    home: &Path,
+    arguments: &[&str],
+) -> Result<String> {
+    let directory = restores::directory(lab, namespace, claim).await?;
+    let path = format!(
+        "--path={}",
+        directory.context("the volume is not on this machine")?.display()
+    );
+    let run = async |arguments: &[&str]| {
+        let program = std::env::var_os("KOPIA_BIN").filter(|program| !program.is_empty());
+        let output = tokio::process::Command::new(program.unwrap_or_else(|| "kopia".into()))
+            .args(arguments)
+            .env("KOPIA_PASSWORD", objects::PASSWORD)
+            .env("KOPIA_CONFIG_PATH", home.join("config"))
+            .env("KOPIA_CACHE_DIRECTORY", home.join("cache"))
+            .env("KOPIA_LOG_DIR", home.join("logs"))
+            .env("KOPIA_CHECK_FOR_UPDATES", "false")
+            .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")
+            .output()
+            .await
+            .context("cannot start kopia")?;
+        ensure!(
+            output.status.success(),
+            "kopia failed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    };
+    run(&["repository", "connect", "filesystem", &path, "--readonly"]).await?;
+    let output = run(arguments).await?;
+    std::fs::remove_dir_all(home)?;
+    Ok(output)
 }
 
 /// Runs a kopia command in a Job, as a user would. The image has no shell, so an init container connects,

@@ -34,6 +34,8 @@ pub struct Lab {
     pub tools_image: String,
     /// The operator's timers at the time of connecting.
     pub timers: Timers,
+    /// Set for a rootless cluster, which runs no helper Jobs and keeps the logs of movers in this directory.
+    pub rootless_logs: Option<PathBuf>,
 }
 
 impl Lab {
@@ -43,7 +45,10 @@ impl Lab {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let file = Kubeconfig::read_from(kubeconfig)
             .with_context(|| format!("the kubeconfig {} cannot be read", kubeconfig.display()))?;
-        let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+        let mut config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+        if config.cluster_url.host() == Some("127.0.0.1") {
+            config.proxy_url = None;
+        }
         let client = Client::try_from(config)?;
         let namespaces: Api<Namespace> = Api::all(client.clone());
         let system = namespaces
@@ -76,7 +81,13 @@ impl Lab {
             mover_image,
             tools_image: tools_image.to_owned(),
             timers: Timers::from_env(&env)?,
+            rootless_logs: None,
         })
+    }
+
+    /// Whether the cluster has no node, and runs movers as processes of the current user.
+    pub fn is_rootless(&self) -> bool {
+        self.rootless_logs.is_some()
     }
 
     /// Connects to the test cluster.

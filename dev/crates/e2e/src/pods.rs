@@ -46,7 +46,12 @@ pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<JobOutput> {
     found.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
     let pod = found.first().context("the Job's pod is gone")?;
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
-    let read_log = || async { anyhow::Ok(pods.logs(&pod_name, &LogParams::default()).await?) };
+    let read_log = || async {
+        anyhow::Ok(match &lab.rootless_logs {
+            Some(logs) => std::fs::read_to_string(logs.join(format!("{namespace}_{pod_name}.log")))?,
+            None => pods.logs(&pod_name, &LogParams::default()).await?,
+        })
+    };
     let message = message(pod);
     if !succeeded {
         let log = read_log().await.unwrap_or_default();
@@ -78,7 +83,7 @@ pub async fn run_on_pvc(lab: &Lab, namespace: &str, pvc: &str, script: &str) -> 
     run_as(lab, objects::user_of(&[pvc.to_owned()]), namespace, pvc, script).await
 }
 
-/// Like [`run_on_pvc`], as this user and group.
+/// Like [`run_on_pvc`], as this user and group. A rootless cluster has only the current user.
 pub async fn run_as(lab: &Lab, user: i64, namespace: &str, pvc: &str, script: &str) -> Result<String> {
     let Some(directory) = local_directory(lab, namespace, pvc).await? else {
         let name = format!("script-{}", scenario::suffix());
@@ -88,15 +93,19 @@ pub async fn run_as(lab: &Lab, user: i64, namespace: &str, pvc: &str, script: &s
         return Ok(run(lab, job, TIMEOUT).await?.log);
     };
     let user = user.to_string();
-    let output = tokio::process::Command::new("setpriv")
-        .args(["--reuid", &user, "--regid", &user, "--clear-groups", "sh", "-c"])
+    let mut command = tokio::process::Command::new("env");
+    if !lab.is_rootless() {
+        command.args(["setpriv", "--reuid", &user, "--regid", &user, "--clear-groups"]);
+    }
+    let output = command
+        .args(["sh", "-c"])
         .arg(format!("umask 022 && {script}"))
         .env_clear()
         .env("PATH", "/usr/bin:/bin")
         .current_dir(directory)
         .output()
         .await
-        .context("cannot start setpriv: install util-linux")?;
+        .context("cannot start the script")?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success() && stderr.is_empty(),
@@ -113,7 +122,8 @@ async fn local_directory(lab: &Lab, namespace: &str, pvc: &str) -> Result<Option
         .spec
         .unwrap_or_default();
     let is_local = spec.storage_class_name.as_deref() == Some("holdfast-hostpath");
-    if !is_local || tier::is_full() || !rustix::process::geteuid().is_root() {
+    let can_switch_users = is_local && !tier::is_full() && rustix::process::geteuid().is_root();
+    if !can_switch_users && !lab.is_rootless() {
         return Ok(None);
     }
     restores::directory(lab, namespace, pvc).await

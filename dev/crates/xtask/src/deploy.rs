@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use crate::cluster::{self, Running};
+use crate::cluster::{self, Mode, Running, rootless};
 use crate::image::{self, Content, Image};
 use crate::paths::{self, DEFAULT_CLUSTER};
 use crate::progress::{ProgressStep, print_line};
@@ -55,11 +55,37 @@ pub fn run(args: &Args) -> Result<()> {
         return deploy_external(&workspace, kubeconfig, prefix.trim_end_matches('/'), &args.set);
     }
     // Detect a missing cluster before the build.
-    let running = Running::open(&workspace, &args.name)?;
+    let mut running = Running::open(&workspace, &args.name)?;
     warn_without_kopia();
-    let images = build_images(&workspace, "localhost")?;
-    load(&running, &images)?;
-    install(&workspace, &running.kubeconfig(), &images, &args.set)
+    deploy_local(&mut running, &args.set)
+}
+
+/// Builds Holdfast and installs it in a local cluster, with the additional chart values `set`.
+pub fn deploy_local(running: &mut Running, set: &[String]) -> Result<()> {
+    let workspace = &running.paths.workspace.clone();
+    if !running.runs_pods() {
+        bail!(
+            "cluster {} cannot run Holdfast: bring it up without --control-plane-only",
+            running.paths.name
+        );
+    }
+    match running.paths.mode {
+        Mode::Privileged => {
+            let images = build_images(workspace, "localhost")?;
+            load(running, &images)?;
+            install(workspace, &running.kubeconfig(), &images, set)
+        }
+        Mode::Rootless => {
+            let step = ProgressStep::start("building operator and mover");
+            let programs = build_binaries(workspace, &step, &PACKAGES, &[])?;
+            drop(step);
+            rootless::prepare_upgrade(running)?;
+            let images = [rootless::OPERATOR_IMAGE, rootless::MOVER_IMAGE];
+            let set = [set, &["replicaCount=1".to_owned()]].concat();
+            install_chart(workspace, &running.kubeconfig(), images, &set)?;
+            rootless::start(running, NAMESPACE, &programs[0], &programs[1])
+        }
+    }
 }
 
 fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[String]) -> Result<()> {
@@ -187,12 +213,6 @@ pub fn build_binaries(
 /// Loads the images into the node of `running`.
 pub fn load(running: &Running, images: &Images) -> Result<()> {
     let step = ProgressStep::start("loading images");
-    if !running.has_node() {
-        bail!(
-            "cluster {} has no node to load images into: bring it up without --control-plane-only",
-            running.paths.name
-        );
-    }
     image::load(running, &images.operator)?;
     image::load(running, &images.mover)?;
     step.done("loaded");
@@ -201,6 +221,16 @@ pub fn load(running: &Running, images: &Images) -> Result<()> {
 
 /// Installs or upgrades the chart and waits until the operator is ready.
 pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[String]) -> Result<()> {
+    let references = [&images.operator, &images.mover].map(|image| image.reference.as_str());
+    install_chart(workspace, kubeconfig, references, set)
+}
+
+fn install_chart(
+    workspace: &Path,
+    kubeconfig: &Path,
+    [operator, mover]: [&str; 2],
+    set: &[String],
+) -> Result<()> {
     let helm = cluster::helm(workspace)?;
     let step = ProgressStep::start("installing the chart");
     let mut command = cmd(&helm, ["upgrade", "--install", "holdfast"]);
@@ -208,11 +238,8 @@ pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[Stri
         .arg(workspace.join("charts/holdfast"))
         .arg(format!("--kubeconfig={}", kubeconfig.display()))
         .args(["--namespace", NAMESPACE, "--create-namespace"])
-        .arg(format!(
-            "--set-string=image.operator={}",
-            images.operator.reference
-        ))
-        .arg(format!("--set-string=image.mover={}", images.mover.reference))
+        .arg(format!("--set-string=image.operator={operator}"))
+        .arg(format!("--set-string=image.mover={mover}"))
         .arg("--set-string=image.pullPolicy=IfNotPresent")
         .args(["--wait", "--timeout=180s"]);
     for setting in set {
@@ -229,6 +256,6 @@ pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[Stri
             kubeconfig.display()
         )
     })?;
-    step.done(format!("Holdfast runs in {NAMESPACE}"));
+    step.done(format!("installed in {NAMESPACE}"));
     Ok(())
 }

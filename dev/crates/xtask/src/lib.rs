@@ -2,8 +2,11 @@
 //!
 //! Every command waits for this crate to compile, so it depends neither on kube nor on Holdfast's crates. Commands
 //! that do are in `holdfast-devtools`.
+#![cfg(target_os = "linux")]
 
 mod checks;
+pub mod cli;
+pub mod demo;
 pub mod deploy;
 pub mod dist;
 pub mod test;
@@ -12,15 +15,11 @@ use std::process::ExitCode;
 
 use holdfast_devcluster::{self as cluster, cargo, image, paths, progress, sh};
 
-/// Name and summary of the commands that xtask passes on to devtools.
-pub const DEVTOOLS_COMMANDS: [(&str, &str); 5] = [
+/// Name and summary of the commands that xtask passes on to devtools without parsing them.
+pub const DEVTOOLS_COMMANDS: [(&str, &str); 4] = [
     (
         "bench",
         "Run benchmarks and check them against dev/bench-limits.json",
-    ),
-    (
-        "demo",
-        "Back up an application on a real cluster, and rescue backups from several accidents",
     ),
     ("docs", "Build the documentation site"),
     (

@@ -24,7 +24,7 @@ use self::report::{Outcome, Report};
 use self::runner::Runner;
 use self::selection::{Need, Test};
 use self::stages::Stage;
-use crate::cluster::preflight;
+use crate::cluster::{Mode, preflight};
 use crate::progress::print_line;
 use crate::{cargo, cluster, paths};
 
@@ -50,6 +50,12 @@ pub struct Args {
     /// Reuse the test cluster if it is running, and leave it running.
     #[arg(long)]
     keep: bool,
+    /// Skip the tests that need a node, even if this process has the privileges to run one.
+    #[arg(long, conflicts_with_all = ["kubeconfig", "require_node"])]
+    rootless: bool,
+    /// Fail if this process cannot run a node, instead of skipping the tests that need one.
+    #[arg(long)]
+    require_node: bool,
     /// Kubernetes minor version. Default: 1.34; with --full, the newest cluster and all control planes.
     #[arg(long, value_parser = cluster::MINORS)]
     kubernetes: Option<String>,
@@ -61,8 +67,9 @@ pub struct Args {
     image_prefix: Option<String>,
 }
 
+/// A repository engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Engine {
+pub enum Engine {
     Kopia,
     Restic,
 }
@@ -116,9 +123,47 @@ impl Args {
     }
 
     fn starts_cluster(&self, stage: Stage) -> bool {
-        [Stage::ControlPlane, Stage::E2e, Stage::TwoNodes, Stage::Drills].contains(&stage)
-            && self.runs(stage)
-            && Need::LocalCluster.unmet(self).is_none()
+        let needs = [
+            (Stage::ControlPlane, Need::ControlPlane),
+            (Stage::E2e, Need::LocalCluster),
+            (Stage::TwoNodes, Need::LocalCluster),
+            (Stage::Drills, Need::ControlPlane),
+        ];
+        self.runs(stage)
+            && needs
+                .iter()
+                .any(|(of, need)| *of == stage && need.unmet(self).is_none())
+    }
+
+    /// The mode of the local clusters.
+    fn mode(&self) -> Mode {
+        Mode::choose(self.rootless)
+    }
+
+    /// Prints the mode, and fails if a prerequisite of the whole run is missing.
+    fn check(&self, workspace: &Path) -> Result<()> {
+        const LEFT_OUT: &str = "the scenarios and drills, which are listed as skipped";
+        if self.require_node && self.kubeconfig.is_none() {
+            preflight::require_node("this run (--require-node)")?;
+        }
+        if self.engine == Some(Engine::Kopia) {
+            cluster::tools::kopia()?;
+        }
+        let stages = Stage::value_variants();
+        if stages.iter().any(|stage| self.starts_cluster(*stage)) {
+            preflight::check(workspace, self.mode(), Some(self.minor()), LEFT_OUT)?;
+        }
+        if !preflight::is_privileged() {
+            print_line(
+                "Tests that change users or mount file systems are skipped, because this process cannot.",
+            );
+        }
+        if self.runs(Stage::Unit) {
+            for hint in selection::installation_hints(self) {
+                print_line(hint);
+            }
+        }
+        Ok(())
     }
 
     /// The Kubernetes minor version of the test cluster.
@@ -150,7 +195,7 @@ struct Context<'a> {
 /// Runs `cargo xtask test`.
 ///
 /// # Errors
-/// If the host cannot run a cluster, the requested engine is not installed or `target/test` is not writable. A failed
+/// If a prerequisite of the local cluster is missing, the requested engine is not installed or `target/test` is not writable. A failed
 /// test changes only the exit code.
 pub fn run(args: &Args) -> Result<ExitCode> {
     let started = Instant::now();
@@ -162,16 +207,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         runner: OnceLock::new(),
         report: Mutex::default(),
     };
+    args.check(&context.workspace)?;
     std::fs::create_dir_all(&context.logs)?;
-    if args.engine == Some(Engine::Kopia) {
-        cluster::tools::kopia()?;
-    }
-    if Stage::value_variants()
-        .iter()
-        .any(|stage| args.starts_cluster(*stage))
-    {
-        preflight::check(&context.workspace, Some(args.minor()))?;
-    }
     let clusters = args.temporary_clusters();
     interrupt::watch(context.workspace.clone(), clusters.clone())?;
     context.run_all(Cleanup(&context.workspace, &clusters));
@@ -297,7 +334,7 @@ impl Drop for Cleanup<'_> {
     fn drop(&mut self) {
         let Self(workspace, names) = *self;
         for name in names {
-            if paths::ClusterPaths::new(workspace, name).is_ok_and(|paths| paths.data.exists()) {
+            if paths::ClusterPaths::find(workspace, name).is_ok_and(|paths| paths.is_some()) {
                 drop(cluster::ClusterGuard { workspace, name });
             }
         }

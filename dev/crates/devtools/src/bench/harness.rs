@@ -82,6 +82,7 @@ impl Harness {
             name: name.to_owned(),
             minor: None,
             control_plane_only,
+            mode: cluster::Mode::Privileged,
         };
         Ok((cluster::up_with(&options, api_server_flags)?, guard))
     }

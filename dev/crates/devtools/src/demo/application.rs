@@ -4,14 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use holdfast_e2e::wait::eventually;
-use holdfast_e2e::{Lab, objects};
+use holdfast_e2e::{Lab, objects, restores};
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use super::EngineName;
 use super::terminal::Terminal;
 
 /// The file that is lost and restored.
@@ -20,7 +19,7 @@ const FILE: &str = "home.md";
 const TEXT: &str = "Welcome to the wiki";
 
 /// Step 1: starts the application and takes two backups.
-pub async fn protect(terminal: &Terminal, ns: &str, engine: EngineName) -> Result<String> {
+pub async fn protect(terminal: &Terminal, ns: &str) -> Result<String> {
     let lab = &terminal.lab;
     for object in [
         objects::namespace(ns, "demo"),
@@ -35,9 +34,10 @@ pub async fn protect(terminal: &Terminal, ns: &str, engine: EngineName) -> Resul
             "kubectl -n {ns} rollout status deployment/wiki --timeout=5m"
         ))
         .await?;
-    let write = |text: &str| in_pod(ns, &format!("sh -c 'echo {text} > /data/{FILE}'"));
+    let in_volume = in_volume(lab, ns).await?;
+    let write = |text: &str| format!("{in_volume} sh -c 'echo {text} > {FILE}'");
     terminal.run(&write("First draft")).await?;
-    let engine = format!("{engine:?}").to_lowercase();
+    let engine = format!("{:?}", objects::engine()).to_lowercase();
     let mut lines = vec!["\n1. Protect an application with two commands.".to_owned()];
     for command in [
         format!("kubectl holdfast init pvc://backups --engine {engine} --timeout 5m -n {ns}"),
@@ -88,14 +88,19 @@ pub async fn undo_deletion(terminal: &Terminal, ns: &str) -> Result<String> {
 pub async fn restore_file(terminal: &Terminal, ns: &str) -> Result<String> {
     let mut lines =
         vec!["\n5. A file is lost. Restore it from an undeleted backup while the wiki runs.".to_owned()];
-    for command in [
-        in_pod(ns, &format!("rm /data/{FILE}")),
-        format!("kubectl holdfast find wiki {FILE} -n {ns}"),
-        format!("kubectl holdfast restore wiki --path {FILE} --yes --timeout 5m -n {ns}"),
-    ] {
+    let in_volume = in_volume(&terminal.lab, ns).await?;
+    let mut commands = vec![format!("{in_volume} rm {FILE}")];
+    // Browsing needs port forwarding, which needs a node.
+    if !terminal.lab.is_rootless() {
+        commands.push(format!("kubectl holdfast find wiki {FILE} -n {ns}"));
+    }
+    commands.push(format!(
+        "kubectl holdfast restore wiki --path {FILE} --yes --timeout 5m -n {ns}"
+    ));
+    for command in commands {
         lines.push(terminal.show(&command).await?);
     }
-    let read = terminal.show(&in_pod(ns, &format!("cat /data/{FILE}"))).await?;
+    let read = terminal.show(&format!("{in_volume} cat {FILE}")).await?;
     ensure!(
         read.ends_with(TEXT),
         "the restored file should contain {TEXT:?}:\n{read}"
@@ -104,8 +109,14 @@ pub async fn restore_file(terminal: &Terminal, ns: &str) -> Result<String> {
     Ok(lines.join("\n"))
 }
 
-fn in_pod(ns: &str, command: &str) -> String {
-    format!("kubectl -n {ns} exec deployment/wiki -- {command}")
+/// The prefix of a shell command that runs in the application's volume.
+async fn in_volume(lab: &Lab, ns: &str) -> Result<String> {
+    if !lab.is_rootless() {
+        return Ok(format!("kubectl -n {ns} exec deployment/wiki --"));
+    }
+    let directory = restores::directory(lab, ns, "wiki").await?;
+    let directory = directory.context("the wiki's volume is not on this machine")?;
+    Ok(format!("cd '{}' &&", directory.display()))
 }
 
 /// The repository's IDs of the backups that have a Snapshot object.
@@ -133,6 +144,7 @@ fn deployment(ns: &str, image: &str) -> Value {
                     "image": image,
                     "imagePullPolicy": "IfNotPresent",
                     "command": ["sleep", "2147483647"],
+                    "workingDir": "/data",
                     "securityContext": objects::container_security(),
                     "volumeMounts": [{ "name": "data", "mountPath": "/data" }],
                 }],

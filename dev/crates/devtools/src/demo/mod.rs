@@ -15,10 +15,11 @@ use anyhow::{Context, Result};
 use holdfast_api::repository::Engine;
 use holdfast_e2e::scenario::{remove_namespace, suffix};
 use holdfast_e2e::{Lab, lab, objects};
+use xtask::demo::Args;
 
 use self::incident::Incident;
 use self::terminal::{Progress, Terminal};
-use crate::cluster::{self, Options};
+use crate::cluster::{self, Mode, Options};
 use crate::deploy;
 use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
@@ -27,53 +28,6 @@ use crate::progress::{ProgressStep, print_line, seconds};
 /// The namespace of the application, and the prefix of the incident's namespace.
 const NAMESPACE: &str = "holdfast-demo";
 const BINARIES: [&str; 3] = ["kubectl-holdfast", "holdfast-operator", "holdfast-mover"];
-/// The default number of Snapshots in the incident.
-const OBJECTS: u64 = 700;
-
-/// Arguments of `cargo xtask demo`.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Args {
-    /// Name of the local cluster, which is started if needed.
-    #[arg(long, default_value = DEFAULT_CLUSTER, conflicts_with = "kubeconfig")]
-    name: String,
-    /// Use this cluster instead of a local one.
-    #[arg(long, requires = "image_prefix")]
-    kubeconfig: Option<PathBuf>,
-    /// Registry and path of the images for another cluster, as in registry.example/team.
-    #[arg(long, requires = "kubeconfig")]
-    image_prefix: Option<String>,
-    /// Use new namespaces instead of deleting the previous run's.
-    #[arg(long)]
-    keep: bool,
-    /// Repository engine. Kopia requires kopia in PATH.
-    #[arg(long, value_enum, default_value_t = EngineName::Restic)]
-    engine: EngineName,
-    /// Number of Snapshots in the first mass deletion. The second has half as many.
-    #[arg(long, default_value_t = OBJECTS, value_parser = clap::value_parser!(u64).range(50..=2000))]
-    objects: u64,
-    /// Skip the quota, which is the last step.
-    #[arg(long)]
-    no_quota: bool,
-}
-
-/// The repository engine that the demo uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[value(rename_all = "PascalCase")]
-pub enum EngineName {
-    /// The restic format, built into the mover.
-    Restic,
-    /// The kopia CLI.
-    Kopia,
-}
-
-impl EngineName {
-    fn to_api(self) -> Engine {
-        match self {
-            Self::Restic => Engine::Restic,
-            Self::Kopia => Engine::Kopia,
-        }
-    }
-}
 
 /// The cluster and images used by the demo.
 struct Target {
@@ -83,6 +37,8 @@ struct Target {
     kubectl: Option<PathBuf>,
     /// Directory of the kubectl plugin.
     plugin: PathBuf,
+    /// Directory of the pods' logs, if the cluster is rootless.
+    rootless_logs: Option<PathBuf>,
 }
 
 impl Target {
@@ -96,10 +52,10 @@ impl Target {
 pub fn run(args: &Args) -> Result<()> {
     let started = Instant::now();
     let workspace = paths::workspace()?;
-    if args.engine == EngineName::Kopia {
-        cluster::tools::kopia()?;
-    }
-    objects::set_engine(args.engine.to_api());
+    objects::set_engine(match args.engine() {
+        xtask::test::Engine::Kopia => Engine::Kopia,
+        xtask::test::Engine::Restic => Engine::Restic,
+    });
     let target = set_up(&workspace, args)?;
     let namespace = if args.keep {
         format!("{NAMESPACE}-{}", suffix())
@@ -123,27 +79,26 @@ pub fn run(args: &Args) -> Result<()> {
 /// Brings up the cluster and installs Holdfast in it.
 fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
     let Some(kubeconfig) = &args.kubeconfig else {
-        cluster::preflight::check(workspace, None)?;
         let options = Options {
             workspace: workspace.to_path_buf(),
             name: args.name.clone(),
             minor: None,
             control_plane_only: false,
+            mode: args.mode(),
         };
         // Starting the cluster is mostly downloading and waiting, so compile at the same time.
-        let (running, plugin) = std::thread::scope(|scope| {
+        let (mut running, plugin) = std::thread::scope(|scope| {
             let starting = scope.spawn(|| cluster::helm(workspace).and_then(|_| cluster::up(&options)));
             let plugin = build(workspace)?;
             anyhow::Ok((xtask::test::join(starting)?, plugin))
         })?;
-        let images = deploy::build_images(workspace, "localhost")?;
-        deploy::load(&running, &images)?;
-        deploy::install(workspace, &running.kubeconfig(), &images, &settings())?;
+        deploy::deploy_local(&mut running, &settings())?;
         return Ok(Target {
             kubeconfig: running.kubeconfig(),
             tools_image: lab::TOOLS_IMAGE.to_owned(),
             kubectl: Some(running.paths.out.clone()),
             plugin,
+            rootless_logs: (options.mode == Mode::Rootless).then(|| running.paths.pod_logs()),
         });
     };
     let prefix = args
@@ -162,6 +117,7 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
         tools_image: tools.reference,
         kubectl: None,
         plugin,
+        rootless_logs: None,
     })
 }
 
@@ -180,8 +136,10 @@ fn settings() -> [String; 1] {
 }
 
 async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
+    let mut lab = Lab::open(&target.kubeconfig, &target.tools_image).await?;
+    lab.rootless_logs.clone_from(&target.rootless_logs);
     let terminal = &Terminal {
-        lab: Lab::open(&target.kubeconfig, &target.tools_image).await?,
+        lab,
         path: target.path()?,
     };
     let progress = Progress::default();
@@ -202,11 +160,11 @@ async fn back_up_and_rescue(
     args: &Args,
 ) -> Result<()> {
     let lab = &terminal.lab;
-    let count = usize::try_from(args.objects)?;
+    let count = args.objects();
     let other = incident_namespace(namespace);
     let protect = Box::pin(async {
         remove_namespace(lab, namespace).await?;
-        print_line(application::protect(terminal, namespace, args.engine).await?);
+        print_line(application::protect(terminal, namespace).await?);
         anyhow::Ok(())
     });
     let prepare = Box::pin(async {
@@ -247,9 +205,13 @@ fn print_next_steps(args: &Args, target: &Target, namespace: &str) -> Result<()>
     } else {
         format!("cargo xtask cluster down --name {}", args.name)
     };
+    let limit = match target.rootless_logs {
+        Some(_) => ", which cannot browse files in rootless mode",
+        None => "",
+    };
     print_line(format!(
         "
-To clean up later, run `{clean_up}`. To explore these backups in the web console, run:
+To clean up later, run `{clean_up}`. To explore these backups in the web console{limit}, run:
   export KUBECONFIG={} PATH={}:$PATH
   kubectl holdfast ui",
         target.kubeconfig.display(),

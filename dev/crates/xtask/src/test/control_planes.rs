@@ -12,7 +12,7 @@ use super::runner::Env;
 use super::selection::Test;
 use super::stages::Stage;
 use super::{Args, Cleanup, Context, join};
-use crate::cluster;
+use crate::{cluster, sh};
 
 /// Test binaries run one at a time, and these run first: `quota_keys` restarts the controller manager, and `quota`
 /// runs cluster-wide controllers, which must not see the objects of other binaries.
@@ -79,6 +79,7 @@ fn run_version(context: &Context, minor: &str, tests: &[&Test], set_up: &Mutex<(
         name: name.clone(),
         minor: Some(minor.to_owned()),
         control_plane_only: true,
+        mode: context.args.mode(),
     })?;
     // Not `current_exe`: the build may have replaced the running binary.
     let control = format!(
@@ -88,11 +89,12 @@ fn run_version(context: &Context, minor: &str, tests: &[&Test], set_up: &Mutex<(
     drop(setting_up);
     // Tests name their directories after namespaces, which are unique only within a cluster.
     let temporary = tempfile::tempdir()?;
-    let env: Env = vec![
+    let mut env: Env = vec![
         ("TMPDIR", temporary.path().into()),
         ("HOLDFAST_E2E_CONTROL_PLANE", running.kubeconfig().into()),
         ("HOLDFAST_E2E_PROGRAM", control.into()),
     ];
+    env.extend(sh::NO_PROXY.map(|(name, value)| (name, value.into())));
     let mut results = Outcome::default();
     for suite in tests.chunk_by(|a, b| a.binary == b.binary) {
         results.extend(runner.libtest(context, &name, suite, env.clone())?);

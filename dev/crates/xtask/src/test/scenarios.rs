@@ -66,6 +66,7 @@ fn install(context: &Context, tests: &[&Test]) -> Result<Env> {
             name: CLUSTER.to_owned(),
             minor: Some(args.minor().to_owned()),
             control_plane_only: false,
+            mode: cluster::Mode::Privileged,
         })?;
         if tests.iter().any(|test| test.needs.contains(&Need::Csi)) {
             cluster::csi::enable(&mut running)?;
@@ -115,6 +116,7 @@ pub fn two_nodes(context: &Context) -> Result<Outcome> {
         name: TWO_NODE_CLUSTER.to_owned(),
         minor: Some(context.args.minor().to_owned()),
         control_plane_only: false,
+        mode: cluster::Mode::Privileged,
     })?;
     cluster::second_node::add(&mut running)?;
     cluster::csi::enable(&mut running)?;

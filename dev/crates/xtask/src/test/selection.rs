@@ -10,6 +10,8 @@ use clap::ValueEnum;
 
 use super::stages::Stage;
 use super::{Args, Engine};
+use crate::cluster::Mode;
+use crate::cluster::preflight::{self, can_install, has_go};
 use crate::{cluster, sh};
 
 /// The modules, at any depth, whose tests belong to [`Stage::Model`].
@@ -43,21 +45,24 @@ impl Need {
     pub fn unmet(self, args: &Args) -> Option<&'static str> {
         let unless = |met: bool, reason| (!met).then_some(reason);
         let any = |programs: &[&str]| programs.iter().copied().any(sh::available);
-        let root = cluster::preflight::is_root();
+        let node = || args.mode() == Mode::Privileged;
         let external = args.kubeconfig.is_some();
-        let can_install = || root && sh::available("apt-get");
+        let micromamba = cluster::has_micromamba;
         match self {
             Self::Kopia => unless(args.allows(Engine::Kopia), "needs kopia"),
             Self::Restic => unless(
-                args.allows(Engine::Restic) && (any(&["restic"]) || can_install()),
+                args.allows(Engine::Restic) && (any(&["restic", "apt-get"]) || micromamba()),
                 "needs restic",
             ),
             Self::Sqlite => unless(any(&["sqlite3"]) || can_install(), "needs sqlite3"),
-            Self::Weed => unless(any(&["weed", "micromamba"]), "needs SeaweedFS or micromamba"),
-            Self::Helm => unless(any(&["helm", "micromamba", "go"]), "needs helm, micromamba or Go"),
-            Self::Flux => unless(any(&["go"]), "needs Go, which builds Flux"),
+            Self::Weed => unless(any(&["weed"]) || micromamba(), "needs SeaweedFS or micromamba"),
+            Self::Helm => unless(
+                any(&["helm"]) || micromamba() || has_go(),
+                "needs helm, micromamba or Go",
+            ),
+            Self::Flux => unless(has_go(), "needs Go, which builds Flux"),
             Self::Lua => unless(any(&["lua5.1"]) || can_install(), "needs lua5.1"),
-            Self::Root => unless(root, "needs root"),
+            Self::Root => unless(preflight::is_privileged(), "needs root with all capabilities"),
             Self::StorageServers | Self::Chromium | Self::Tinyproxy => {
                 unless(can_install(), "needs root and apt-get")
             }
@@ -65,11 +70,9 @@ impl Need {
                 std::env::var_os("HOLDFAST_E2E_COZYSTACK").is_some(),
                 "needs HOLDFAST_E2E_COZYSTACK",
             ),
-            Self::Cluster => unless(root || external, "needs root or --kubeconfig"),
-            Self::LocalCluster | Self::ControlPlane => unless(
-                root && !external,
-                "needs a local cluster (root, and no --kubeconfig)",
-            ),
+            Self::Cluster => unless(external || node(), "needs a node or --kubeconfig"),
+            Self::LocalCluster => unless(!external && node(), "needs a local node"),
+            Self::ControlPlane => unless(!external, "needs a local control plane (no --kubeconfig)"),
             Self::Databases => Self::LocalCluster.unmet(args).or(unless(
                 cluster::image::postgres_installation().is_some()
                     && Path::new(cluster::image::SQLITE).exists(),
@@ -77,7 +80,7 @@ impl Need {
             )),
             Self::Csi | Self::TwoNodes => Self::LocalCluster
                 .unmet(args)
-                .or_else(|| unless(any(&["go"]), "needs Go, which builds the CSI driver")),
+                .or_else(|| unless(has_go(), "needs Go, which builds the CSI driver")),
         }
     }
 
@@ -104,6 +107,25 @@ impl Need {
             | Self::TwoNodes => Vec::new(),
         })
     }
+}
+
+/// For each missing program that tests of the default tier need, a line that says how to install it.
+pub fn installation_hints(args: &Args) -> Vec<String> {
+    let mut hints = vec![
+        (Need::Sqlite, "apt-get install sqlite3"),
+        (Need::Lua, "apt-get install lua5.1"),
+        (Need::Weed, cluster::INSTALL_MICROMAMBA),
+    ];
+    if args.engine.is_none() {
+        hints.push((Need::Kopia, "see https://kopia.io/docs/installation"));
+    }
+    let describe = |(need, remedy): (Need, &str)| {
+        Some(format!(
+            "Every test that {} is skipped. To install it: {remedy}",
+            need.unmet(args)?
+        ))
+    };
+    hints.into_iter().filter_map(describe).collect()
 }
 
 /// A test function with its declaration.

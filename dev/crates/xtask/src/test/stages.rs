@@ -10,6 +10,7 @@ use super::report::Outcome;
 use super::runner::{self, Env};
 use super::selection::Need;
 use super::{Cleanup, Context, Engine};
+use crate::cluster::Mode;
 use crate::{cargo, checks, cluster, dist, sh};
 
 /// A group of tests or checks. Each tier is a prefix of this list.
@@ -96,7 +97,7 @@ pub fn lint(context: &Context) -> Result<Outcome> {
         &["clippy", "--workspace", "--all-targets", "--", "--deny=warnings"],
     );
 
-    let missing = |tool| (!sh::available(tool) && !sh::available("micromamba")).then_some("needs micromamba");
+    let missing = |tool| (!sh::available(tool) && !cluster::has_micromamba()).then_some("needs micromamba");
     all.run("site", missing("mdbook"), || devtools(context, &["docs"]));
     all.run("workflows", missing("actionlint"), || {
         let mut command = Command::new(cluster::tools::find("actionlint")?);
@@ -125,11 +126,13 @@ pub fn drills(context: &Context) -> Result<Outcome> {
     let args = context.args;
     let mut all = Checks::new(context);
     for engine in args.engines() {
-        all.run(
-            &format!("demo on {engine:?}"),
-            Need::LocalCluster.unmet(args),
-            || demo(context, engine),
-        );
+        for (mode, need) in [
+            (Mode::Privileged, Need::LocalCluster),
+            (Mode::Rootless, Need::ControlPlane),
+        ] {
+            let name = format!("{mode} demo on {engine:?}");
+            all.run(&name, need.unmet(args), || demo(context, mode, engine));
+        }
     }
     let unmet = Need::Kopia.unmet(args).or(Need::Csi.unmet(args));
     for (name, missing) in [("disaster", Need::Databases.unmet(args)), ("migration", None)] {
@@ -142,12 +145,12 @@ pub fn drills(context: &Context) -> Result<Outcome> {
     Ok(all.outcome)
 }
 
-fn demo(context: &Context, engine: Engine) -> Result<()> {
+fn demo(context: &Context, mode: Mode, engine: Engine) -> Result<()> {
     let _cleanup = Cleanup(&context.workspace, &[DEMO_CLUSTER.to_owned()]);
-    let mut args = vec!["demo", "--name", DEMO_CLUSTER];
-    if engine == Engine::Kopia {
-        // Each snapshot costs two kopia processes.
-        args.extend(["--engine=Kopia", "--objects=250"]);
+    let engine = format!("--engine={engine:?}");
+    let mut args = vec!["demo", "--name", DEMO_CLUSTER, &engine];
+    if mode == Mode::Rootless {
+        args.push("--rootless");
     }
     devtools(context, &args)
 }
@@ -167,7 +170,7 @@ pub fn release(context: &Context) -> Result<Outcome> {
     Ok(all.outcome)
 }
 
-/// Runs one of [`crate::DEVTOOLS_COMMANDS`], which prints its own progress and errors.
+/// Runs a command of devtools, which prints its own progress and errors.
 fn devtools(context: &Context, args: &[&str]) -> Result<()> {
     let mut command = sh::cmd(cargo::devtools(&context.workspace)?, args);
     let status = command.status().context("cannot start devtools")?;

@@ -1,0 +1,80 @@
+//! The arguments of `cargo xtask demo`, and the checks that run before the demo is compiled. The demo itself is in
+//! devtools.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+
+use crate::cluster::{Mode, preflight, rootless, tools};
+use crate::paths::{self, DEFAULT_CLUSTER};
+use crate::progress::print_line;
+use crate::test::Engine;
+
+/// Arguments of `cargo xtask demo`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Args {
+    /// Name of the local cluster, which is started if needed.
+    #[arg(long, default_value = DEFAULT_CLUSTER, conflicts_with = "kubeconfig")]
+    pub name: String,
+    /// Run Holdfast as local processes, even if this process has the privileges to run a node.
+    #[arg(long, conflicts_with = "kubeconfig")]
+    rootless: bool,
+    /// Use this cluster instead of a local one.
+    #[arg(long, requires = "image_prefix")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Registry and path of the images for another cluster, as in registry.example/team.
+    #[arg(long, requires = "kubeconfig")]
+    pub image_prefix: Option<String>,
+    /// Use new namespaces instead of deleting the previous run's.
+    #[arg(long)]
+    pub keep: bool,
+    /// Repository engine. Default: Kopia if it is installed, and otherwise Restic.
+    #[arg(long, ignore_case = true)]
+    engine: Option<Engine>,
+    /// Number of Snapshots in the first mass deletion. The second has half as many. Default: 700, or 100 with Kopia.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(50..=2000))]
+    objects: Option<u16>,
+    /// Skip the quota, which is the last step.
+    #[arg(long)]
+    pub no_quota: bool,
+}
+
+impl Args {
+    /// The mode of the local cluster.
+    pub fn mode(&self) -> Mode {
+        Mode::choose(self.rootless)
+    }
+
+    pub fn engine(&self) -> Engine {
+        let default = tools::kopia().map_or(Engine::Restic, |_| Engine::Kopia);
+        self.engine.unwrap_or(default)
+    }
+
+    /// The number of Snapshots in the first mass deletion.
+    pub fn objects(&self) -> usize {
+        let default = match self.engine() {
+            // Each backup costs two kopia processes.
+            Engine::Kopia => 100,
+            Engine::Restic => 700,
+        };
+        self.objects.unwrap_or(default).into()
+    }
+
+    /// Prints the mode and the engine.
+    ///
+    /// # Errors
+    /// If a prerequisite is missing, or the cluster exists in the other mode.
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.kubeconfig.is_none() {
+            let workspace = paths::workspace()?;
+            preflight::check(&workspace, self.mode(), None, rootless::LEFT_OUT)?;
+            preflight::check_existing(&workspace, &self.name, self.mode())?;
+        }
+        match (self.engine(), self.engine) {
+            (Engine::Kopia, _) => print_line(format!("Engine: Kopia ({}).", tools::kopia()?.display())),
+            (Engine::Restic, Some(_)) => print_line("Engine: Restic."),
+            (Engine::Restic, None) => print_line("Engine: Restic, because kopia is not in PATH."),
+        }
+        Ok(())
+    }
+}
