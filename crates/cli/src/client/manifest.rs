@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::client::patch::MergePatch;
 
 /// The ends of the paths of the fields that a manifest has even with their default value.
-const EXPLICIT: [&str; 8] = [
+const EXPLICIT: [&str; 7] = [
     // The command has chosen these values.
     "/copyMethod",
     "/enabled",
@@ -22,7 +22,6 @@ const EXPLICIT: [&str; 8] = [
     "/filesystem/path",
     "/repository/kind",
     "/sftp/port",
-    "/sourceColocation/mode",
     // `kubectl apply` compares `spec.sources` as a whole, so it would see the server's default as a change every time.
     "/readOnly",
 ];

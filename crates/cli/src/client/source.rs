@@ -341,7 +341,8 @@ fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
         {
             pod.supplemental_groups.get_or_insert_default().push(group);
         }
-        // A Restore has no persistent cache.
+        // A Restore has neither a source volume nor a persistent cache, and rejects these settings.
+        mover.own.source_colocation = None;
         if let Some(cache) = &mut mover.own.cache {
             cache.mode = None;
         }
@@ -414,6 +415,7 @@ mod tests {
                 "securityContext": { "runAsUser": 1000 },
                 "podSecurityContext": { "fsGroup": 2000 },
                 "cache": { "mode": "Persistent", "capacity": "1Gi" },
+                "sourceColocation": { "mode": "Disabled" },
                 "inheritSecurityContextFrom": { "pvcConsumer": {} },
             },
         });
