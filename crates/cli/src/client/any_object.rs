@@ -75,6 +75,15 @@ macro_rules! content {
                 if let Content::$kind(typed) = &object.content { Some(typed) } else { None }
             }
         })+
+
+        $(impl TryFrom<$kind> for AnyObject {
+            type Error = anyhow::Error;
+
+            fn try_from(object: $kind) -> anyhow::Result<Self> {
+                let kind = Kind::named(&$kind::kind(&()))?;
+                Ok(Self { kind, content: Content::$kind(Box::new(object)) })
+            }
+        })+
     };
 }
 

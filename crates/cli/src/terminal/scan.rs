@@ -12,7 +12,6 @@ use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
-use crate::client::kinds::Kind;
 use crate::client::runs;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
@@ -23,9 +22,9 @@ const IMMINENT: SignedDuration = SignedDuration::from_mins(2);
 
 /// Calls [`wait_for`] for a Repository.
 pub async fn wait(connection: &Connection, repository: Repository, deadline: Option<Instant>) -> Result<()> {
-    let object = serde_json::to_value(repository).and_then(serde_json::from_value)?;
-    let repository = AnyObject::decode(Kind::named("repository")?, object);
-    wait_for(connection, repository, deadline).await.map(drop)
+    wait_for(connection, repository.try_into()?, deadline)
+        .await
+        .map(drop)
 }
 
 /// Waits until the first scan and any imminent one have ended or cannot start. Warns if backups may still lack their
@@ -53,7 +52,7 @@ pub async fn wait_for(
             ));
             return Ok(has_waited);
         }
-        if is_listed(&catalog, requested_at)
+        if is_listed(&catalog, requested_at, Timestamp::now())
             || repository.is_suspended()
             || repository.decoding_error().is_some()
         {
@@ -88,9 +87,9 @@ fn imminent_request(catalog: &CatalogStatus, now: Timestamp) -> Option<Timestamp
 
 /// Whether a scan has completed, and one that was requested at `requested_at` is no longer needed. Later requests do not
 /// count, because a shared repository may always have one.
-fn is_listed(catalog: &CatalogStatus, requested_at: Option<Timestamp>) -> bool {
+fn is_listed(catalog: &CatalogStatus, requested_at: Option<Timestamp>, now: Timestamp) -> bool {
     catalog.last_refresh_at.is_some()
-        && (catalog.scan_due.is_none() || catalog.last_scan_started_at >= requested_at)
+        && (imminent_request(catalog, now).is_none() || catalog.last_scan_started_at >= requested_at)
 }
 
 #[cfg(test)]
@@ -110,18 +109,23 @@ mod tests {
             }),
             ..CatalogStatus::default()
         };
-        assert!(!is_listed(&CatalogStatus::default(), None));
+        let now = at(101);
+        assert!(!is_listed(&CatalogStatus::default(), None, now));
 
         let after_delete_job = catalog(0, Some((100, 700)));
         assert!(is_listed(
             &after_delete_job,
-            imminent_request(&after_delete_job, at(101))
+            imminent_request(&after_delete_job, now),
+            now
         ));
 
         let after_policy_deletion = catalog(0, Some((100, 145)));
-        let request = imminent_request(&after_policy_deletion, at(101));
-        assert!(!is_listed(&after_policy_deletion, request));
-        assert!(is_listed(&catalog(145, None), request));
-        assert!(is_listed(&catalog(145, Some((150, 195))), request));
+        let request = imminent_request(&after_policy_deletion, now);
+        assert!(!is_listed(&after_policy_deletion, request, now));
+        for next in [None, Some((150, 195))] {
+            assert!(is_listed(&catalog(145, next), request, at(150)));
+        }
+        let left_work_for_later = catalog(0, Some((150, 750)));
+        assert!(is_listed(&left_work_for_later, request, at(150)));
     }
 }
