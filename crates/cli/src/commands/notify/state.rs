@@ -1,18 +1,17 @@
 //! Stores which errors the webhook has received, in a ConfigMap that the chart creates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::names::NOTIFY_CONFIG_MAP;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{Patch, PatchParams};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::check::ErrorKey;
 use crate::client::connect::{Connection, scoped};
+use crate::client::patch::MergePatch;
 
 const KEY: &str = "state";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +33,7 @@ impl State {
     /// If the ConfigMap does not exist or cannot be patched.
     pub async fn read(connection: &Connection) -> Result<Self> {
         // Unlike a GET, an empty patch also fails if the state could not be written after a delivery.
-        let data = patch(connection, json!({})).await?.data.unwrap_or_default();
+        let data = patch(connection, None).await?.data.unwrap_or_default();
         Ok(data
             .get(KEY)
             .and_then(|text| serde_json::from_str(text).ok())
@@ -42,24 +41,16 @@ impl State {
     }
 
     pub async fn write(&self, connection: &Connection) -> Result<()> {
-        patch(
-            connection,
-            json!({ "data": { KEY: serde_json::to_string(self)? } }),
-        )
-        .await
-        .map(drop)
+        let data = [(KEY.to_owned(), serde_json::to_string(self)?)];
+        patch(connection, Some(data.into())).await.map(drop)
     }
 }
 
-async fn patch(connection: &Connection, body: Value) -> Result<ConfigMap> {
+async fn patch(connection: &Connection, data: Option<BTreeMap<String, String>>) -> Result<ConfigMap> {
     let namespace = &connection.namespace;
     let api = scoped::<ConfigMap>(connection, Some(namespace));
-    let params = PatchParams::default();
-    let response = tokio::time::timeout(
-        TIMEOUT,
-        api.patch(NOTIFY_CONFIG_MAP, &params, &Patch::Merge(body)),
-    )
-    .await;
+    let patch = MergePatch::of(&ConfigMap::default(), |map| map.data = data);
+    let response = tokio::time::timeout(TIMEOUT, patch.send(&api, NOTIFY_CONFIG_MAP, false)).await;
     let advice = || {
         format!(
             "cannot update ConfigMap {namespace}/{NOTIFY_CONFIG_MAP}; check that the chart has created it and that \
