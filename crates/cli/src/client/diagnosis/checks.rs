@@ -373,8 +373,7 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
     groups.into_values().collect()
 }
 
-/// Whether the condition only repeats an error that the object's policy or repository reports. The error of a
-/// ClusterRepository does not count, because the namespace's own notifications would then lack it.
+/// Whether the condition only repeats an error that the object's policy or repository reports.
 fn is_reported_at_its_cause(
     fixes: &Fixes<'_>,
     object: &AnyObject,
@@ -391,9 +390,7 @@ fn is_reported_at_its_cause(
                 && (condition.reason == waits || condition.reason == cause.reason)
                 && severity(dependency, cause, now) == Some(Error)
         };
-        dependency.meta().namespace == object.meta().namespace
-            && dependency.meta().deletion_timestamp.is_none()
-            && dependency.conditions().iter().any(is_cause)
+        dependency.meta().deletion_timestamp.is_none() && dependency.conditions().iter().any(is_cause)
     })
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use holdfast_api::{Restore, names};
 use jiff::SignedDuration;
-use kube::Resource as _;
 use kube::api::ListParams;
 use serde_json::json;
 
