@@ -193,6 +193,10 @@ impl Cluster {
         let sources = json!([{ "pvc": { "name": "data" } }, { "pvc": { "name": "logs" } }]);
         self.put("snapshotpolicies/wiki", json!({ "spec": { "sources": sources } }));
         self.put("persistentvolumeclaims/logs", json!({}));
+        let volumes =
+            ["data", "logs"].map(|pvc| json!({ "name": pvc, "persistentVolumeClaim": { "claimName": pvc } }));
+        let template = json!({ "spec": { "volumes": volumes } });
+        self.put("deployments/wiki", json!({ "spec": { "template": template } }));
         for (day, pvc) in [(1, "logs"), (2, "data"), (2, "logs"), (3, "data")] {
             self.add_backup(pvc, day);
         }
