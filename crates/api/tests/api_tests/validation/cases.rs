@@ -162,7 +162,7 @@ fn unsupported_field(table: &Table, kind: &str, field: &Unsupported) -> Case {
         Shape::Objects => json!([{ "x": 1 }]),
         Shape::Strings => json!(["x"]),
         Shape::String if field.field == "pointInTime" => json!("2026-01-01T00:00:00Z"),
-Shape::String => json!("x"),
+        Shape::String => json!("x"),
         Shape::Integer => json!(1),
         Shape::Boolean => json!(true),
     };

@@ -2,26 +2,27 @@
 
 mod cases;
 
+use holdfast_api::RepositorySpec;
 use holdfast_api::backend::Backend;
 use holdfast_api::repository::Engine;
-use holdfast_api::RepositorySpec;
 use holdfast_api::validate::{self, Violation, snapshot};
 use serde_json::{Value, from_value, json};
 
 fn violations(object: &Value) -> serde_json::Result<Vec<Violation>> {
-let spec = object["spec"].clone();
-let namespace = object["metadata"]["namespace"].as_str();
-Ok(match object["kind"].as_str().unwrap() {
-"Repository" => validate::repository(&from_value(spec)?),
-"ClusterRepository" => validate::cluster_repository(&from_value(spec)?),
-"SnapshotPolicy" => validate::policy(&from_value(spec)?),
-"SnapshotSchedule" => validate::schedule(&from_value(spec)?, namespace),
-"Snapshot" => validate::snapshot(&from_value(spec)?, namespace),
-"Restore" => validate::restore(&from_value(spec)?, namespace),
-"Maintenance" => validate::maintenance(&from_value(spec)?),
-"RepositoryReplication" => validate::replication(&from_value(spec)?, namespace),
-kind => panic!("unknown kind {kind}"),
-}) }
+    let spec = object["spec"].clone();
+    let namespace = object["metadata"]["namespace"].as_str();
+    Ok(match object["kind"].as_str().unwrap() {
+        "Repository" => validate::repository(&from_value(spec)?),
+        "ClusterRepository" => validate::cluster_repository(&from_value(spec)?),
+        "SnapshotPolicy" => validate::policy(&from_value(spec)?),
+        "SnapshotSchedule" => validate::schedule(&from_value(spec)?, namespace),
+        "Snapshot" => validate::snapshot(&from_value(spec)?, namespace),
+        "Restore" => validate::restore(&from_value(spec)?, namespace),
+        "Maintenance" => validate::maintenance(&from_value(spec)?),
+        "RepositoryReplication" => validate::replication(&from_value(spec)?, namespace),
+        kind => panic!("unknown kind {kind}"),
+    })
+}
 
 #[test]
 fn every_rule_is_enforced_with_its_message() {

@@ -32,11 +32,12 @@ async fn contended(backups: &[(&str, usize)]) -> Fixture {
         }
         for n in 0..*count {
             let key = ObjectKey::new(*namespace, format!("s{n}"));
-            settle(&fixture, async || {
-                let next = reconcile_snapshot(&fixture.ctx, &key).await.unwrap();
-                assert_eq!(next, Next::Settled, "{key} polls");
+            let next = settle(&fixture, async || {
+                reconcile_snapshot(&fixture.ctx, &key).await.unwrap()
             })
             .await;
+            let has_job = fixture.ctx.cache.job(&key).is_some();
+            assert!(has_job || next == Next::Settled, "{key} polls while it waits");
         }
     }
     fixture

@@ -76,7 +76,9 @@ async fn failure_is_counted_once_after_crash_at_any_write() {
             dead.then_some(StatusCode::INTERNAL_SERVER_ERROR)
         });
         settle(&fixture, async || {
-            let _ = fixture.try_reconcile().await;
+            if fixture.try_reconcile().await.is_err() {
+                fixture.reconcile().await;
+            }
         })
         .await;
         assert!(fixture.server.get(&snapshot_path("a")).is_none(), "write {n}");

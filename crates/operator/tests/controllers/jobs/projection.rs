@@ -83,7 +83,9 @@ async fn projected_secret_has_only_required_keys_and_lives_as_long_as_job() {
         .server
         .edit(SOURCE, |s| s["data"]["OTHER"] = json!("c2VjcmV0"));
     fixture.projecting("a");
-    fixture.runs("a").await;
+    // Stop at the reconcile that creates the Job, to see the status that precedes the Secret.
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile_snapshot("a").await;
     let job = fixture.job_of("a").expect("backup Job");
     let copies = fixture.projected_secrets();
     assert_eq!(copies.len(), 1);

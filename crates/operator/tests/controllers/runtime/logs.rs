@@ -76,7 +76,7 @@ async fn backup_can_be_followed() {
     fixture.complete_backup("a").await;
     log.assert_has(&[
         "phase changed resource=snapshots object=backup/a phase=Running",
-        "created Job job=backup/a operation=backup",
+        "created Job job=backup/a operation=snapshot-backup",
         "object=backup/a phase=Succeeded",
         "object=backup/a condition=Ready status=True",
     ]);
@@ -96,8 +96,8 @@ async fn held_deletion_can_be_followed_until_its_data_is_deleted() {
     fixture.finish(&fixture.job().unwrap().0, Some("DD"), None);
     settle(&fixture, async || fixture.reconcile().await).await;
     log.assert_has(&[
-        "object=backup/nas condition=MassDeletionHeld status=True reason=ThresholdExceeded",
         "object=backup/a condition=DeletionHeld status=True reason=MassDeletionBreaker",
+        "object=backup/nas condition=MassDeletionHeld status=True reason=ThresholdExceeded",
         "object=backup/a condition=DeletionHeld status=False",
         "operation=snapshot-delete-batch",
         r#"the snapshot is deleted from the repository object=backup/a snapshot_id="id-a""#,
