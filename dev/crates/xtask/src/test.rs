@@ -347,7 +347,7 @@ mod tests {
 
     fn running(args: &Args) -> String {
         let stages = Stage::value_variants().iter().filter(|stage| args.runs(**stage));
-        Vec::from_iter(stages.map(Stage::to_string)).join(" ")
+        stages.map(Stage::to_string).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

@@ -61,7 +61,11 @@ pub async fn undo_deletion(terminal: &Terminal, ns: &str) -> Result<String> {
         .api::<DeletedSnapshot>(ns)
         .list(&ListParams::default())
         .await?;
-    let binned = BTreeSet::from_iter(entries.items.into_iter().map(|entry| entry.spec.snapshot.id));
+    let binned: BTreeSet<_> = entries
+        .items
+        .into_iter()
+        .map(|entry| entry.spec.snapshot.id)
+        .collect();
     ensure!(
         binned == before,
         "the recycle bin has {binned:?} instead of {before:?}"

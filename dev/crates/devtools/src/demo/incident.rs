@@ -160,8 +160,8 @@ impl Incident {
     /// number of backups of each Job.
     async fn verified_batches(&self) -> Result<Vec<usize>> {
         let jobs = self.watch.all();
-        let sizes = Vec::from_iter(jobs.iter().map(|job| job.members.len()));
-        let members = BTreeSet::from_iter(jobs.into_iter().flat_map(|job| job.members));
+        let sizes: Vec<_> = jobs.iter().map(|job| job.members.len()).collect();
+        let members: BTreeSet<_> = jobs.into_iter().flat_map(|job| job.members).collect();
         ensure!(
             members == self.wave && sizes.len() <= self.wave.len().div_ceil(BATCH),
             "{} deletions were approved, but the delete Jobs had {sizes:?} members",

@@ -96,7 +96,7 @@ fn transactions(site: &Site<'_>) -> Result<Transactions> {
     let row = site.exec(NS, POSTGRES, &format!("psql -Atc '{TOTALS}'"))?;
     let (sums, count) = row.rsplit_once('|').context("psql returned no row")?;
     ensure!(
-        BTreeSet::from_iter(sums.split('|')).len() == 1,
+        sums.split('|').collect::<BTreeSet<_>>().len() == 1,
         "the balances disagree: {sums}"
     );
     let integrity = sqlite(site, "PRAGMA integrity_check")?;
@@ -163,7 +163,7 @@ fn protect_again(plugin: &Path, site: &Site<'_>, advice: &str) -> Result<()> {
         let line = line.replace(&format!(" -n {NS}"), "");
         match line.strip_prefix("holdfast ") {
             Some(arguments) => holdfast(plugin, site, arguments)?,
-            None => site.kubectl(NS, &Vec::from_iter(line.split(' ')))?,
+            None => site.kubectl(NS, &line.split(' ').collect::<Vec<_>>())?,
         };
     }
     let methods = site.kubectl(NS, &["get", "kopiasp", "-o=jsonpath={.items[*].spec.copyMethod}"])?;
@@ -173,7 +173,10 @@ fn protect_again(plugin: &Path, site: &Site<'_>, advice: &str) -> Result<()> {
     );
     eventually("each policy has its old and its new backup", || {
         let list = site.get(NS, "kopiasnap")?;
-        let phases = Vec::from_iter(items(&list["items"]).iter().map(|s| text(&s["status"]["phase"])));
+        let phases: Vec<_> = items(&list["items"])
+            .iter()
+            .map(|s| text(&s["status"]["phase"]))
+            .collect();
         ensure!(phases == ["Succeeded"; 4], "the phases are {phases:?}");
         Ok(())
     })?;

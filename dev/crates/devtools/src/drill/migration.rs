@@ -50,7 +50,7 @@ pub fn run(context: &Context) -> Result<()> {
         s["retention"]["activeSnapshotCount"] == OLD_SNAPSHOTS + 1
     })?;
     site.maintain(KOPIUR_NAMESPACE, "nas")?;
-    let all = BTreeSet::from_iter(old.clone());
+    let all: BTreeSet<_> = old.iter().cloned().collect();
     ensure!(
         kopia.ids(str::is_empty)? == all && site.recorded_ids(NS)?.is_superset(&all),
         "the migration deleted a snapshot"
@@ -72,7 +72,7 @@ pub fn run(context: &Context) -> Result<()> {
         Ok(())
     })?;
     ensure!(
-        kopia.ids(str::is_empty)? == BTreeSet::from_iter(old[1..].to_vec()),
+        kopia.ids(str::is_empty)? == old[1..].iter().cloned().collect::<BTreeSet<_>>(),
         "retention pruned the wrong snapshots"
     );
     restore_old_snapshot(context, &site)?;

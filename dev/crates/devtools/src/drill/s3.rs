@@ -22,7 +22,7 @@ pub const CREDENTIALS: [(&str, &str); 3] = [
 
 pub fn secret(namespace: &str, name: &str) -> Value {
     let mut secret = objects::secret(namespace, name, objects::PASSWORD);
-    secret["stringData"] = Value::from_iter(CREDENTIALS);
+    secret["stringData"] = CREDENTIALS.into_iter().collect::<Value>();
     secret
 }
 

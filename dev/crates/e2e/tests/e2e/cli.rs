@@ -96,7 +96,7 @@ impl User {
 
     /// Runs a command line that must fail with `text`, and then the commands that it suggests.
     pub async fn follow_remedy(&self, scenario: &Scenario, line: &str, text: &str) -> Result<()> {
-        let output = self.run(&Vec::from_iter(line.split(' '))).await?;
+        let output = self.run(&line.split(' ').collect::<Vec<_>>()).await?;
         let all = format!("{}{}", output.out, output.err);
         ensure!(output.code == Some(1) && all.contains(text), "`{line}`: {all}");
         let plugin = self.plugin.display().to_string();
@@ -190,7 +190,7 @@ async fn held_deletions_are_listed_and_approval_deletes() -> Result<()> {
         .as_array()
         .context("the output has no list of deletions")?;
     assert_eq!(
-        Vec::from_iter(states.iter().map(|one| &one["state"])),
+        states.iter().map(|one| &one["state"]).collect::<Vec<_>>(),
         ["Held"; 4],
         "{listed}"
     );

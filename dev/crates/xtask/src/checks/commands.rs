@@ -69,7 +69,7 @@ mod tests {
             "explain restore.spec.options",
         ] {
             let text = format!("Run `kubectl {command}` now.");
-            assert_eq!(Vec::from_iter(ambiguous(&text)), [command]);
+            assert_eq!(ambiguous(&text).collect::<Vec<_>>(), [command]);
         }
         let unambiguous = "kubectl holdfast undelete snapshot/a
             kubectl -n restore get kopiasnap snapshot

@@ -172,7 +172,7 @@ fn list_tests(binaries: &Value) -> Result<Vec<Test>> {
 fn prepare(context: &Context, tests: &[&Test]) -> Result<Env> {
     const SEED: &str = "PROPTEST_RNG_SEED";
     let mut programs = Vec::new();
-    for need in BTreeSet::from_iter(tests.iter().flat_map(|test| &test.needs)) {
+    for need in tests.iter().flat_map(|test| &test.needs).collect::<BTreeSet<_>>() {
         programs.extend(need.install(&context.workspace)?);
     }
     let mut env: Env = vec![("PATH", cluster::path_with(&programs)?)];

@@ -92,7 +92,7 @@ impl Need {
             Self::Flux => vec![cluster::flux(workspace)?],
             Self::Lua => vec![cluster::lua()?],
             Self::Sqlite => cluster::sqlite().map(|()| Vec::new())?,
-            Self::Weed => Vec::from_iter(cluster::weed()?),
+            Self::Weed => cluster::weed()?.into_iter().collect(),
             // The quota tests take their RBAC rules from the chart.
             Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],
             Self::StorageServers => cluster::storage_servers()?,

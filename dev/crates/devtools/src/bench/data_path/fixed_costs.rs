@@ -24,7 +24,7 @@ pub fn run(harness: &Harness, limits: &Limits, scratch: &Path) -> Result<()> {
             if needs_s3 && server.is_none() {
                 server = Some(Rc::new(start_s3(scratch)?));
             }
-            setup.s3 = server.clone().filter(|_| needs_s3);
+            setup.s3 = if needs_s3 { server.clone() } else { None };
             setups.push((name, setup));
         }
     }
@@ -32,7 +32,9 @@ pub fn run(harness: &Harness, limits: &Limits, scratch: &Path) -> Result<()> {
     for (name, setup) in &setups {
         let mut repository = setup.s3.as_ref().map(|_| history::create(setup)).transpose()?;
         let part = requests_part(name);
-        if let Some(repository) = repository.as_mut().filter(|_| harness.selected(&part)) {
+        if harness.selected(&part)
+            && let Some(repository) = &mut repository
+        {
             let report = requests::measure(repository, harness.runs, limits).context(part.clone())?;
             harness.finish(&part, &report);
         }

@@ -25,7 +25,9 @@ pub fn create(setup: &Setup) -> Result<Repository<'_>> {
     let step = ProgressStep::start(format!("taking {SNAPSHOTS} {:?} backups", setup.engine));
     files::write_small(&setup.source(), 10)?;
     let home = TempDir::new_in(&setup.directory)?;
-    let versions = Vec::from_iter((0..SNAPSHOTS).map(|number| home.path().join(number.to_string())));
+    let versions: Vec<_> = (0..SNAPSHOTS)
+        .map(|number| home.path().join(number.to_string()))
+        .collect();
     for version in &versions {
         files::write_changing(version)?;
     }
@@ -68,7 +70,7 @@ fn with_restic<'a>(setup: &'a Setup, home: &Path, versions: &[PathBuf]) -> Resul
         };
         repository.run_mover(
             home,
-            json!({ "backup": { "items": Vec::from_iter(batch.iter().map(item)) } }),
+            json!({ "backup": { "items": batch.iter().map(item).collect::<Vec<_>>() } }),
         )?;
         for name in ["data", "index", "snapshots"] {
             move_files(

@@ -248,7 +248,9 @@ fn source() -> Value {
 
 /// A backup request for the mover. Like the operator's, it has the tag that makes the mover scan the files' owners.
 pub fn backup_item(uid: &str, read_from: &Path) -> Value {
-    let tags = Value::from_iter([BackupMetadata::new("data", BackupUser::default(), false).tag()]);
+    let tags: Value = [BackupMetadata::new("data", BackupUser::default(), false).tag()]
+        .into_iter()
+        .collect();
     json!({ "uid": uid, "source": source(), "readFrom": read_from, "tags": tags })
 }
 

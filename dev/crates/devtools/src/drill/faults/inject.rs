@@ -264,7 +264,12 @@ fn fill_cgroup(container: &Process) -> Result<()> {
 fn break_storage(env: &Environment<'_>, mode: Mode, repositories: usize) -> Result<()> {
     env.proxy.set(mode);
     eventually("S3 requests fail", || {
-        let buckets = BTreeSet::from_iter(env.proxy.affected().into_iter().map(|request| request.bucket));
+        let buckets: BTreeSet<_> = env
+            .proxy
+            .affected()
+            .into_iter()
+            .map(|request| request.bucket)
+            .collect();
         ensure!(
             buckets.len() >= repositories,
             "requests failed only in {buckets:?}"

@@ -65,12 +65,11 @@ fn data_is_intact(workload: &Workload<'_>) -> Result<BTreeSet<String>> {
 fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
     let site = &workload.env.site;
     let namespace = &workload.namespace;
-    let distinct = BTreeSet::from_iter(
-        workload
-            .backups
-            .values()
-            .map(|backup| (backup.repository, &backup.content)),
-    );
+    let distinct: BTreeSet<_> = workload
+        .backups
+        .values()
+        .map(|backup| (backup.repository, &backup.content))
+        .collect();
     let mut next_scan = Instant::now() + MINUTE / 4;
     eventually("quota usage equals a recount", || {
         // Only a scan finds the snapshot of a Job that lost its result
@@ -124,7 +123,7 @@ fn nothing_leaked(workload: &Workload<'_>) -> Result<()> {
 
 /// Restores every remaining backup through a Restore object.
 pub fn everything_restores(workload: &Workload<'_>) -> Result<()> {
-    let all = Vec::from_iter(workload.backups.keys().cloned());
+    let all: Vec<_> = workload.backups.keys().cloned().collect();
     workload.start_restores(&all)?;
     workload.finish_restores(&all)
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 impl User {
     /// Runs a command line, checks its exit code and a part of its output, and returns stdout.
     pub async fn expect(&self, line: &str, code: i32, text: &str) -> Result<String> {
-        let output = self.run(&Vec::from_iter(line.split(' '))).await?;
+        let output = self.run(&line.split(' ').collect::<Vec<_>>()).await?;
         let all = format!("{}{}", output.out, output.err);
         ensure!(
             output.code == Some(code) && all.contains(text),

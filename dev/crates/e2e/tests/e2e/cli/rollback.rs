@@ -40,7 +40,7 @@ impl App {
         policy["spec"]["sources"] = pvcs.iter().map(|pvc| json!({ "pvc": { "name": pvc } })).collect();
         policy["spec"]["groupBy"] = json!("None");
         lab.create(policy).await?;
-        let pvcs = Vec::from_iter(pvcs.iter().map(|pvc| (*pvc).to_owned()));
+        let pvcs: Vec<_> = pvcs.iter().map(|pvc| (*pvc).to_owned()).collect();
         let mut template =
             objects::shell_job(ns, "app", &lab.tools_image, &pvcs, "sleep 3600")["spec"]["template"].take();
         template["metadata"] = json!({ "labels": { "app": "app" } });
@@ -152,7 +152,7 @@ impl App {
     /// Runs a command that must fail without scaling the Deployment, and returns its error output.
     async fn refused(&self, line: &str) -> Result<String> {
         let before = self.generation().await?;
-        let output = self.tenant.run(&Vec::from_iter(line.split(' '))).await?;
+        let output = self.tenant.run(&line.split(' ').collect::<Vec<_>>()).await?;
         ensure!(
             output.code == Some(1) && output.err.contains("Nothing was changed"),
             "{}{}",
@@ -265,7 +265,7 @@ async fn rollback_that_needs_root_is_refused_before_the_stop_with_a_command_that
             .context(refusal.clone())?,
     )
     .await?;
-    let output = app.tenant.run(&Vec::from_iter(ROLL_BACK.split(' '))).await?;
+    let output = app.tenant.run(&ROLL_BACK.split(' ').collect::<Vec<_>>()).await?;
     assert!(
         output.code == Some(0) && !output.err.contains("warning"),
         "{}",
@@ -331,7 +331,7 @@ async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_
     app.apply("batch/v1", "CronJob", cron).await?;
     app.shell(remedy(&app.refused(ROLL_BACK).await?)?).await?;
 
-    let mut command = app.tenant.command(&Vec::from_iter(ROLL_BACK.split(' ')));
+    let mut command = app.tenant.command(&ROLL_BACK.split(' ').collect::<Vec<_>>());
     let child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     eventually("the workload to be stopped", || async {
         ensure!(

@@ -40,7 +40,7 @@ async fn database(name: &str, user: i64, mounts: &[(&str, &str)]) -> Result<Read
         "name": "postgres", "image": pod["containers"][0]["image"], "command": ["sh", "-ec", start],
         "env": [{ "name": "PGDATA", "value": "/var/lib/postgresql/data/pgdata" }],
         "securityContext": (user != 0).then(objects::container_security),
-        "volumeMounts": Vec::from_iter(mounts.map(|(name, path)| json!({ "name": name, "mountPath": path }))),
+        "volumeMounts": mounts.map(|(name, path)| json!({ "name": name, "mountPath": path })).collect::<Vec<_>>(),
     }]);
     scenario.lab.create(set).await?;
     holdfast_e2e::eventually("PostgreSQL to start", || {

@@ -88,7 +88,7 @@ impl Layout {
             "spec": { "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": {
                 "terminationGracePeriodSeconds": 1,
                 "securityContext": (self == Self::OwnUser).then(|| objects::pod_security(objects::APPLICATION)),
-                "containers": Vec::from_iter(self.containers().iter().map(container)),
+                "containers": self.containers().iter().map(container).collect::<Vec<_>>(),
                 "volumes": [{ "name": "data", "persistentVolumeClaim": { "claimName": APP } }],
             } } },
         })
