@@ -225,6 +225,11 @@ spec:
                       firstOfSource:
                         description: The source had no earlier snapshot, so `bytesNew` covers all of the data.
                         type: boolean
+                      incomplete:
+                        description: >-
+                          A restore into the volume was unfinished, so files may be missing or partly
+                          written. Only the safety backup of a rollback reads such a volume.
+                        type: boolean
                       restoreNeedsRoot:
                         description: >-
                           Only root can restore the files so that the application keeps its access to

@@ -71,7 +71,8 @@ spec:
                   Run the checks that precede a restore, and write nothing. The Restore completes
                   if they pass. The target must be `pvc`, which is not created, or `pvcRef`, which
                   may be in use. A block or ReadWriteOncePod volume is checked only if no pod uses
-                  it.
+                  it. A dry run with `metadata.generateName` is deleted a minute after it has
+                  ended or stalled.
                 type: boolean
               failurePolicy:
                 description: Retry limit and deadline of the Job.
@@ -1106,6 +1107,13 @@ spec:
                   - type
                   type: object
                 type: array
+              crashes:
+                description: >-
+                  Number of pods that were killed without leaving a result, usually for lack of
+                  memory. The third fails the Restore.
+                minimum: 0.0
+                nullable: true
+                type: integer
               failure:
                 description: Cause of the failure.
                 nullable: true
@@ -1140,6 +1148,10 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              jobUid:
+                description: UID of the Job that writes the files, once it has been created.
+                nullable: true
+                type: string
               nextAttemptAt:
                 description: Earliest time of the next retry.
                 format: date-time
@@ -1254,9 +1266,7 @@ spec:
                         type: integer
                     type: object
                   backupUser:
-                    description: >-
-                      The user and groups that the backup ran with, if the repository was queried and
-                      records them.
+                    description: The user and groups that the backup ran with, if the snapshot records them.
                     nullable: true
                     properties:
                       fsGroup:

@@ -293,7 +293,7 @@ spec:
                     type: string
                 type: object
               discovered:
-                description: What the repository records about a discovered snapshot.
+                description: What the repository records about a discovered or adopted snapshot.
                 nullable: true
                 properties:
                   capacity:
@@ -762,6 +762,142 @@ spec:
                 required:
                 - kopiaSnapshotID
                 type: object
+              source:
+                description: >-
+                  What the backup recorded about its source. With it, a restore of the whole
+                  volume needs no Job to look it up.
+                nullable: true
+                properties:
+                  applicationAccess:
+                    description: "How the application got access to the files: OneUser, Root or ByOwner."
+                    nullable: true
+                    type: string
+                  applicationUser:
+                    description: The user and groups of the pod that used the source PVC.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The pod's `fsGroup`.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      gid:
+                        description: Group ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      supplementalGroups:
+                        description: The pod's `supplementalGroups`.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      uid:
+                        description: User ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
+                  backupUser:
+                    description: The user and groups that the backup ran with.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The pod's `fsGroup`.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      gid:
+                        description: Group ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      supplementalGroups:
+                        description: The pod's `supplementalGroups`.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      uid:
+                        description: User ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
+                  omitted:
+                    description: >-
+                      What the backup did not store although the policy did not exclude it, such as
+                      hard links.
+                    nullable: true
+                    type: string
+                  owners:
+                    description: The most common owners and groups of the files.
+                    items:
+                      description: A user and its groups.
+                      properties:
+                        fsGroup:
+                          description: The pod's `fsGroup`.
+                          format: int64
+                          nullable: true
+                          type: integer
+                        gid:
+                          description: Group ID.
+                          format: int64
+                          nullable: true
+                          type: integer
+                        supplementalGroups:
+                          description: The pod's `supplementalGroups`.
+                          items:
+                            format: int64
+                            type: integer
+                          type: array
+                        uid:
+                          description: User ID.
+                          format: int64
+                          nullable: true
+                          type: integer
+                      type: object
+                    type: array
+                  volume:
+                    description: The settings of the source PVC.
+                    nullable: true
+                    properties:
+                      accessModes:
+                        description: Access modes.
+                        items:
+                          type: string
+                        type: array
+                      capacity:
+                        description: Requested size, such as `5Gi`.
+                        nullable: true
+                        type: string
+                      helmRelease:
+                        description: Name of the Helm release that owned the PVC.
+                        nullable: true
+                        type: string
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Labels of the PVC.
+                        type: object
+                      name:
+                        description: Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+                        nullable: true
+                        type: string
+                      node:
+                        description: Node that the volume was provisioned for.
+                        nullable: true
+                        type: string
+                      storageClassName:
+                        description: StorageClass.
+                        nullable: true
+                        type: string
+                      volumeMode:
+                        description: Volume mode.
+                        nullable: true
+                        type: string
+                    type: object
+                type: object
               staged:
                 description: Temporary copy of the source. Removed once the copy is deleted.
                 nullable: true
@@ -810,6 +946,11 @@ spec:
                     type: integer
                   firstOfSource:
                     description: The source had no earlier snapshot, so `bytesNew` covers all of the data.
+                    type: boolean
+                  incomplete:
+                    description: >-
+                      A restore into the volume was unfinished, so files may be missing or partly
+                      written. Only the safety backup of a rollback reads such a volume.
                     type: boolean
                   restoreNeedsRoot:
                     description: >-
