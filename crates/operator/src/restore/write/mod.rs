@@ -203,13 +203,20 @@ pub fn is_target_unchanged(facts: &RestoreFacts) -> bool {
     };
     let failed_before_writing = match &job.output {
         Output::Missing(cause) => matches!(cause, NoResult::StartupTimeout(..)),
-        // The mover finds these problems when it opens the repository.
-        Output::Reported { outcome, .. } => outcome.error.iter().any(|error| {
-            matches!(
-                error.class,
-                FailureClass::InvalidPassword | FailureClass::RepositoryReplaced
-            )
-        }),
+        Output::Reported { outcome, .. } => {
+            // A repository can also be replaced while the mover writes, but the mover has then reported the expected ID.
+            let expected_id = facts.resolved().and_then(|snapshot| snapshot.unique_id.as_ref());
+            let never_opened = outcome
+                .unique_id
+                .iter()
+                .all(|id| expected_id.is_some_and(|expected| expected != id));
+            let class = outcome.error.as_ref().map(|error| error.class);
+            never_opened
+                && matches!(
+                    class,
+                    Some(FailureClass::InvalidPassword | FailureClass::RepositoryReplaced)
+                )
+        }
     };
     matches!(job::result(job), Some((RestoreResult::Rejected { .. }, _)))
         || (failed_before_writing && request::has_one_pod(&facts.restore))

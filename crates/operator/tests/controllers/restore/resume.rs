@@ -178,6 +178,20 @@ async fn failure_that_a_retry_cannot_fix_is_final() {
 }
 
 #[tokio::test]
+async fn target_is_unchanged_only_if_the_mover_never_opened_the_repository() {
+    for (opened, is_unchanged) in [(None, true), (Some("other"), true), (Some("id"), false)] {
+        let (fixture, _) = rolling_back().await;
+        let error = json!({ "class": "RepositoryReplaced", "message": "replaced" });
+        let outcome = json!({ "version": 1, "uniqueId": opened, "error": error, "result": "none" });
+        fixture.end(&current_job(&fixture).unwrap().0, &outcome.to_string(), false);
+        fixture.reconcile_restore().await;
+        let status = restore(&fixture)["status"].take();
+        assert_eq!(status["phase"], "Failed");
+        assert_eq!(status["targetUnchanged"] == true, is_unchanged, "{opened:?}");
+    }
+}
+
+#[tokio::test]
 async fn evicted_restore_of_paths_in_use_is_not_repeated() {
     let fixture = Fixture::new(10);
     fixture.restore_of(json!({ "selection": { "paths": ["a"] }, "options": { "overwriteFiles": true } }));
