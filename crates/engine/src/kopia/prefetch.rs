@@ -2,7 +2,7 @@
 //!
 //! kopia requests each small file separately, unless the pack (the storage object) that holds it is cached. The prefetcher
 //! finds the packs that hold many of the files to restore. If the whole restore fits in the cache, it downloads them first.
-//! Otherwise it follows the restore, whose order cannot be predicted: kopia caches every content that it had to request,
+//! Otherwise it follows the restore, whose order is random: kopia caches every content that it had to request,
 //! and after a few such cache misses in one pack, the restore is paused while `kopia cache prefetch` downloads that pack.
 //!
 //! The restore ignores the prefetcher's errors, and kopia authenticates cached data like any other.
@@ -13,7 +13,6 @@ use super::metadata_diff::Entry;
 use super::{Connection, cache, memory};
 use crate::EngineError;
 use crate::selection::Selectable as _;
-use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -40,7 +39,7 @@ const BATCH_PACKS: usize = 1_000;
 /// The memory that must be available to start a command, which needs about two thirds of it.
 const COMMAND_MEMORY: u64 = 256 << 20;
 /// Downloads stop at this multiple of the needed bytes, plus one batch.
-const MAX_AMPLIFICATION: u64 = 3;
+const MAX_AMPLIFICATION: u64 = 2;
 
 /// The prefetching for one `snapshot restore` command.
 pub(super) struct Prefetcher<'a> {
@@ -107,11 +106,13 @@ impl Connection {
             counted: Vec::new(),
             has_failed: false,
         };
-        prefetcher.divide_cache()?;
         prefetcher.list_packs()?;
+        prefetcher.divide_cache()?;
         if prefetcher.fits_in_cache() {
             while prefetcher.has_room() {
-                let batch = prefetcher.packs.next_batch(0, prefetcher.batch_bytes());
+                let batch = prefetcher
+                    .packs
+                    .next_batch(prefetcher.batch_bytes(), |pack| pack.downloads == 0);
                 if batch.is_empty() {
                     break;
                 }
@@ -160,19 +161,17 @@ impl Prefetcher<'_> {
         }
         let directory = self.session.cache.join("contents");
         self.packs.count(&take_misses(&directory, &mut self.counted));
-        let Some(reached) = self.packs.reached() else {
-            return;
-        };
-        if !self.has_room() {
+        if !self.packs.is_any_reached() || !self.has_room() {
             return;
         }
         let _paused = Paused::new(restore);
         self.packs.count(&take_misses(&directory, &mut self.counted));
-        let batch = self.packs.next_batch(reached, self.batch_bytes());
+        let batch = self.packs.next_batch(self.batch_bytes(), Pack::is_reached);
         self.has_failed = self.download(batch).inspect_err(report).is_err();
     }
 
-    /// The share of the cache that holds packs. The rest is for the contents that the restore requests.
+    /// The share of the cache that holds packs while the prefetcher follows the restore. The rest is for the contents
+    /// that the restore requests.
     fn pack_bytes(&self) -> u64 {
         self.cache_bytes / 4 * 3
     }
@@ -182,7 +181,8 @@ impl Prefetcher<'_> {
     }
 
     fn fits_in_cache(&self) -> bool {
-        self.packs.cached_bytes <= self.pack_bytes()
+        // The margin is for encryption and the packs' own indexes.
+        self.packs.cached_bytes <= self.cache_bytes / 16 * 15
     }
 
     fn has_room(&self) -> bool {
@@ -193,8 +193,13 @@ impl Prefetcher<'_> {
 
     /// A kopia process does not count what other processes add to the cache later, so each gets a share of the limit.
     fn divide_cache(&self) -> Result<(), EngineError> {
+        let pack_bytes = if self.fits_in_cache() {
+            self.cache_bytes
+        } else {
+            self.pack_bytes()
+        };
         for (access, bytes) in [
-            (Access::Prefetching, self.pack_bytes()),
+            (Access::Prefetching, pack_bytes),
             (Access::Restoring, self.cache_bytes - self.pack_bytes()),
         ] {
             self.session.derive_connection(CONTEXT, access, |config| {
@@ -216,7 +221,7 @@ impl Prefetcher<'_> {
         };
         let arguments = ["content", "list", "--long", "--non-prefixed"];
         self.session
-            .run_checked(&Call::new(CONTEXT, Access::Prefetching, arguments).filter_stdout(&add))?;
+            .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).filter_stdout(&add))?;
         self.packs.select(self.batch_bytes());
         Ok(())
     }
@@ -262,8 +267,6 @@ fn take_misses(directory: &Path, counted: &mut Vec<PathBuf>) -> Vec<u64> {
 struct Pack {
     /// The ID of any needed content, by which `cache prefetch` finds the pack.
     content: String,
-    /// When that content was written, in seconds since the epoch.
-    written: i64,
     bytes: u64,
     needed_contents: u64,
     needed_bytes: u64,
@@ -274,9 +277,9 @@ struct Pack {
 }
 
 impl Pack {
-    /// A pack that was evicted too early needs eight times as many misses again, which limits thrashing.
+    /// A pack that was evicted too early needs twice as many misses again, which limits thrashing.
     fn is_reached(&self) -> bool {
-        self.misses >= MISSES_PER_PACK.saturating_mul(8_u64.saturating_pow(self.downloads))
+        self.misses >= MISSES_PER_PACK.saturating_mul(2_u64.saturating_pow(self.downloads))
     }
 }
 
@@ -317,9 +320,7 @@ impl Packs {
     fn add(&mut self, line: &str) -> Option<()> {
         let mut words = line.split(' ');
         let id = words.next()?;
-        let date = words.nth(1)?;
-        let time = words.next()?;
-        let name = words.nth(1)?;
+        let name = words.nth(4)?;
         let (offset, length) = words.next()?.split_once('+')?;
         let offset = offset.parse::<u64>().ok()?;
         let length = length.parse::<u64>().ok()?;
@@ -332,7 +333,6 @@ impl Packs {
         pack.bytes = pack.bytes.max(offset.saturating_add(length));
         if let Some(needed) = needed {
             if pack.content.is_empty() {
-                pack.written = format!("{date}T{time}Z").parse::<Timestamp>().ok()?.as_second();
                 id.clone_into(&mut pack.content);
             }
             pack.needed_contents += 1;
@@ -375,35 +375,23 @@ impl Packs {
         }
     }
 
-    /// The selected packs that the budget still allows.
-    fn available(&self) -> impl Iterator<Item = (usize, &Pack)> {
-        let all = self.all.iter().enumerate();
-        all.filter(|(_, pack)| pack.is_selected && pack.bytes <= self.budget)
+    fn is_any_reached(&self) -> bool {
+        self.all
+            .iter()
+            .any(|pack| pack.is_selected && pack.is_reached() && pack.bytes <= self.budget)
     }
 
-    /// The time at which the pack with the most misses was written, if the restore has reached any.
-    fn reached(&self) -> Option<i64> {
-        let reached = self.available().filter(|(_, pack)| pack.is_reached());
-        reached
-            .max_by_key(|(_, pack)| pack.misses)
-            .map(|(_, pack)| pack.written)
-    }
-
-    /// Chooses the packs to download now and returns one content ID for each. These are the packs that the restore has
-    /// reached, followed by the new ones that were written closest to the time `around`, which it is likely to need next.
-    fn next_batch(&mut self, around: i64, batch_bytes: u64) -> Vec<String> {
-        let mut candidates: Vec<_> = self
-            .available()
-            .filter(|(_, pack)| pack.is_reached() || pack.downloads == 0)
-            .map(|(position, pack)| (!pack.is_reached(), pack.written.abs_diff(around), position))
-            .collect();
-        candidates.sort_unstable();
+    /// Chooses the selected packs to download now, among those that are `wanted`, and returns one content ID for each.
+    fn next_batch(&mut self, batch_bytes: u64, wanted: impl Fn(&Pack) -> bool) -> Vec<String> {
         let mut room = batch_bytes.min(self.budget);
         let mut contents = Vec::new();
-        for (_, _, position) in candidates.into_iter().take(BATCH_PACKS) {
-            let pack = &mut self.all[position];
-            if pack.bytes > room {
-                break;
+        for pack in self
+            .all
+            .iter_mut()
+            .filter(|pack| pack.is_selected && wanted(pack))
+        {
+            if pack.bytes > room || contents.len() == BATCH_PACKS {
+                continue;
             }
             room -= pack.bytes;
             self.budget -= pack.bytes;
@@ -422,7 +410,7 @@ mod tests {
     const CONTENTS: u64 = 1_000;
     const CONTENT_BYTES: u64 = 20_000;
 
-    /// Packs of 20 MB, written one second apart, with the given numbers of needed contents. The contents of pack `n` have
+    /// Packs of 20 MB with the given numbers of needed contents. The contents of pack `n` have
     /// keys from `n << 32`.
     fn packs(needed: &[u64]) -> Packs {
         let keys = |(pack, count): (u64, &u64)| (pack << 32)..(pack << 32) + count;
@@ -431,7 +419,7 @@ mod tests {
         for pack in 0..needed.len() {
             for content in 0..CONTENTS {
                 let line = format!(
-                    "{pack:08x}{content:08x} 72 2026-01-02 03:04:{pack:02} UTC p{pack}-s1 {}+{CONTENT_BYTES} -",
+                    "{pack:08x}{content:08x} 72 2026-01-02 03:04:05 UTC p{pack}-s1 {}+{CONTENT_BYTES} -",
                     content * CONTENT_BYTES
                 );
                 assert_eq!(packs.add(&line), Some(()), "{line}");
@@ -444,19 +432,18 @@ mod tests {
     /// The numbers of the packs that are downloaded after these misses.
     fn download(packs: &mut Packs, pack: u64, misses: usize) -> Vec<u64> {
         packs.count(&vec![pack << 32; misses]);
-        let batch = packs.reached().map(|time| packs.next_batch(time, BATCH_BYTES));
-        let keys = batch.iter().flatten().filter_map(|id| key(id));
+        let batch = packs.next_batch(BATCH_BYTES, Pack::is_reached);
+        let keys = batch.iter().filter_map(|id| key(id));
         keys.map(|key| key >> 32).collect()
     }
 
     #[test]
-    fn reached_pack_is_downloaded_with_the_needed_packs_next_to_it() {
-        let mut packs = packs(&[1_000, 1_000, 1_000, 0, 1_000, 1_000]);
-        assert!(download(&mut packs, 5, 7).is_empty());
-        assert_eq!(download(&mut packs, 5, 1), [5, 4, 2]);
-        assert_eq!(download(&mut packs, 1, 8), [1, 0]);
-        assert!(download(&mut packs, 5, 63).is_empty());
-        assert_eq!(download(&mut packs, 5, 1), [5], "evicted too early");
+    fn pack_is_downloaded_when_the_restore_reaches_it() {
+        let mut packs = packs(&[1_000; 3]);
+        assert!(download(&mut packs, 2, 7).is_empty());
+        assert_eq!(download(&mut packs, 2, 1), [2]);
+        assert!(download(&mut packs, 2, 15).is_empty());
+        assert_eq!(download(&mut packs, 2, 1), [2], "evicted too early");
     }
 
     #[test]
@@ -464,15 +451,15 @@ mod tests {
         let mut packs = packs(&[1_000, 100, 500]);
         assert_eq!(packs.cached_bytes, 42_000_000);
         assert!(download(&mut packs, 1, 100).is_empty());
-        assert_eq!(packs.next_batch(0, BATCH_BYTES).len(), 2);
+        assert_eq!(packs.next_batch(BATCH_BYTES, |_| true).len(), 2);
     }
 
     #[test]
     fn downloads_are_limited_by_the_needed_bytes() {
         let mut packs = packs(&[150; 20]);
         let downloads: usize = (0..20).map(|pack| download(&mut packs, pack, 10_000).len()).sum();
-        // Three times 60 MB, plus one batch.
-        assert_eq!(downloads, 12);
+        // Twice 60 MB, plus one batch.
+        assert_eq!(downloads, 9);
     }
 
     #[test]
