@@ -195,12 +195,12 @@ fn large_values() -> [Group; 2] {
         ],
         ..Group::default()
     };
-    // The limits of a tag count bytes, not characters.
+    // The limits of a tag are in bytes. The API server counts characters.
     let tag = |key: usize, value: usize| json!(["tags", { "é".repeat(key): "é".repeat(value) }]);
     let snapshot = Group {
         kinds: vec!["Snapshot".into()],
         valid: vec![tag(31, 128)],
-        invalid: vec![tag(32, 128), tag(31, 129)],
+        invalid_in_operator: vec![tag(32, 128), tag(31, 129)],
         ..Group::default()
     };
     [policy, snapshot]
