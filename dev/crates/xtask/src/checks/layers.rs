@@ -181,7 +181,7 @@ fn forbidden_paths(file: &str, source: &str, is_forbidden: impl Fn(&[&str], &str
     let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
     let module: Vec<&str> = module.split('/').collect();
     // `super` has another meaning in an inline test module.
-    let source = source.split("\nmod tests {").next().unwrap_or_default();
+    let source = source.split("mod tests {").next().unwrap_or_default();
     let lines = source.lines().filter(|line| !line.trim_start().starts_with("//"));
     let code = lines.collect::<Vec<_>>().join("\n");
     let found = paths(&code)
