@@ -36,8 +36,8 @@ pub async fn update(
 ) -> Result<bool, Error> {
     let before = facts.status();
     let mut status = before.clone();
-    status.source_kind = Some(source_kind(facts).to_owned());
     change(&mut status);
+    status.source_kind = Some(source_kind(facts).to_owned());
     let Some(patch) = diff::merge_patch(before, &status) else {
         return Ok(false);
     };

@@ -134,7 +134,7 @@ async fn recreated_restore_and_snapshot_change_nothing() -> Result<()> {
     })
     .await?;
     User::new(&s)?
-        .expect("doctor", 1, "is a copy of one that has already started")
+        .expect("doctor", 6, "is a copy of one that has already started")
         .await?;
     assert!(
         pods::run_on_pvc(&lab, ns, DATA_PVC, "cat newer")
