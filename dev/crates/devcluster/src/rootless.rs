@@ -20,7 +20,8 @@ use crate::sh::run;
 use crate::{Running, processes, tools, up};
 
 /// What does not work without a node.
-pub const LEFT_OUT: &str = "containers, and therefore hooks, restore tests, file browsing and `kubectl exec`";
+pub const LEFT_OUT: &str =
+    "containers, and therefore hooks, restore tests, file browsing, `kubectl exec` and `kubectl logs`";
 /// The image name by which the runner recognizes a mover. No such image exists.
 pub const MOVER_IMAGE: &str = "localhost/holdfast-mover:rootless";
 /// The image name in the operator's Deployment. No such image exists.

@@ -124,7 +124,7 @@ impl Incident {
         let discovered = format!("{}=discovered", names::ORIGIN_LABEL);
         let listing = self.until_count(&discovered, self.retained);
         self.progress
-            .during("listing the remaining backups", listing)
+            .during("waiting for the next scan of the repository", listing)
             .await?;
         print_line(format!(
             "   The {} backups of step 2 remain, and Holdfast has created new Snapshot objects for them.",
