@@ -20,6 +20,7 @@ pub struct Seaweed {
     pub address: SocketAddr,
     filer: SocketAddr,
     directory: tempfile::TempDir,
+    ports: Vec<u16>,
     _reservation: TcpListener,
 }
 
@@ -27,6 +28,7 @@ impl Drop for Seaweed {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
+        remove_sockets(&self.ports);
     }
 }
 
@@ -54,7 +56,7 @@ impl Seaweed {
         let parts = ["master", "volume", "filer", "s3"];
         let (reservation, ports) = reserve_ports()?;
         let (http, grpc) = ports.split_at(parts.len());
-        let ports = parts.iter().zip(http).zip(grpc).flat_map(|((part, http), grpc)| {
+        let flags = parts.iter().zip(http).zip(grpc).flat_map(|((part, http), grpc)| {
             [
                 format!("-{part}.port={http}"),
                 format!("-{part}.port.grpc={grpc}"),
@@ -66,7 +68,7 @@ impl Seaweed {
             .args(["server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"])
             .args(["-filer", "-s3", "-s3.config=users.json", "-s3.port.iceberg=0"])
             .args(["-master.volumeSizeLimitMB=1024", "-volume.max=100"])
-            .args(ports)
+            .args(flags)
             .stdout(Stdio::null())
             .stderr(fs::File::create(directory.path().join("log"))?)
             .spawn()
@@ -76,6 +78,7 @@ impl Seaweed {
             address,
             filer,
             directory,
+            ports,
             _reservation: reservation,
         };
         let started = Instant::now();
@@ -106,15 +109,27 @@ fn reserve_ports() -> Result<(TcpListener, Vec<u16>)> {
     let reserve = |first: u16| {
         let reservation = bind(first)?;
         let ports: Vec<u16> = (first + 1..=first + 8).collect();
-        ports
-            .iter()
-            .all(|port| bind(*port).is_some())
-            .then_some((reservation, ports))
+        let is_free = ports.iter().all(|port| bind(*port).is_some()) && remove_sockets(&ports);
+        is_free.then_some((reservation, ports))
     };
     (21_000..22_000)
         .step_by(10)
         .find_map(reserve)
         .context("no free ports for SeaweedFS")
+}
+
+/// Removes the Unix sockets that a killed server on these ports has left, and returns whether all are gone.
+///
+/// SeaweedFS always creates them in `/tmp`, and does not start if one belongs to another user.
+fn remove_sockets(ports: &[u16]) -> bool {
+    let is_socket = |entry: &fs::DirEntry| {
+        let name = entry.file_name().display().to_string();
+        name.starts_with("seaweedfs-") && ports.iter().any(|port| name.ends_with(&format!("-{port}.sock")))
+    };
+    let entries = fs::read_dir("/tmp").into_iter().flatten().flatten();
+    entries
+        .filter(is_socket)
+        .all(|entry| fs::remove_file(entry.path()).is_ok())
 }
 
 /// Sends a request for a key of the bucket to the filer, which needs no signature, and returns the response.
