@@ -46,6 +46,14 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// The same connection with another namespace selected.
+    pub fn in_namespace(&self, namespace: &str) -> Self {
+        Self {
+            client: self.client.clone(),
+            namespace: namespace.to_owned(),
+        }
+    }
+
     /// Checks each RBAC permission with a SelfSubjectAccessReview. If reviews are forbidden, the check is
     /// left to the actual write.
     ///

@@ -7,6 +7,8 @@ use kube::{Api, ResourceExt as _};
 
 use super::MANAGER;
 use super::connect::Connection;
+use super::objects;
+use super::patch::MergePatch;
 
 /// Flags of `restore` and `rollback`.
 #[derive(Debug, clap::Args)]
@@ -86,6 +88,16 @@ pub async fn allows_root(connection: &Connection) -> bool {
         let value = namespace.annotations().get(names::PRIVILEGED_MOVERS);
         value.is_some_and(|value| value == "true")
     })
+}
+
+/// Allows Jobs in the connection's namespace to run as root. With `dry_run`, the API server only checks the request.
+pub async fn allow_root(connection: &Connection, dry_run: bool) -> Result<()> {
+    let api = Api::<Namespace>::all(connection.client.clone());
+    MergePatch::annotation(names::PRIVILEGED_MOVERS, true)
+        .send(&api, &connection.namespace, dry_run)
+        .await
+        .map(drop)
+        .map_err(|error| objects::failed("patch", "namespaces", None, error))
 }
 
 /// Returns the `kubectl` command that allows backup and restore Jobs in `namespace` to run as root.

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod findings;
 pub mod help;
 pub mod interrupt;
+pub mod namespaces;
 pub mod output;
 pub mod progress;
 pub mod prompt;

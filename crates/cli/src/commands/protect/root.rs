@@ -3,16 +3,15 @@
 use anyhow::{Result, bail};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::reasons::Reason;
-use k8s_openapi::api::core::v1::Namespace;
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
 
 use super::plan::PolicyPlan;
 use super::state::NamespaceState;
 use super::{Args, update};
 use crate::client::connect::Connection;
-use crate::client::patch::MergePatch;
-use crate::client::restore_user::allow_root_command;
-use crate::client::{objects, snapshots};
+use crate::client::restore_user::{allow_root, allow_root_command};
+use crate::client::snapshots;
+use crate::terminal::namespaces::ROOT_CONSEQUENCES;
 use crate::terminal::prompt;
 
 /// Whether the backups may run as root, as decided by [`settle`].
@@ -64,13 +63,10 @@ pub async fn settle(
         args.flags.say(&format!("Backups wait until you {annotate}.\n"))?;
         return Ok(Consent::Sufficient);
     }
-    if prompt::is_possible() && !args.yes && allow(connection, true).await.is_ok() {
-        args.flags.say(&format!(
-            "The {problem}. Without root, backups and restores work only if one other user owns all files. With root, \
-             every user of the namespace can run privileged backup Jobs, within its Pod Security Standard."
-        ))?;
+    if prompt::is_possible() && !args.yes && allow_root(connection, true).await.is_ok() {
+        args.flags.say(&format!("The {problem}. {ROOT_CONSEQUENCES}"))?;
         if prompt::ask(&format!("Allow root in namespace {namespace}?"))? {
-            allow(connection, false).await?;
+            allow_root(connection, false).await?;
             return Ok(Consent::Sufficient);
         }
         if !is_explicit {
@@ -82,15 +78,6 @@ pub async fn settle(
          repeat the command:\n    {}{alternative}",
         allow_root_command(namespace)
     )
-}
-
-async fn allow(connection: &Connection, dry_run: bool) -> Result<()> {
-    let api = Api::<Namespace>::all(connection.client.clone());
-    MergePatch::annotation(names::PRIVILEGED_MOVERS, true)
-        .send(&api, &connection.namespace, dry_run)
-        .await
-        .map(drop)
-        .map_err(|error| objects::failed("patch", "namespaces", None, error))
 }
 
 /// The commands that switch to root those `policies` whose backups could not read a file.
