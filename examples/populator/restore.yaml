@@ -21,4 +21,6 @@ spec:
   accessModes: [ReadWriteOnce]
   resources:
     requests: { storage: 1Gi }
+  # Keeps provisioners that ignore dataSourceRef, such as local-path, from binding an empty volume.
+  selector: { matchLabels: { holdfast: none } }
   dataSourceRef: { apiGroup: kopiur.home-operations.com, kind: Restore, name: photos-restored }

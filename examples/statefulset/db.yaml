@@ -92,3 +92,5 @@ spec:
         resources:
           requests: { storage: 1Gi }
         dataSourceRef: { apiGroup: kopiur.home-operations.com, kind: Restore, name: db }
+        # Keeps provisioners that ignore dataSourceRef, such as local-path, from binding an empty volume.
+        selector: { matchLabels: { holdfast: none } }

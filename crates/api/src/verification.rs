@@ -112,3 +112,22 @@ pub struct HandledRequest {
     /// Why a check cannot start.
     pub error: Option<String>,
 }
+
+/// Separates a request's opaque value from the comma-separated names of the PVCs to verify.
+const ONLY_PVCS: &str = " pvcs=";
+
+/// A value for a policy's `run-requested` annotation that verifies `pvcs`, or all PVCs if that is `None`.
+#[must_use]
+pub fn request(now: Timestamp, pvcs: Option<&[String]>) -> String {
+    match pvcs {
+        Some(pvcs) => format!("{now}{ONLY_PVCS}{}", pvcs.join(",")),
+        None => now.to_string(),
+    }
+}
+
+/// Whether a value of a policy's `run-requested` annotation applies to `pvc`.
+#[must_use]
+pub fn is_requested(request: &str, pvc: &str) -> bool {
+    let only = request.split_once(ONLY_PVCS);
+    only.is_none_or(|(_, pvcs)| pvcs.split(',').any(|name| name == pvc))
+}

@@ -26,6 +26,7 @@ use holdfast_protocol::restore::{
     EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
 use holdfast_protocol::work::{EngineKind, ResultsEndpoint};
+use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -219,7 +220,8 @@ fn while_writing(error: EngineError, item: &RestoreItem, knows_own_files: bool) 
     )
 }
 
-/// If the snapshot `id` lacks a selected path that another snapshot of the source has, an error that names the newest.
+/// If the snapshot `id` lacks a selected path, an error that names the newest snapshot of the source that has it, or else
+/// the paths in this snapshot that have the same file name.
 fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> Option<Failed> {
     let listing = repository.list().ok()?;
     let reader = repository.reader().ok()?;
@@ -231,12 +233,47 @@ fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> 
         .iter()
         .filter(|info| info.source == item.source)
         .collect();
-    let time = tree::newest_with(&*reader, &all, &path)?.start;
-    let message = format!(
-        "{path:?} is not in the snapshot. Nothing was written. The newest backup that has it started at {time:.0}: \
-         select it with --at {time:.0}. If it is in the recycle bin, `kubectl holdfast find` shows its name"
-    );
+    let advice = match tree::newest_with(&*reader, &all, &path).map(|info| info.start) {
+        Some(time) => format!(
+            "The newest backup that has it started at {time:.0}: select it with --at {time:.0}. If it is in the recycle \
+             bin, `kubectl holdfast find` shows its name"
+        ),
+        None => suggest_paths(repository, selected[0], &path)?,
+    };
+    let message = format!("{path:?} is not in the snapshot. Nothing was written. {advice}");
     Some(failure(FailureClass::OperationFailed, message).into())
+}
+
+/// Advice that names the entries with the file name of `missing`, if the snapshot has any.
+fn suggest_paths(repository: &dyn Repository, snapshot: &SnapshotInfo, missing: &Path) -> Option<String> {
+    const SHOWN: usize = 3;
+    let mut count = 0;
+    let mut best = Vec::new();
+    let walked = repository.walk_files(snapshot, &mut |path, _| {
+        if path.file_name() == missing.file_name() {
+            let shared = path
+                .iter()
+                .rev()
+                .zip(missing.iter().rev())
+                .take_while(|(a, b)| a == b);
+            count += 1;
+            best.push((Reverse(shared.count()), path.to_owned()));
+            best.sort();
+            best.truncate(SHOWN);
+        }
+        true
+    });
+    walked.ok()?;
+    let paths: Vec<_> = best.iter().map(|(_, path)| format!("{path:?}")).collect();
+    let found = match count {
+        0 => return None,
+        1 => "The path with that name is".to_owned(),
+        _ => format!("{count} paths have that name, such as"),
+    };
+    Some(format!(
+        "Give the exact path from the volume's root. {found} {}",
+        paths.join(", ")
+    ))
 }
 
 fn engine_options(item: &RestoreItem, resumed: bool, method: Method, attempt: Attempt) -> RestoreOptions {

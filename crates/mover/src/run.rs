@@ -179,13 +179,22 @@ fn try_perform(
     run()
 }
 
+/// Whether less than a twentieth of the cache volume, and less than 256 MiB, is free. kopia's cache limits do not apply to
+/// indexes, and a backup fails if it cannot store them.
+fn is_full(cache: &Path) -> bool {
+    rustix::fs::statvfs(cache).is_ok_and(|volume| {
+        volume.f_bavail < volume.f_blocks / 20 && volume.f_bavail.saturating_mul(volume.f_frsize) < 256 << 20
+    })
+}
+
 fn engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     // An intact copy in a persistent cache would hide damage in the repository.
     let checks_data = matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_));
     let cache = if checks_data { None } else { repository.cache };
-    // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
-    let directory = Some(&settings.cache).filter(|path| access::is_writable(path));
+    // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp, as it does if
+    // the volume is full.
+    let directory = Some(&settings.cache).filter(|path| access::is_writable(path) && !is_full(path));
     match repository.engine {
         EngineKind::Kopia => Box::new(Kopia {
             binary: None,

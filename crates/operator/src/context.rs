@@ -60,6 +60,8 @@ pub struct Context {
     pub waiting_backups: crate::jobs::driver::limits::WaitList,
     /// When a Job last used each repository successfully.
     pub last_success: crate::jobs::driver::last_success::LastSuccess,
+    /// The persistent caches that kept a pod from starting.
+    pub skipped_caches: crate::jobs::volumes::persistent_cache::SkippedCaches,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
@@ -98,6 +100,7 @@ impl Context {
             locks: Locks::default(),
             waiting_backups: Default::default(),
             last_success: Default::default(),
+            skipped_caches: Default::default(),
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),
             hooks: Default::default(),

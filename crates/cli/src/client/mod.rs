@@ -18,6 +18,7 @@ pub mod objects;
 pub mod operator;
 pub mod pages;
 pub mod patch;
+pub mod persistent_cache;
 pub mod pods;
 pub mod policy_runs;
 pub mod policy_target;

@@ -102,6 +102,11 @@ impl PolicyTarget {
         Ok(self.policy)
     }
 
+    /// Whether a backup of `pvc` is selected.
+    pub fn selects(&self, pvc: Option<&str>) -> bool {
+        selects(self.pvcs.as_deref(), pvc)
+    }
+
     /// The PVC, if the argument selects one of several.
     pub fn single_pvc(&self) -> Option<&str> {
         match self.pvcs.as_deref() {
@@ -109,6 +114,10 @@ impl PolicyTarget {
             Some(_) | None => None,
         }
     }
+}
+
+fn selects(selected: Option<&[String]>, pvc: Option<&str>) -> bool {
+    selected.is_none_or(|selected| selected.iter().any(|name| Some(name.as_str()) == pvc))
 }
 
 /// Selects existing or deleted backups, whose policy may be gone.
@@ -139,8 +148,7 @@ impl BackupFilter {
 
     /// Whether a backup of this policy and PVC is selected.
     pub fn matches(&self, policy: Option<&str>, pvc: Option<&str>) -> bool {
-        let has_pvc = |selected: &Vec<String>| selected.iter().any(|name| Some(name.as_str()) == pvc);
-        policy == Some(&self.policy) && self.pvcs.as_ref().is_none_or(has_pvc)
+        policy == Some(&self.policy) && selects(self.pvcs.as_deref(), pvc)
     }
 }
 

@@ -3,11 +3,22 @@
 use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::shared::PolicyRef;
 use holdfast_api::{SnapshotSchedule, SnapshotScheduleSpec};
+use holdfast_core::schedule::cron;
 
 use crate::client::objects;
 
 /// Daily, at a stable minute between 02:00 and 03:00.
 pub const NIGHTLY: &str = "H 2 * * *";
+
+/// Whether the cron expression is valid and can run more than once a day.
+pub fn is_more_than_daily(schedule: &str) -> bool {
+    cron::substitute(schedule, "").is_ok_and(|fields| {
+        fields
+            .split(' ')
+            .take(2)
+            .any(|field| field.parse::<u8>().is_err())
+    })
+}
 
 /// A new schedule that has the name of its policy, and runs it every night.
 pub fn nightly(namespace: &str, policy: &str) -> SnapshotSchedule {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_api::mover::InheritSecurityContext;
+use holdfast_api::mover::{InheritSecurityContext, MoverCache, MoverSpec};
 use holdfast_api::restore::{
     FromIdentity, FromPolicy, OnMissingSnapshot, RestorePolicy, RestoreSource, SnapshotRef,
 };
@@ -346,7 +346,10 @@ fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
         if let Some(cache) = &mut mover.own.cache {
             cache.mode = None;
         }
-        spec.mover = Some(mover);
+        mover.own.cache.take_if(|cache| *cache == MoverCache::default());
+        if mover != MoverSpec::default() {
+            spec.mover = Some(mover);
+        }
     }
     spec
 }

@@ -2,8 +2,8 @@
 //! others. The command changes nothing.
 
 use anyhow::{Result, bail};
+use holdfast_api::Snapshot;
 use holdfast_api::policy::Retention;
-use holdfast_api::{Snapshot, SnapshotPolicy};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -71,17 +71,20 @@ impl Edit {
 }
 
 pub async fn run(connection: &Connection, Command::Retention(args): &Command) -> Result<String> {
-    let mut policy = PolicyTarget::get(connection, &args.policy).await?.policy;
-    policy.spec.retention = args.edit.retention().or(policy.spec.retention);
-    let snapshots = objects::list(connection, Some(&connection.namespace), None).await?;
-    if let Some(violation) = holdfast_api::validate::policy(&policy.spec).first() {
+    let mut target = PolicyTarget::get(connection, &args.policy).await?;
+    let spec = &mut target.policy.spec;
+    spec.retention = args.edit.retention().or(spec.retention.take());
+    if let Some(violation) = holdfast_api::validate::policy(spec).first() {
         bail!("the policy would be invalid and prune nothing: {violation}");
     }
-    render(&policy, &snapshots, args.output, Timestamp::now())
+    let snapshots = objects::list(connection, Some(&connection.namespace), None).await?;
+    render(&target, &snapshots, args.output, Timestamp::now())
 }
 
-fn render(policy: &SnapshotPolicy, snapshots: &[Snapshot], output: Output, now: Timestamp) -> Result<String> {
-    let outcomes = retention::preview(policy, snapshots, now);
+fn render(target: &PolicyTarget, snapshots: &[Snapshot], output: Output, now: Timestamp) -> Result<String> {
+    let policy = &target.policy;
+    let mut outcomes = retention::preview(policy, snapshots, now);
+    outcomes.retain(|outcome| target.selects(outcome.pvc.as_deref()));
     let pruned = outcomes
         .iter()
         .filter(|outcome| outcome.kept_by.is_empty())
@@ -144,8 +147,9 @@ mod tests {
                 })
             })
             .collect();
+        let mut target = PolicyTarget { policy, pvcs: None };
         assert_eq!(
-            lines(&render(&policy, &snapshots, Output::Table, now()).unwrap()),
+            lines(&render(&target, &snapshots, Output::Table, now()).unwrap()),
             [
                 "SNAPSHOT PVC ENDED OUTCOME KEPT BY",
                 "s31 - 2025-12-31T02:00:00Z kept keepLatest, keepDaily",
@@ -160,11 +164,15 @@ mod tests {
             ]
         );
 
-        policy.spec.retention = None;
-        let text = render(&policy, &snapshots, Output::Table, now()).unwrap();
+        target.policy.spec.retention = None;
+        let text = render(&target, &snapshots, Output::Table, now()).unwrap();
         assert!(
             text.contains("noRetention") && text.contains("keep 7 and prune 0"),
             "{text}"
         );
+
+        target.pvcs = Some(vec!["other".to_owned()]);
+        let text = render(&target, &snapshots, Output::Table, now()).unwrap();
+        assert!(text.contains("keep 0 and prune 0"), "{text}");
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use holdfast_api::verification::{HandledRequest, VerificationRun};
+use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{SnapshotPolicy, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -19,7 +19,7 @@ use crate::terminal::{output, submit};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The SnapshotPolicy, or a PVC or a workload (KIND/NAME) that it backs up. All its PVCs are checked.
+    /// The SnapshotPolicy, or a PVC or a workload (KIND/NAME) that it backs up.
     policy: String,
     /// How long to wait, such as 30m. Unlimited by default. A timeout does not cancel the work.
     #[arg(long, value_name = "DURATION")]
@@ -28,33 +28,36 @@ pub struct Args {
 
 /// Runs the policy's checks and then its restore tests. Fails unless all of them pass.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let policy = PolicyTarget::get(connection, &args.policy).await?.policy;
+    let target = PolicyTarget::get(connection, &args.policy).await?;
     let deadline = args.timeout.and_then(submit::deadline);
-    check_backups(connection, &policy, deadline).await?;
-    Box::pin(run_tests(connection, &policy.name_any(), deadline)).await
+    check_backups(connection, &target, deadline).await?;
+    let pvcs = target.pvcs.as_deref();
+    Box::pin(run_tests(connection, &target.policy.name_any(), pvcs, deadline)).await
 }
 
-/// Requests the policy's checks, waits for them and prints their results.
+/// Requests the checks of the selected PVCs, waits for them and prints their results.
 ///
 /// # Errors
 /// Fails if a check finds damage or cannot run, if a PVC has no backup, or if `deadline` passes.
 async fn check_backups(
     connection: &Connection,
-    policy: &SnapshotPolicy,
+    target: &PolicyTarget,
     deadline: Option<Instant>,
 ) -> Result<()> {
-    let name = policy.name_any();
-    let patch = MergePatch::annotation(names::RUN_REQUESTED, Timestamp::now());
+    let name = target.policy.name_any();
+    let request = verification::request(Timestamp::now(), target.pvcs.as_deref());
+    let patch = MergePatch::annotation(names::RUN_REQUESTED, request);
     objects::patch::<SnapshotPolicy>(connection, &name, &patch, false).await?;
     tell!("policy/{name}: Verifying the backups.");
-    let report = wait(connection, policy, deadline).await?;
+    let report = wait(connection, target, deadline).await?;
     output::print(&output::wrap(&report.lines))?;
     ensure!(report.problems.is_empty(), "{}", report.problems.join("\n"));
     Ok(())
 }
 
-/// Waits until the operator has handled a newer request than that of `before`. Another user may have made that request.
-async fn wait(connection: &Connection, before: &SnapshotPolicy, deadline: Option<Instant>) -> Result<Report> {
+/// Waits until the operator has handled a newer request than that of `target`. Another user may have made that request.
+async fn wait(connection: &Connection, target: &PolicyTarget, deadline: Option<Instant>) -> Result<Report> {
+    let before = &target.policy;
     let name = before.name_any();
     let mut errors = submit::PollErrors::default();
     loop {
@@ -78,7 +81,7 @@ async fn wait(connection: &Connection, before: &SnapshotPolicy, deadline: Option
             .as_ref()
             .and_then(|status| status.manual_verification.as_ref());
         if let Some(handled) = handled.filter(|handled| Some(&handled.request) == request) {
-            return Ok(Report::of(&policy, handled));
+            return Ok(Report::of(&policy, handled, |pvc| target.selects(Some(pvc))));
         }
     }
 }
@@ -93,20 +96,24 @@ struct Report {
 }
 
 impl Report {
-    fn of(policy: &SnapshotPolicy, handled: &HandledRequest) -> Self {
+    fn of(policy: &SnapshotPolicy, handled: &HandledRequest, is_selected: impl Fn(&str) -> bool) -> Self {
         let mut report = Self::default();
         report.problems.extend(handled.error.as_deref().map(printable));
         let name = policy.name_any();
         for repository in policy.spec.repository_refs() {
             let kind = repository.kind.as_str();
-            for pvc in policy.reported_pvcs() {
+            for pvc in policy.reported_pvcs().into_iter().filter(|pvc| is_selected(pvc)) {
                 let subject = format!("PVC {pvc} in {kind} {}", repository.name);
                 let runs = runs(
                     policy,
                     &format!("{kind}/{}/{pvc}", repository.name),
                     &handled.request,
                 );
-                if runs.is_empty() && handled.error.is_none() {
+                if !verification::is_requested(&handled.request, pvc) {
+                    report.problems.push(format!(
+                        "{subject} was not verified, because a request for other PVCs replaced this one: run the command again"
+                    ));
+                } else if runs.is_empty() && handled.error.is_none() {
                     report.problems.push(format!(
                         "{subject} has no backup to verify: take one with `kubectl holdfast backup {name}`"
                     ));
@@ -180,7 +187,7 @@ mod tests {
                 request: request.to_owned(),
                 error: error.map(str::to_owned),
             };
-            Report::of(&policy, &handled)
+            Report::of(&policy, &handled, |_| true)
         };
         assert_eq!(
             report("new", None).lines,
@@ -191,5 +198,13 @@ mod tests {
         assert_eq!(problems[0], "damaged");
         assert!(problems[1].starts_with("PVC c in Repository nas has no backup"));
         assert_eq!(report("newer", Some("blocked")).problems, ["blocked"]);
+
+        let handled = HandledRequest {
+            request: "new".to_owned(),
+            error: None,
+        };
+        let only_a = Report::of(&policy, &handled, |pvc| pvc == "a");
+        assert!(only_a.problems.is_empty() && only_a.lines.lines().count() == 1);
+        assert!(report("newer pvcs=c", None).problems[0].contains("replaced this one"));
     }
 }

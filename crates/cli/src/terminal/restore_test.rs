@@ -37,16 +37,29 @@ pub fn age_and_duration(result: &TestResult, now: Timestamp) -> String {
     format!("{} (took {took})", ago(result.end_time, now))
 }
 
-/// Runs the policy's restore tests one after another, and returns a line for each. Progress goes to stderr.
+/// Runs the policy's restore tests one after another, and returns a line for each. Progress goes to stderr. With `pvcs`,
+/// only the tests that restore one of them run.
 ///
 /// # Errors
 /// Fails at the first test that fails, with the end of its output. Also fails if `deadline` passes, which cancels nothing.
-pub async fn run_tests(connection: &Connection, policy: &str, deadline: Option<Instant>) -> Result<String> {
+pub async fn run_tests(
+    connection: &Connection,
+    policy: &str,
+    pvcs: Option<&[String]>,
+    deadline: Option<Instant>,
+) -> Result<String> {
     let namespace = connection.namespace.as_str();
     let restores = objects::list(connection, Some(namespace), Some(names::RESTORE_TEST_LABEL)).await?;
     let tests = restore_test::find(connection, Some(namespace), restores, &mut Budget::default()).await?;
     let mut report = String::new();
     for test in tests.iter().filter(|test| test.policy() == policy) {
+        let copies = test.copies();
+        // A test without its CronJob has no copies, and is reported below.
+        if !copies.is_empty()
+            && pvcs.is_some_and(|pvcs| !pvcs.iter().any(|pvc| copies.contains_key(pvc.as_str())))
+        {
+            continue;
+        }
         let name = test.name();
         let cron_job = test.cron_job.as_ref().with_context(|| {
             format!(

@@ -355,6 +355,21 @@ fn missing_path_names_the_newest_backup_that_has_it() {
 }
 
 #[test]
+fn file_name_is_not_restored_but_its_path_is_suggested() {
+    let fixture = Fixture::new();
+    let taken = fixture.back_up(0..1).remove(0);
+    fixture.directory("target", 0o755);
+    for path in ["b", "/data/sub/b"] {
+        let mut item = restore_item(&fixture, &taken, Existing::Replace);
+        item.paths = vec![path.to_owned()];
+        let run = fixture.run(Operation::Restore { item });
+        let message = &run.outcome().error.as_ref().unwrap().message;
+        assert!(message.ends_with(r#"with that name is "sub/b""#), "{message}");
+        assert_eq!(fs::read_dir(fixture.path("target")).unwrap().count(), 0);
+    }
+}
+
+#[test]
 fn selection_restores_into_non_empty_target() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..1).remove(0);

@@ -69,6 +69,7 @@ struct State {
     affected: BTreeSet<Request>,
     latency: Duration,
     count: u32,
+    downloaded: u64,
 }
 
 /// A handle to a proxy that runs until the process exits.
@@ -86,6 +87,11 @@ impl Proxy {
     /// The number of requests since the previous call.
     pub fn take_count(&self) -> u32 {
         std::mem::take(&mut self.state().count)
+    }
+
+    /// The bytes of all responses, including their headers, since the previous call.
+    pub fn take_downloaded(&self) -> u64 {
+        std::mem::take(&mut self.state().downloaded)
     }
 
     /// Starts forwarding from a free port of `host` to `server`, and returns the proxy's address.
@@ -202,6 +208,7 @@ impl Proxy {
             if self.state().mode == Mode::Dropping {
                 return client.write_all(&buffer[..length / 2]);
             }
+            self.state().downloaded += length as u64;
             client.write_all(&buffer[..length])?;
         }
         Ok(())

@@ -12,6 +12,7 @@ use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 
 use crate::client::application::Application;
+use crate::client::schedule::is_more_than_daily;
 
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
@@ -25,14 +26,8 @@ pub fn copy_method(
     classes: Option<&[DynamicObject]>,
 ) -> Result<(CopyMethod, String)> {
     let direct = |why: String| Ok((CopyMethod::Direct, format!("the live volume, because {why}")));
-    // The name of a CSI driver has no slash, unlike that of most other provisioners.
-    let may_be_csi = |pvc: &&PersistentVolumeClaim| {
-        pvc.annotations()
-            .get(STORAGE_PROVISIONER)
-            .is_some_and(|name| !name.contains('/'))
-    };
     ensure!(
-        classes.is_some() || !pvcs.iter().all(may_be_csi),
+        classes.is_some() || !pvcs.iter().all(|pvc| may_be_csi(pvc)),
         "cannot choose how to read the volume, because you may not list VolumeSnapshotClasses. Add `--copy-method \
          snapshot` for point-in-time backups. If the storage has no snapshots, add `--copy-method direct`, with which \
          files that change during a backup can be inconsistent"
@@ -68,6 +63,12 @@ pub fn copy_method(
         }
     }
     Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
+}
+
+/// Whether a CSI driver may have provisioned the PVC. Its name has no slash, unlike that of most other provisioners.
+pub fn may_be_csi(pvc: &PersistentVolumeClaim) -> bool {
+    let provisioner = pvc.annotations().get(STORAGE_PROVISIONER);
+    provisioner.is_some_and(|name| !name.contains('/'))
 }
 
 /// Whether the containers that write to the PVC may run as root, or run as several users. `None` if neither a pod nor a
@@ -153,16 +154,6 @@ pub fn retention(keep: &[String], schedule: &str, latest: Option<u32>) -> Result
     }
     retention.keep_latest.get_or_insert(latest.unwrap_or(LATEST));
     Ok(retention)
-}
-
-/// Whether the cron expression is valid and can run more than once a day.
-fn is_more_than_daily(schedule: &str) -> bool {
-    cron::substitute(schedule, "").is_ok_and(|fields| {
-        fields
-            .split(' ')
-            .take(2)
-            .any(|field| field.parse::<u8>().is_err())
-    })
 }
 
 /// The rules in words, such as `3 latest, 14 daily`.

@@ -14,7 +14,7 @@ use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule};
 use crate::client::any_object::AnyObject;
 use crate::client::pvc_group::Group;
-use crate::client::{objects, schedule};
+use crate::client::{objects, persistent_cache, schedule};
 
 /// Weekly, after the default time of the backup.
 const VERIFICATION_SCHEDULE: &str = "H 5 * * 0";
@@ -54,6 +54,7 @@ pub fn plan(
     if requests_root {
         spec.mover.get_or_insert_default().privileged_mode = Some(true);
     }
+    let cache = cache_line(state, &mut spec, cron);
     let default_zone = || {
         repository?
             .repository_spec()?
@@ -66,7 +67,7 @@ pub fn plan(
     Ok(PolicyPlan {
         summary: format!(
             "Policy {name} backs up PVC {} to repository {}.\n  Reads: {reads}\n  User: {user}\n  Schedule: {} ({})\n  \
-             Keeps: {keeps}\n  Verifies: weekly\n{gap}{}",
+             Keeps: {keeps}\n  Verifies: weekly{cache}\n{gap}{}",
             pvc_names.join(", "),
             reference.name,
             describe_schedule(cron),
@@ -83,6 +84,14 @@ pub fn plan(
         pruning_warning: adoption_warning(state, args, &pvc_names),
         pvcs: pvc_names,
     })
+}
+
+/// Chooses the policy's cache, and returns the line to append to a summary.
+pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &str) -> String {
+    let choice = persistent_cache::choose(spec, cron, &state.inventory);
+    choice
+        .map(|text| format!("\n  Cache: {text}"))
+        .unwrap_or_default()
 }
 
 /// Whether to back up as root, and the description of the user.

@@ -2,8 +2,10 @@
 
 use anyhow::Result;
 use holdfast_api::restore::{FromPolicy, Populator};
-use holdfast_api::{Restore, RestoreSpec, names};
+use holdfast_api::{Restore, RestoreSpec, names, workload};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
+use super::choose;
 use super::plan::PolicyPlan;
 use super::restore_test::TestPlan;
 use super::state::NamespaceState;
@@ -23,6 +25,9 @@ pub async fn preview(
 ) -> Result<String> {
     for plan in plans {
         flags.say(&plan.summary)?;
+        if let Some(warning) = &plan.pruning_warning {
+            flags.say(warning)?;
+        }
     }
     tests.summaries().try_for_each(|summary| flags.say(&summary))?;
     if !flags.output.is_structured() {
@@ -78,33 +83,32 @@ pub fn populator(state: &NamespaceState, plan: &PolicyPlan) -> Result<Restore> {
     Ok(restore)
 }
 
-/// The edit that connects the PVCs to the populator; `None` if they all name one. The PVCs themselves are not printed,
+/// Whether a copy of the PVC would wait for a volume populator. Provisioners without CSI, such as local-path, ignore
+/// `dataSourceRef` and bind an empty volume, but they refuse a PVC that has a selector.
+fn awaits_populator(pvc: &PersistentVolumeClaim) -> bool {
+    let has_selector = pvc.spec.iter().any(|spec| spec.selector.is_some());
+    workload::populator(pvc).is_some() && (has_selector || choose::may_be_csi(pvc))
+}
+
+/// The edit that connects the PVCs to the populator; `None` if they all await one. The PVCs themselves are not printed,
 /// because the application's manifests already declare them.
-fn pvc_instructions(state: &NamespaceState, plan: &PolicyPlan) -> Option<String> {
-    let source_group = |name: &str| {
-        state
-            .pvc(name)?
-            .spec
-            .as_ref()?
-            .data_source_ref
-            .as_ref()?
-            .api_group
-            .as_deref()
-    };
+pub fn pvc_instructions(state: &NamespaceState, plan: &PolicyPlan) -> Option<String> {
     let mut pvcs = plan.pvcs.clone();
-    pvcs.retain(|name| source_group(name) != Some(names::GROUP));
+    pvcs.retain(|name| !state.pvc(name).is_some_and(awaits_populator));
     (!pvcs.is_empty()).then(|| {
         format!(
             "A PVC that is pruned and created again is empty unless it names the Restore. In Git, add this to PVC {}:
     metadata:
       annotations:
-        kustomize.toolkit.fluxcd.io/ssa: IfNotPresent  # an existing PVC rejects the new field
+        kustomize.toolkit.fluxcd.io/ssa: IfNotPresent  # an existing PVC rejects the new fields
     spec:
       dataSourceRef:
         apiGroup: {}
         kind: Restore
         name: \"{}\"
-For Argo CD, StatefulSets and storage without CSI, see the guide \"Use Flux or Argo CD\".\n\n",
+      selector:
+        matchLabels: {{holdfast: none}}  # keeps local-path and other provisioners from binding an empty volume
+For Argo CD and StatefulSets, see the guide \"Use Flux or Argo CD\".\n\n",
             pvcs.join(", "),
             names::GROUP,
             plan.name()

@@ -181,7 +181,7 @@ async fn apply(
     print(&backups)?;
     for policy in tests.policies() {
         let report = if flags.wait {
-            run_tests(connection, policy, deadline).await?
+            run_tests(connection, policy, None, deadline).await?
         } else {
             format!(
                 "To run the restore test after the backup:\n    kubectl holdfast verify {policy} -n {}",

@@ -225,6 +225,108 @@ fn more_frequent_schedule_gets_hourly_retention_or_a_note() {
     assert!(!custom.policy.changes() && custom.summary.contains("keeps no hourly backups"));
 }
 
+/// Moves the repository to S3, and merges `settings` into its spec.
+fn use_bucket(state: &mut NamespaceState, settings: &Value) {
+    state.inventory.objects[0].edit(|repository| {
+        let spec = &mut repository["spec"];
+        spec["engine"] = json!("Kopia");
+        spec["backend"] = json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } });
+        for (field, value) in settings.as_object().unwrap() {
+            spec[field] = value.clone();
+        }
+    });
+}
+
+#[test]
+fn frequent_kopia_backups_to_remote_storage_get_a_persistent_cache() {
+    let has_cache = |state: &NamespaceState, flags: &str| {
+        let plan = plan_photos(state, flags).unwrap();
+        let is_set = spec(&plan.policy)["mover"] == json!({ "cache": { "mode": "Persistent" } });
+        assert_eq!(
+            plan.summary.contains("Cache: persistent"),
+            is_set,
+            "{}",
+            plan.summary
+        );
+        is_set
+    };
+    for mut state in [state(), protected()] {
+        assert!(!has_cache(&state, "--schedule @hourly"));
+        use_bucket(&mut state, &json!({ "engine": "Restic" }));
+        assert!(!has_cache(&state, "--schedule @hourly"));
+        use_bucket(&mut state, &json!({}));
+        assert!(has_cache(&state, "--schedule @hourly") && !has_cache(&state, "--schedule @daily"));
+
+        for (limit, expected) in [
+            ("pods", true),
+            ("requests.ephemeral-storage", true),
+            ("requests.storage", false),
+            ("count/persistentvolumeclaims", false),
+            ("fast.storageclass.storage.k8s.io/requests.storage", false),
+        ] {
+            let hard = json!({ "hard": { limit: "9" } });
+            state.inventory.insert("ResourceQuota", "q", 1, hard, json!({}));
+            assert_eq!(has_cache(&state, "--schedule @hourly"), expected, "{limit}");
+            state.inventory.quotas.clear();
+        }
+
+        let central = json!({
+            "engine": "Kopia", "execution": { "mode": "Central" }, "allowedNamespaces": { "all": true },
+            "backend": { "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } },
+        });
+        state
+            .inventory
+            .insert("ClusterRepository", "all", 1, central, json!({}));
+        let plan = plan_photos(&state, "--schedule @hourly --repository clusterrepository/all").unwrap();
+        assert!(plan.policy.object.spec.mover.is_none());
+        assert!(plan.summary.contains("uses central movers"), "{}", plan.summary);
+
+        use_bucket(
+            &mut state,
+            &json!({ "moverDefaults": { "cache": { "mode": "Ephemeral" } } }),
+        );
+        assert!(!has_cache(&state, "--schedule @hourly"));
+    }
+}
+
+#[test]
+fn update_names_the_new_schedule_and_what_is_suspended() {
+    let mut state = protected();
+    let summary = plan_photos(&state, "--schedule @weekly").unwrap().summary;
+    assert!(
+        summary.contains("Schedule: @weekly") && !summary.contains("suspended"),
+        "{summary}"
+    );
+
+    state.inventory.objects[1].edit(|policy| policy["spec"]["suspend"] = json!(true));
+    state.inventory.objects[2].edit(|schedule| schedule["spec"]["schedule"]["suspend"] = json!(true));
+    let summary = plan_photos(&state, "--yes").unwrap().summary;
+    for command in ["resume policy/app -n shop", "resume schedule/app -n shop"] {
+        assert!(summary.contains(command), "{summary}");
+    }
+}
+
+#[test]
+fn pvc_is_told_to_wait_for_the_populator_unless_it_does() {
+    let source = json!({ "apiGroup": holdfast_api::names::GROUP, "kind": "Restore", "name": "photos" });
+    for (provisioner, source, selector, needs_edit) in [
+        ("ebs.csi.aws.com", &Value::Null, Value::Null, true),
+        ("ebs.csi.aws.com", &source, Value::Null, false),
+        ("rancher.io/local-path", &source, Value::Null, true),
+        ("rancher.io/local-path", &source, json!({}), false),
+    ] {
+        let mut state = state();
+        let annotations = json!({ holdfast_api::names::STORAGE_PROVISIONER: provisioner });
+        state.inventory.pvcs[2] = serde_json::from_value(json!({
+            "metadata": { "name": "photos", "namespace": "shop", "annotations": annotations },
+            "spec": { "volumeName": "v", "dataSourceRef": source, "selector": selector },
+        }))
+        .unwrap();
+        let edit = manifests::pvc_instructions(&state, &plan_photos(&state, "--yes").unwrap());
+        assert_eq!(edit.is_some_and(|text| text.contains("selector:")), needs_edit);
+    }
+}
+
 #[test]
 fn mistakes_are_reported_before_anything_is_created() {
     let mut state = state();

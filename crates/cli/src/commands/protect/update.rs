@@ -2,15 +2,18 @@
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
+use holdfast_core::units;
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
 use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
-use super::{Args, NIGHTLY, choose, create};
+use super::{Args, NIGHTLY, choose, create, describe_schedule};
 use crate::client::diagnosis::checks;
 use crate::client::objects::Object;
 use crate::client::patch::MergePatch;
+use crate::client::retention;
 
 /// The labels and annotations with which Flux, Argo CD and Helm mark their objects.
 const MANAGED_BY: [(&str, &str); 3] = [
@@ -22,8 +25,17 @@ const MANAGED_BY: [(&str, &str); 3] = [
 /// Plans the update of an existing policy. Only the settings that the flags name are changed.
 pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Result<PolicyPlan> {
     let name = current.name_any();
-    let policy = updated(args, current, with_flags(state, args, current)?)?;
     let schedule = schedule(state, args, current)?;
+    let cron = schedule
+        .as_ref()
+        .map_or(NIGHTLY, |own| &own.object.spec.schedule.cron);
+    let mut policy = with_flags(state, args, current)?;
+    let cache = if args.schedule.is_some() || args.repository.is_some() {
+        create::cache_line(state, &mut policy.spec, cron)
+    } else {
+        String::new()
+    };
+    let policy = updated(args, current, policy)?;
     let pvcs: Vec<_> = current.reported_pvcs().into_iter().map(str::to_owned).collect();
     let (old, new) = (&current.spec, &policy.object.spec);
     let changes_retention = old.retention != new.retention;
@@ -46,29 +58,58 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
             changed.join(", ")
         )
     };
+    if let Some(own) = schedule.as_ref().filter(|own| own.changes()) {
+        let zone = own.object.spec.schedule.timezone.as_ref();
+        let zone = zone.map(|zone| format!(" ({zone})")).unwrap_or_default();
+        summary.push_str(&format!("\n  Schedule: {}{zone}", describe_schedule(cron)));
+    }
+    summary.push_str(&cache);
     if let Some(retention) = &new.retention
         && (changes_retention || args.schedule.is_some())
     {
-        let cron = schedule
-            .as_ref()
-            .map_or(NIGHTLY, |own| &own.object.spec.schedule.cron);
         let keeps = choose::describe_retention(retention);
-        summary.push_str(&format!(
-            "\n  Keeps: {keeps}\n{}",
-            choose::gap_note(retention, cron)
-        ));
+        let gap = choose::gap_note(retention, cron);
+        summary.push_str(format!("\n  Keeps: {keeps}\n{gap}").trim_end());
     }
+    summary.push_str(&suspension_notes(state, current));
     let may_prune = changes_retention && !args.keep.is_empty() && state.has_backups(&name);
     Ok(PolicyPlan {
         summary,
         requests_root: args.privileged == Some(true),
-        pruning_warning: may_prune.then(|| {
-            format!("--keep replaces the retention rules of policy {name}. Backups that the new rules do not keep are pruned.")
-        }),
+        pruning_warning: may_prune.then(|| pruning_warning(state, &policy.object)),
         policy,
         schedule,
         pvcs,
     })
+}
+
+/// Lines that name the policy and its schedules if they are suspended, which `protect` does not change.
+fn suspension_notes(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
+    let own = policy.spec.suspend.then(|| ("policy", policy.name_any()));
+    let schedules = state.inventory.iter::<SnapshotSchedule>();
+    let schedules = schedules.filter(|one| one.spec.schedule.suspend && checks::schedules(one, policy));
+    let suspended = own
+        .into_iter()
+        .chain(schedules.map(|one| ("schedule", one.name_any())));
+    let notes = suspended.map(|(kind, name)| {
+        format!(
+            "\nThe {kind} {name} is suspended, so it takes no backups. To resume it:\n    kubectl holdfast resume {kind}/{name} -n {}",
+            state.namespace
+        )
+    });
+    notes.collect()
+}
+
+/// Says what the new retention rules of `policy` do to its backups.
+fn pruning_warning(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
+    let outcomes = retention::preview(policy, state.inventory.iter(), Timestamp::now());
+    let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
+    format!(
+        "--keep replaces the retention rules of policy {}. Backups that the new rules do not keep are pruned: now {} of {}.",
+        policy.name_any(),
+        pruned.count(),
+        units::count(outcomes.len() as u64, "backup")
+    )
 }
 
 /// The policy with the settings that the flags name.

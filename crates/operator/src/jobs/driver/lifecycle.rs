@@ -169,7 +169,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     }
     crate::jobs::credentials::mirror::apply(ctx, mover).await?;
     let template = &mut job.spec.get_or_insert_default().template;
-    crate::jobs::volumes::cache_volume::ensure_pvc(ctx, mover, template).await?;
+    crate::jobs::volumes::persistent_cache::provide(ctx, mover, template).await?;
     Box::pin(crate::jobs::credentials::ca_bundle::provide(ctx, mover, template)).await?;
     let created = async {
         ensure_service_account(ctx, &key.namespace).await?;

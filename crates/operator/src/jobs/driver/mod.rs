@@ -13,7 +13,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::credentials::projection::{Consumer, ProjectedSecret};
 use crate::jobs::operation::{Cleanup, Profile};
-use crate::jobs::volumes::cache_volume;
+use crate::jobs::volumes::persistent_cache;
 use crate::jobs::{Blocked, MoverJob, NoResult, Output, delete, set_ttl};
 use holdfast_api::mover::MoverSpec;
 use holdfast_core::reasons::Reason;
@@ -27,7 +27,7 @@ pub enum Progress {
     Running,
     /// The API server rejects the pod.
     Blocked(Blocked),
-    /// The pod had not started and its settings or its cache have changed. The Job is being deleted, because a pod template is
+    /// The pod had not started and its settings have changed or its cache is unusable. The Job is being deleted, because a pod template is
     /// immutable, and the controller creates it again.
     Replaced,
     /// The Job has succeeded or failed.
@@ -111,7 +111,7 @@ pub async fn monitor(
         return Ok(Progress::Replaced);
     }
     // Without its repository, the Job could not be created again.
-    if repository.is_some() && Box::pin(cache_volume::discard_if_unreachable(ctx, job)).await? {
+    if repository.is_some() && Box::pin(persistent_cache::discard_if_unusable(ctx, job)).await? {
         return Ok(Progress::Replaced);
     }
     Ok(

@@ -3,30 +3,21 @@
 //! The cache limits always fit the volume, because the kubelet evicts a pod that exceeds an `emptyDir` size
 //! limit.
 
-use crate::context::{Context, Error};
-use crate::jobs::pod::colocation::SELECTED_NODE;
-use crate::jobs::{
-    Mover, MoverJob, NoResult, Output, StartError, blocked, job_name, managed_metadata, short_hash,
-};
+use crate::jobs::{Mover, job_name, short_hash};
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
-use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::{CacheSizes, Operation};
 use holdfast_quota_core::amount;
-use holdfast_runtime::read::find;
-use holdfast_runtime::write::WriteError;
-use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, Volume, VolumeResourceRequirements,
-};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaimSpec, Volume, VolumeResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::ResourceExt as _;
-use kube::api::PropagationPolicy;
 use serde_json::json;
 
 /// The name of the volume in the pod.
 pub(crate) const VOLUME: &str = "cache";
 /// Share of the volume that the cache may fill. The rest is for kopia's temporary files.
 const USABLE_PERCENT: u64 = 90;
+/// The room for the repository's indexes, to which kopia's cache limits do not apply. A million files take about 35 MB.
+const INDEX_MIB: u64 = 2048;
 const MIB: u64 = 1024 * 1024;
 
 /// Returns the `[soft, hard]` cache limits in MiB. The hard limit is twice the soft limit, reduced to fit the
@@ -106,17 +97,17 @@ fn pvc_size(cache: &MoverCache) -> String {
     cache.capacity.clone().unwrap_or_else(|| {
         let sizes = sizes(cache);
         let hard = u64::from(sizes.contents[1]) + u64::from(sizes.metadata[1]);
-        format!("{}Mi", (hard * 100).div_ceil(USABLE_PERCENT))
+        format!("{}Mi", (hard * 100).div_ceil(USABLE_PERCENT) + INDEX_MIB)
     })
 }
 
-fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
+pub(super) fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
     claim(pvc_size(cache), cache.storage_class_name.clone())
 }
 
 /// The name of the persistent cache PVC, if the mover uses one. A cache cannot be reused with another repository,
 /// user or volume spec, so each combination gets its own PVC.
-fn pvc_name(mover: &Mover) -> Option<String> {
+pub(super) fn pvc_name(mover: &Mover) -> Option<String> {
     let cache = mover.cache().filter(|c| c.mode == Some(CacheMode::Persistent))?;
     let owner = mover.cache_owner.as_ref()?;
     let source_path = if let Operation::Backup { items } = &mover.document.operation {
@@ -144,90 +135,6 @@ fn pvc_name(mover: &Mover) -> Option<String> {
 /// Returns the mover's persistent cache PVC, or else an ephemeral volume.
 pub(crate) fn pod_volume(mover: &Mover, cache: &MoverCache) -> Volume {
     pvc_name(mover).map_or_else(|| volume(cache), |name| crate::jobs::pod::pvc(&name, None))
-}
-
-/// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner. While the
-/// PVC is terminating, which lasts as long as an old pod refers to it, `template` gets an ephemeral cache instead.
-pub(crate) async fn ensure_pvc(
-    ctx: &Context,
-    mover: &Mover,
-    template: &mut PodTemplateSpec,
-) -> Result<(), StartError> {
-    let (Some(name), Some(cache), Some(owner)) = (pvc_name(mover), mover.cache(), &mover.cache_owner) else {
-        return Ok(());
-    };
-    let api = ctx.api::<PersistentVolumeClaim>(&owner.key.namespace);
-    let cause = match find(&api, &name).await? {
-        Some(pvc) if pvc.metadata.deletion_timestamp.is_none() => return Ok(()),
-        Some(_) => {
-            let volumes = template
-                .spec
-                .get_or_insert_default()
-                .volumes
-                .get_or_insert_default();
-            if let Some(persistent) = volumes.iter_mut().find(|volume| volume.name == VOLUME) {
-                *persistent = Volume {
-                    name: VOLUME.to_owned(),
-                    ..volume(cache)
-                };
-            }
-            return Ok(());
-        }
-        None => {
-            let mut metadata = managed_metadata(&owner.key.namespace, &name);
-            metadata.owner_references = Some(vec![owner.reference()]);
-            let pvc = PersistentVolumeClaim {
-                metadata,
-                spec: Some(pvc_spec(cache)),
-                status: None,
-            };
-            match ctx.writer.create(&api, &pvc).await {
-                Ok(_) | Err(WriteError::Conflict) => return Ok(()),
-                Err(error) => match Error::from(error) {
-                    error if error.is_rejection() => error.to_string(),
-                    error => return Err(error.into()),
-                },
-            }
-        }
-    };
-    Err(blocked(
-        Reason::ApiRequestRejected,
-        format!("Cannot create the cache PVC {name}: {cause}"),
-    ))
-}
-
-/// Deletes the Job and its persistent cache if the cache is on a node where the pod cannot run, for example because the
-/// node is drained or the source has moved. Returns whether it did.
-pub(crate) async fn discard_if_unreachable(ctx: &Context, job: &MoverJob) -> Result<bool, Error> {
-    // The scheduler has no structured cause. It reports this one only for a node that suits the pod otherwise.
-    let is_conflict = matches!(&job.output, Output::Missing(NoResult::Pending(cause))
-        if cause.contains("PersistentVolume's node affinity"));
-    if !is_conflict {
-        return Ok(false);
-    }
-    let pods = crate::jobs::driver::output::pods(&ctx.client, &job.job).await?;
-    let name = pods
-        .into_iter()
-        .flat_map(|pod| pod.spec.and_then(|spec| spec.volumes).unwrap_or_default())
-        .filter(|volume| volume.name == VOLUME)
-        .find_map(|volume| Some(volume.persistent_volume_claim?.claim_name));
-    let Some(name) = name else {
-        return Ok(false);
-    };
-    let api = ctx.api::<PersistentVolumeClaim>(&job.job.key().namespace);
-    // A new PVC gets this annotation only once a pod fits on a node, so the next Job cannot be replaced in turn.
-    let is_placed = |pvc: &PersistentVolumeClaim| pvc.annotations().contains_key(SELECTED_NODE);
-    let Some(pvc) = find(&api, &name).await?.filter(is_placed) else {
-        return Ok(false);
-    };
-    tracing::info!(job = %job.job.key(), pvc = %name, "discarding a cache that keeps the pod from being scheduled");
-    // The Job goes first, because its pod would wait forever for a deleted PVC.
-    crate::jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
-    let uid = pvc.uid().unwrap_or_default();
-    ctx.writer
-        .delete(&api, &name, &uid, None, PropagationPolicy::Background)
-        .await?;
-    Ok(true)
 }
 
 #[cfg(test)]
@@ -266,7 +173,7 @@ mod tests {
         let limited = volume(&read(json!({ "capacity": "2Gi" })));
         assert_eq!(limited["emptyDir"], json!({ "sizeLimit": "2Gi" }));
         for (spec, size) in [
-            (json!({ "storageClassName": "fast" }), "1423Mi"),
+            (json!({ "storageClassName": "fast" }), "3471Mi"),
             (json!({ "storageClassName": "fast", "capacity": "2Gi" }), "2Gi"),
         ] {
             let ephemeral = volume(&read(spec));

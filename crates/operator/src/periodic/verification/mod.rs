@@ -17,7 +17,7 @@ use crate::targets::{self, Target};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::shared::PeriodicSchedule;
-use holdfast_api::verification::{HandledRequest, VerificationRun};
+use holdfast_api::verification::{HandledRequest, VerificationRun, is_requested};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::periodic::{LastRun, Recurrence};
 use holdfast_core::reasons::{Reason, Severity};
@@ -186,7 +186,8 @@ fn recurrence(
     Ok(Recurrence {
         timetable,
         created_at: policy.creation_timestamp().map(|t| t.0).unwrap_or_default(),
-        request: request(policy),
+        request: request(policy)
+            .filter(|request| target.pvc.iter().all(|pvc| is_requested(request, &pvc.name))),
         last: last_run(target, mode).map_or_else(LastRun::default, |run| LastRun {
             finished_at: Some(run.finished_at),
             failures: run.failures,

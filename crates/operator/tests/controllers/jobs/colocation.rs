@@ -198,12 +198,12 @@ async fn copy_is_read_where_the_source_volume_is_stored() {
     }
 }
 
-fn ago(seconds: i64) -> Timestamp {
+pub(super) fn ago(seconds: i64) -> Timestamp {
     Timestamp::now() - SignedDuration::from_secs(seconds)
 }
 
 /// Gives the Job `name` a minute-old pod with this status, and returns the path of the pod.
-fn start_pod(fixture: &Fixture, name: &str, node: Option<&str>, status: Value) -> String {
+pub(super) fn start_pod(fixture: &Fixture, name: &str, node: Option<&str>, status: Value) -> String {
     let job_path = format!("{JOBS}/{name}");
     let path = format!("{PODS}/{name}-x");
     fixture.end(&job_path, "", true);
@@ -221,7 +221,7 @@ fn start_pod(fixture: &Fixture, name: &str, node: Option<&str>, status: Value) -
     path
 }
 
-fn unschedulable(message: &str) -> Value {
+pub(super) fn unschedulable(message: &str) -> Value {
     let condition =
         json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message });
     json!({ "phase": "Pending", "conditions": [condition] })
@@ -244,51 +244,6 @@ async fn pending_restore_follows_its_target() {
             let job = fixture.server.get(&format!("{JOBS}/back-restore")).unwrap();
             assert_eq!(job["spec"]["template"]["spec"]["affinity"], node_affinity(node));
         }
-    }
-}
-
-#[tokio::test]
-async fn cache_is_discarded_only_if_it_keeps_the_pod_from_being_scheduled() {
-    let conflict = "1 node(s) didn't match PersistentVolume's node affinity";
-    for case @ (message, is_placed, is_protected) in [
-        (conflict, true, false),
-        (conflict, true, true),
-        (conflict, false, false),
-        ("1 Insufficient cpu", true, false),
-    ] {
-        let fixture = Fixture::new(10);
-        fixture
-            .server
-            .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
-        let settings = json!({ "mover": { "cache": { "mode": "Persistent" } } });
-        let first = fixture.backup_job(settings, json!({})).await;
-        let cache = |job: &Value| {
-            let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
-            volumes.iter().find(|v| v["name"] == "cache").unwrap().clone()
-        };
-        let name = cache(&first)["persistentVolumeClaim"]["claimName"].take();
-        let path = PVC.replace("data", name.as_str().unwrap());
-        fixture.server.edit(&path, |pvc| {
-            if is_placed {
-                pvc["metadata"]["annotations"] = json!({ "volume.kubernetes.io/selected-node": "there" });
-            }
-            if is_protected {
-                pvc["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
-            }
-        });
-        let uid = || fixture.server.get(&path).unwrap()["metadata"]["uid"].take();
-        let old = uid();
-        start_pod(&fixture, "a", None, unschedulable(message));
-        settle(&fixture, async || fixture.reconcile_snapshot("a").await).await;
-        let job = fixture.job_of("a").expect("a Job");
-        let discarded = message == conflict && is_placed;
-        assert_eq!(
-            job["metadata"]["uid"] != first["metadata"]["uid"],
-            discarded,
-            "{case:?}"
-        );
-        assert_eq!(uid() != old, discarded && !is_protected, "{case:?}");
-        assert_eq!(cache(&job)["emptyDir"].is_object(), is_protected, "{case:?}");
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod central;
 pub mod colocation;
 pub mod mover_options;
+pub mod persistent_cache;
 pub mod pod_fields;
 pub mod projection;
 pub mod projection_faults;

@@ -162,6 +162,18 @@ async fn every_target_is_verified_and_keeps_its_own_result() {
     assert_eq!(time(&passed["lastVerified"]), oldest);
     run_all("fail", checked(0, &[])).await;
     assert_eq!(time(&status()["lastVerified"]), oldest);
+
+    // A request for one PVC checks only that PVC, in each repository.
+    let request = holdfast_api::verification::request(Timestamp::now(), Some(&["logs".to_owned()]));
+    fixture.server.edit(&policy_path(), |policy| {
+        policy["metadata"]["annotations"][names::RUN_REQUESTED] = json!(request);
+    });
+    for _ in 0..2 {
+        let spec = work(&run(&fixture, &checked(1, &[])).await).to_string();
+        assert!(spec.contains("/pvc/logs"), "{spec}");
+    }
+    reconcile(&fixture).await;
+    assert_eq!(status()["manualVerification"]["request"], request);
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ mod process;
 mod repository;
 mod requests;
 mod restore;
+mod shared;
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -52,6 +53,8 @@ pub struct Limits {
     restic_request_ratio: f64,
     /// S3 requests of a small Kopia backup, relative to the CLI.
     kopia_request_ratio: f64,
+    /// Bytes that a small Kopia backup downloads with a persistent cache, relative to one without.
+    cached_download_ratio: f64,
     /// Time of a small Restic backup, relative to the CLI.
     restic_small_backup_ratio: f64,
     /// Time of `backup` or `restore --path` of a tiny volume, relative to an empty Job.
@@ -113,6 +116,13 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             };
             harness.defer_error(report.map(|report| harness.finish(&part, &report)).context(part));
         }
+    }
+    if harness.selected(shared::PART)
+        && let Some(setup) = set_up(harness, EngineKind::Kopia, &std::path::absolute(&args.scratch)?)?
+    {
+        let report = shared::measure(setup, args.files, harness.runs, limits);
+        let finished = report.map(|report| harness.finish(shared::PART, &report));
+        harness.defer_error(finished.context(shared::PART));
     }
     fixed_costs::run(harness, limits, &std::path::absolute(&args.scratch)?)
 }

@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{OperationResult, Outcome};
-use holdfast_protocol::work::EngineKind;
+use holdfast_protocol::work::{CacheSizes, EngineKind};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -66,6 +66,8 @@ pub struct Repository<'a> {
     pub client: Client,
     /// The address of the S3 server or its proxy. `None` selects the filesystem backend.
     pub endpoint: Option<SocketAddr>,
+    /// The directory of the mover's persistent cache. `None` starts every operation without a cache.
+    pub cache: Option<PathBuf>,
     /// On S3, only the name is used, as the prefix.
     directory: TempDir,
     unique_id: Option<String>,
@@ -84,6 +86,7 @@ impl<'a> Repository<'a> {
             setup,
             client,
             endpoint,
+            cache: None,
             directory,
             unique_id: None,
             snapshot_ids: Vec::new(),
@@ -163,6 +166,7 @@ impl<'a> Repository<'a> {
             "repository": {
                 "engine": self.setup.engine, "backend": backend,
                 "passwordKey": "KOPIA_PASSWORD", "uniqueId": self.unique_id,
+                "cache": self.cache.is_some().then(CacheSizes::default),
             },
             "operation": operation,
         });
@@ -176,6 +180,7 @@ impl<'a> Repository<'a> {
             .env("HOLDFAST_TERMINATION_PATH", home.join("outcome"))
             .env("HOLDFAST_SECRET_DIR", home)
             .env("HOLDFAST_BACKEND_DIR", home)
+            .envs(self.cache.iter().map(|path| ("HOLDFAST_CACHE_DIR", path)))
             .env("KOPIA_BIN", &self.setup.cli)
             // As in the mover image.
             .env("MALLOC_ARENA_MAX", "2");

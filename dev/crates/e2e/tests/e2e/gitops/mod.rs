@@ -2,6 +2,7 @@
 
 mod argo_cd;
 mod flux;
+mod local_path;
 
 use std::fs;
 
@@ -147,6 +148,15 @@ impl Application {
     }
 }
 
+/// The fields that a comment in the manifests of `protect` tells the user to add to the PVC.
+fn advised_pvc_edit(manifests: &str) -> Result<Value> {
+    let comment: Vec<_> = manifests
+        .lines()
+        .filter_map(|line| line.strip_prefix("#     "))
+        .collect();
+    Ok(serde_saphyr::from_str(&comment.join("\n"))?)
+}
+
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi, flux, lua"]
 async fn pruned_application_gets_its_data_back() -> Result<()> {
@@ -161,14 +171,7 @@ async fn pruned_application_gets_its_data_back() -> Result<()> {
     .await?;
 
     let manifests = fs::read_to_string(app.flux.file("protect.yaml"))?;
-    let comment: Vec<_> = manifests
-        .lines()
-        .filter_map(|line| line.strip_prefix("#     "))
-        .collect();
-    let patches = [(
-        "PersistentVolumeClaim",
-        serde_saphyr::from_str(&comment.join("\n"))?,
-    )];
+    let patches = [("PersistentVolumeClaim", advised_pvc_edit(&manifests)?)];
     app.sync(&patches).await?;
     app.prune().await?;
     app.sync(&patches).await?;

@@ -174,3 +174,24 @@ async fn inherited_user_backs_up_and_restores_private_files() -> Result<()> {
     );
     s.end().await
 }
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, kopia"]
+async fn backup_runs_without_a_cache_that_gets_no_volume() -> Result<()> {
+    let s = start("data-cache").await?;
+    let cache = json!({ "mode": "Persistent", "storageClassName": "missing" });
+    patch(
+        &s,
+        "SnapshotPolicy",
+        POLICY,
+        json!({ "spec": { "mover": { "cache": cache } } }),
+    )
+    .await?;
+    s.policies_observed().await?;
+    s.back_up("one", POLICY).await?;
+    let cache = s
+        .kubectl(r#"get job/one -o jsonpath='{.spec.template.spec.volumes[?(@.name=="cache")]}'"#)
+        .await?;
+    assert!(cache.contains("emptyDir"), "{cache}");
+    s.end().await
+}

@@ -1,0 +1,213 @@
+//! Creates the PVC that keeps kopia's cache between Jobs, and lets a Job run without that PVC if it keeps the pod from
+//! starting (`docs/design/backups.md#persistent-cache`).
+
+use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec};
+use crate::context::{Context, Error};
+use crate::jobs::driver::output::pods;
+use crate::jobs::pod::application::phase;
+use crate::jobs::pod::colocation::SELECTED_NODE;
+use crate::jobs::{Mover, MoverJob, managed_metadata};
+use holdfast_api::names;
+use holdfast_runtime::read::{find, list};
+use holdfast_runtime::write::WriteError;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams, PropagationPolicy};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+
+/// How long a pod waits for its cache to be provisioned, attached and mounted.
+const PATIENCE: SignedDuration = SignedDuration::from_mins(1);
+/// A PVC that fails at a lower age has never worked, so the next one would probably fail too.
+const NEW: SignedDuration = SignedDuration::from_mins(5);
+/// How long a cache is skipped.
+const SKIPPED_FOR: SignedDuration = SignedDuration::from_hours(24);
+
+/// The Jobs that run without their persistent cache, and since when. A restart of the operator forgets them, which costs
+/// each at most one more attempt with the cache.
+#[derive(Debug, Default)]
+pub struct SkippedCaches(Mutex<HashMap<Scope, Timestamp>>);
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Scope {
+    /// The Jobs of the Snapshot or Maintenance with this UID.
+    Owner(String),
+    /// All Jobs that would mount the PVC with this name, which has a hash of its owner's UID.
+    Pvc(String),
+}
+
+impl SkippedCaches {
+    fn add(&self, scope: Scope, now: Timestamp) {
+        let mut all = self.0.lock();
+        all.retain(|_, since| now.duration_since(*since) < SKIPPED_FOR);
+        all.insert(scope, now);
+    }
+
+    fn has(&self, scope: &Scope, now: Timestamp) -> bool {
+        let since = self.0.lock().get(scope).copied();
+        since.is_some_and(|since| now.duration_since(since) < SKIPPED_FOR)
+    }
+}
+
+/// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner. If the PVC is
+/// skipped, terminating or rejected, `template` gets an `emptyDir` instead.
+pub(crate) async fn provide(
+    ctx: &Context,
+    mover: &Mover,
+    template: &mut PodTemplateSpec,
+) -> Result<(), Error> {
+    let (Some(name), Some(cache), Some(owner)) = (pvc_name(mover), mover.cache(), &mover.cache_owner) else {
+        return Ok(());
+    };
+    let mut metadata = managed_metadata(&owner.key.namespace, &name);
+    metadata.owner_references = Some(vec![owner.reference()]);
+    let pvc = PersistentVolumeClaim {
+        metadata,
+        spec: Some(pvc_spec(cache)),
+        status: None,
+    };
+    let scopes = [Scope::Owner(mover.owner.uid.clone()), Scope::Pvc(name)];
+    let now = ctx.clock.now();
+    let is_skipped = scopes.iter().any(|scope| ctx.skipped_caches.has(scope, now));
+    if !is_skipped && ensure(ctx, &pvc).await? {
+        return Ok(());
+    }
+    let mut volumes = template
+        .spec
+        .iter_mut()
+        .flat_map(|spec| spec.volumes.iter_mut().flatten());
+    if let Some(volume) = volumes.find(|volume| volume.name == VOLUME) {
+        // Not a volume of the cache's StorageClass, which may be the obstacle.
+        *volume = Volume {
+            name: VOLUME.to_owned(),
+            ..empty_dir(cache.capacity.clone())
+        };
+    }
+    Ok(())
+}
+
+/// Creates the PVC unless it exists. Returns whether a new pod can refer to it.
+async fn ensure(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, Error> {
+    let (namespace, name) = (pvc.namespace().unwrap_or_default(), pvc.name_any());
+    let api = ctx.api::<PersistentVolumeClaim>(&namespace);
+    if let Some(existing) = find(&api, &name).await? {
+        return Ok(existing.metadata.deletion_timestamp.is_none());
+    }
+    match ctx.writer.create(&api, pvc).await {
+        Ok(_) | Err(WriteError::Conflict) => Ok(true),
+        Err(error) => match Error::from(error) {
+            error if error.is_rejection() => {
+                tracing::warn!(namespace, pvc = name, %error, "cannot create a cache PVC; running without it");
+                Ok(false)
+            }
+            error => Err(error),
+        },
+    }
+}
+
+/// Deletes the Job and its persistent cache if the cache keeps the pod from starting. Returns whether it did. The Job
+/// that replaces it has no persistent cache.
+pub(crate) async fn discard_if_unusable(ctx: &Context, job: &MoverJob) -> Result<bool, Error> {
+    let now = ctx.clock.now();
+    let is_starting = job.job.status.iter().any(|status| status.active > status.ready);
+    if !is_starting || !job.is_past_startup(now) {
+        return Ok(false);
+    }
+    let pods = pods(&ctx.client, &job.job).await?;
+    let mut pending = pods.iter().filter(|pod| phase(pod) == "Pending");
+    let Some((pod, name)) = pending.find_map(|pod| Some((pod, cache_of(pod)?))) else {
+        return Ok(false);
+    };
+    let api = ctx.api::<PersistentVolumeClaim>(&job.job.key().namespace);
+    let pvc = find(&api, name).await?;
+    let pvc = pvc.filter(|pvc| pvc.metadata.deletion_timestamp.is_none());
+    let cause = match &pvc {
+        Some(pvc) => obstacle(ctx, pod, pvc).await?,
+        None => Some("the PVC was deleted".to_owned()),
+    };
+    let Some(cause) = cause else {
+        return Ok(false);
+    };
+    tracing::warn!(job = %job.job.key(), pvc = name, cause, "the cache keeps the pod from starting; running without it");
+    let scope = if pvc.as_ref().is_some_and(|pvc| age(pvc, now) < NEW) {
+        Scope::Pvc(name.to_owned())
+    } else {
+        Scope::Owner(
+            job.job
+                .label(names::OWNER_UID_LABEL)
+                .unwrap_or_default()
+                .to_owned(),
+        )
+    };
+    ctx.skipped_caches.add(scope, now);
+    if let Some(uid) = pvc.and_then(|pvc| pvc.uid()) {
+        ctx.writer
+            .delete(&api, name, &uid, None, PropagationPolicy::Background)
+            .await?;
+    }
+    crate::jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+    Ok(true)
+}
+
+/// The name of the pod's persistent cache PVC.
+fn cache_of(pod: &Pod) -> Option<&str> {
+    let mut volumes = pod.spec.as_ref()?.volumes.iter().flatten();
+    let volume = volumes.find(|volume| volume.name == VOLUME)?;
+    let name = volume.persistent_volume_claim.as_ref()?.claim_name.as_str();
+    name.starts_with(names::CACHE_PREFIX).then_some(name)
+}
+
+fn age(object: &impl kube::Resource, now: Timestamp) -> SignedDuration {
+    let created = object.creation_timestamp();
+    created.map_or(SignedDuration::ZERO, |time| now.duration_since(time.0))
+}
+
+/// Why the cache `pvc` may be what the pending pod waits for. `None` if the pod waits for something else, because a new
+/// Job would only repeat the wait and the hooks. Neither the scheduler nor the kubelet reports a structured cause.
+async fn obstacle(ctx: &Context, pod: &Pod, pvc: &PersistentVolumeClaim) -> Result<Option<String>, Error> {
+    let mut conditions = pod
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    let unscheduled = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "False");
+    let refusal = unscheduled.and_then(|c| c.message.as_deref()).unwrap_or_default();
+    // The scheduler looks at no node while a PVC with immediate binding, such as the copy of the source, has no volume.
+    let awaits_binding = refusal.contains("unbound immediate");
+    if !awaits_binding && refusal.to_lowercase().contains("volume") {
+        return Ok(Some(refusal.to_owned()));
+    }
+    let is_overdue = age(pod, ctx.clock.now()) >= PATIENCE;
+    let spec = pvc.spec.clone().unwrap_or_default();
+    let cause = match (spec.volume_name, spec.storage_class_name) {
+        (None, None) if awaits_binding => Some("the cluster has no default StorageClass".to_owned()),
+        _ if !is_overdue => None,
+        (Some(volume), _) => mount_failure(ctx, pod, &volume).await?,
+        (None, class) => {
+            // Such a cache gets its volume only once the pod fits on a node.
+            let awaits_node = !pvc.annotations().contains_key(SELECTED_NODE)
+                && follows_consumer(ctx, class.as_deref()).await?;
+            (!awaits_node).then(|| "the PVC has no volume".to_owned())
+        }
+    };
+    Ok(cause)
+}
+
+async fn follows_consumer(ctx: &Context, class: Option<&str>) -> Result<bool, Error> {
+    let Some(class) = class.filter(|name| !name.is_empty()) else {
+        return Ok(false);
+    };
+    let class = find(&Api::<StorageClass>::all(ctx.client.clone()), class).await?;
+    Ok(class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")))
+}
+
+/// A warning about the pod that names the PersistentVolume, such as that another node has it attached.
+async fn mount_failure(ctx: &Context, pod: &Pod, volume: &str) -> Result<Option<String>, Error> {
+    let uid = pod.uid().unwrap_or_default();
+    let params = ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
+    let events: Vec<Event> = list(&ctx.api(&pod.namespace().unwrap_or_default()), &params).await?;
+    let quoted = format!("\"{volume}\"");
+    let mut messages = events.into_iter().filter_map(|event| event.message);
+    Ok(messages.find(|message| message.contains(&quoted)))
+}

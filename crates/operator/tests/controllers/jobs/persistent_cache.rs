@@ -1,0 +1,142 @@
+//! Tests that a backup runs without a persistent cache that keeps its pod from starting.
+
+use super::colocation::{ago, start_pod, unschedulable};
+use crate::fixture::{Fixture, repository_path, settle};
+use serde_json::{Value, json};
+
+const NAMESPACE: &str = "/api/v1/namespaces/backup";
+const UNBOUND: &str = "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims.";
+const OTHER_NODE: &str = "1 node(s) didn't match PersistentVolume's node affinity";
+
+/// The cache PVC of the Snapshot's Job. `None` if the cache is an `emptyDir`.
+fn cache_of(fixture: &Fixture, snapshot: &str) -> Option<String> {
+    let job = fixture.job_of(snapshot).expect("a Job");
+    let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
+    let cache = volumes.iter().find(|volume| volume["name"] == "cache").unwrap();
+    assert!(cache["ephemeral"].is_null(), "{cache}");
+    let name = cache["persistentVolumeClaim"]["claimName"].as_str()?;
+    Some(format!("{NAMESPACE}/persistentvolumeclaims/{name}"))
+}
+
+/// Starts the backup `a`, and merges `spec` into its cache PVC, whose path is returned. The class `late` waits for a pod.
+async fn start(spec: &Value) -> (Fixture, String) {
+    let fixture = Fixture::new(10);
+    fixture.server.edit(&repository_path(), |repository| {
+        repository["spec"]["engine"] = json!("Kopia");
+        repository["spec"]["moverDefaults"] =
+            json!({ "cache": { "mode": "Persistent", "storageClassName": "fast" } });
+    });
+    fixture.server.put(
+        "/apis/storage.k8s.io/v1/storageclasses/late",
+        json!({ "metadata": { "name": "late" }, "provisioner": "p", "volumeBindingMode": "WaitForFirstConsumer" }),
+    );
+    fixture.backup_job(json!({}), json!({})).await;
+    let path = cache_of(&fixture, "a").unwrap();
+    fixture.server.edit(&path, |pvc| {
+        for (field, value) in spec.as_object().unwrap() {
+            pvc["spec"][field] = value.clone();
+        }
+    });
+    (fixture, path)
+}
+
+async fn reconcile(fixture: &Fixture, snapshot: &str) {
+    settle(fixture, async || fixture.reconcile_snapshot(snapshot).await).await;
+}
+
+#[tokio::test]
+async fn backup_runs_without_a_cache_only_if_that_keeps_its_pod_from_starting() {
+    let bound = json!({ "volumeName": "pv-cache" });
+    let late = json!({ "storageClassName": "late" });
+    let creating = json!({
+        "phase": "Pending",
+        "containerStatuses": [{ "name": "mover", "state": { "waiting": { "reason": "ContainerCreating" } } }],
+    });
+    let attached = |volume: &str| {
+        format!("Multi-Attach error for volume \"{volume}\" Volume is already used by pod(s) b")
+    };
+    for (spec, status, event, is_skipped) in [
+        (&bound, unschedulable(OTHER_NODE), None, true),
+        (
+            &bound,
+            unschedulable("1 node(s) had volume node affinity conflict"),
+            None,
+            true,
+        ),
+        (
+            &bound,
+            unschedulable("1 node(s) had no available volume zone"),
+            None,
+            true,
+        ),
+        (
+            &bound,
+            unschedulable("1 node(s) exceed max volume count"),
+            None,
+            true,
+        ),
+        (&bound, creating.clone(), Some(attached("pv-cache")), true),
+        (
+            &json!({ "storageClassName": null }),
+            unschedulable(UNBOUND),
+            None,
+            true,
+        ),
+        (
+            &json!({ "storageClassName": "missing" }),
+            unschedulable(UNBOUND),
+            None,
+            true,
+        ),
+        (&bound, unschedulable("1 Insufficient cpu"), None, false),
+        (&late, unschedulable("1 Insufficient cpu"), None, false),
+        // The pod waits for the copy of its source.
+        (&bound, unschedulable(UNBOUND), None, false),
+        (&late, unschedulable(UNBOUND), None, false),
+        (&bound, creating.clone(), Some(attached("pv-source")), false),
+    ] {
+        let case = format!("{spec}, {status}, {event:?}");
+        let (fixture, pvc) = start(spec).await;
+        let pod = start_pod(&fixture, "a", None, status);
+        let pod = fixture.server.get(&pod).unwrap()["metadata"]["uid"].take();
+        fixture.server.put(
+            &format!("{NAMESPACE}/events/e"),
+            json!({ "metadata": { "name": "e" }, "involvedObject": { "uid": pod }, "type": "Warning", "message": event }),
+        );
+        reconcile(&fixture, "a").await;
+        assert_eq!(cache_of(&fixture, "a").is_none(), is_skipped, "{case}");
+        assert_eq!(fixture.server.get(&pvc).is_none(), is_skipped, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn backup_does_not_wait_for_a_cache_that_is_deleted_or_never_provisioned() {
+    for is_deleted in [true, false] {
+        let (fixture, path) = start(&json!({ "storageClassName": "late" })).await;
+        fixture.server.edit(&path, |pvc| {
+            pvc["metadata"]["annotations"] = json!({ "volume.kubernetes.io/selected-node": "there" });
+            pvc["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
+            if is_deleted {
+                pvc["metadata"]["deletionTimestamp"] = json!(ago(1));
+            }
+        });
+        start_pod(&fixture, "a", None, json!({ "phase": "Pending" }));
+        reconcile(&fixture, "a").await;
+        assert_eq!(cache_of(&fixture, "a"), None, "deleted: {is_deleted}");
+    }
+}
+
+#[tokio::test]
+async fn next_backup_gets_a_new_cache_unless_the_last_one_never_worked() {
+    for (age, is_replaced) in [(3600, true), (60, false)] {
+        let (fixture, pvc) = start(&json!({ "volumeName": "pv-cache" })).await;
+        fixture.server.set_created(&pvc, ago(age));
+        start_pod(&fixture, "a", None, unschedulable(OTHER_NODE));
+        reconcile(&fixture, "a").await;
+        assert_eq!(cache_of(&fixture, "a"), None);
+        fixture.complete_backup("a").await;
+        fixture.run("b");
+        fixture.runs("b").await;
+        assert_eq!(cache_of(&fixture, "b").is_some(), is_replaced, "{age}");
+    }
+}
