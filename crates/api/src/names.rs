@@ -288,6 +288,12 @@ pub const BACKUPS_VERSION: &str = "v1alpha1";
 /// API group of applications when a reference names none.
 pub const APPLICATION_GROUP: &str = "apps.cozystack.io";
 
+/// Pod annotations that ask cluster-autoscaler and Karpenter not to evict the pod.
+pub const DO_NOT_EVICT: [(&str, &str); 2] = [
+    ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
+    ("karpenter.sh/do-not-disrupt", "true"),
+];
+
 /// ResourceQuota key: bytes of backup storage.
 pub const QUOTA_SIZE: &str = "backups.cozystack.io/size";
 /// ResourceQuota key: number of stored artifacts.

@@ -1,6 +1,7 @@
 //! The Snapshot resource, which requests one backup and then represents its data in the repository.
 
 use crate::shared::{CascadePolicy, DeletionPolicy, Identity, LocalRef, Origin, PolicyRef, RepositoryRef};
+use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -113,7 +114,7 @@ pub struct SnapshotStatus {
     pub hooks: Option<crate::hooks::HooksStatus>,
     /// Why the run failed.
     pub failure: Option<RunFailure>,
-    /// Retry state of a backup that could not reach the repository, or that needs another user.
+    /// Retry state of a backup that met a temporary obstacle, or that needs another user.
     pub interrupted: Option<Interrupted>,
     /// Whether the snapshot is pinned in the repository, by any client. Retention never prunes a pinned
     /// snapshot.
@@ -279,7 +280,7 @@ pub struct JobStatus {
     pub namespace: Option<String>,
 }
 
-/// Retry state of a backup that could not reach the repository, or that needs another user.
+/// Retry state of a backup that met a temporary obstacle, or that needs another user.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -292,6 +293,38 @@ pub struct Interrupted {
     pub next_attempt_at: Timestamp,
     /// User that the retries run as, because the first user lacked permissions.
     pub user: Option<crate::restore::RecordedUser>,
+    /// Why the last attempt failed. Unset if the backup only needed another user.
+    pub failure: Option<RunFailure>,
+    /// Time after which a scheduled backup is no longer retried. The retries also end when the next backup is due.
+    pub retry_until: Option<Timestamp>,
+}
+
+impl Interrupted {
+    /// The failure to report as that of the backup until a retry succeeds, so that retries neither delay nor repeat an
+    /// alert. `None` after a single failure of the repository, which reports a lasting problem itself.
+    #[must_use]
+    pub fn reported_failure(&self) -> Option<&RunFailure> {
+        let failure = self.failure.as_ref()?;
+        let lost_pod = failure.class == Reason::PodNotStarted || failure.class == Reason::JobInterrupted;
+        (lost_pod || self.attempts > 1).then_some(failure)
+    }
+}
+
+impl SnapshotStatus {
+    /// The failure of an unfinished backup that is being retried. See [`Interrupted::reported_failure`].
+    #[must_use]
+    pub fn retried_failure(&self) -> Option<&RunFailure> {
+        match self.phase? {
+            SnapshotPhase::Pending | SnapshotPhase::Running => self.interrupted.as_ref()?.reported_failure(),
+            _ => None,
+        }
+    }
+
+    /// The final failure of the backup, or else its [`Self::retried_failure`].
+    #[must_use]
+    pub fn reported_failure(&self) -> Option<&RunFailure> {
+        self.failure.as_ref().or_else(|| self.retried_failure())
+    }
 }
 
 /// Inputs of a backup, fixed when it starts.

@@ -82,8 +82,8 @@ pub struct SnapshotStatusView {
     pub failure: Option<RunFailure>,
     /// The backup Job.
     pub job: Option<JobStatus>,
-    /// Set if the previous attempt could not reach the repository.
-    pub interrupted: Option<Interrupted>,
+    /// Set while the backup is being retried.
+    pub interrupted: Option<Box<Interrupted>>,
     /// The repository and identity resolved when the backup started.
     pub resolved: Option<Resolved>,
     /// Set while a temporary copy of the source may exist.
@@ -285,6 +285,33 @@ impl SnapshotView {
     #[must_use]
     pub fn phase(&self) -> Option<SnapshotPhase> {
         self.status.as_ref()?.phase
+    }
+
+    /// The retry state, if an attempt was interrupted.
+    #[must_use]
+    pub fn interrupted(&self) -> Option<&Interrupted> {
+        self.status.as_ref()?.interrupted.as_deref()
+    }
+
+    /// Whether the backup has failed, or counts as failed while it is retried. See [`Interrupted::reported_failure`].
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        match self.phase() {
+            Some(SnapshotPhase::Pending | SnapshotPhase::Running) => self
+                .interrupted()
+                .and_then(Interrupted::reported_failure)
+                .is_some(),
+            phase => phase == Some(SnapshotPhase::Failed),
+        }
+    }
+
+    /// When the retries end, if this is a scheduled backup that is between two attempts.
+    #[must_use]
+    pub fn awaits_retry_until(&self) -> Option<jiff::Timestamp> {
+        match self.phase()? {
+            SnapshotPhase::Pending => self.interrupted()?.retry_until,
+            _ => None,
+        }
     }
 
     /// Unique ID of the repository that the backup was written to.

@@ -24,6 +24,13 @@ pub const REPOSITORY: Backoff = Backoff {
     max: SignedDuration::from_mins(10),
 };
 
+/// Backoff of a scheduled backup whose retries repeat its hooks: 2 to 10 minutes. The application gets time to run between
+/// its pauses.
+pub const HOOKS: Backoff = Backoff {
+    initial: SignedDuration::from_mins(2),
+    max: REPOSITORY.max,
+};
+
 /// Backoff of a restore that was interrupted while it wrote: 10 seconds to 2 minutes. The maximum is short because an
 /// application is waiting for the volume.
 pub const RESTORE: Backoff = Backoff {

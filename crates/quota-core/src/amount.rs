@@ -122,6 +122,11 @@ pub fn units(text: &str) -> Result<i64, AmountError> {
     parse(text).map(Nanos::units)
 }
 
+/// Like [`units`], in thousandths, such as millicores.
+pub fn millis(text: &str) -> Result<i64, AmountError> {
+    parse(text).map(|value| Nanos(value.0.saturating_mul(1000)).units())
+}
+
 /// Parses a backup limit from `spec.hard`. Like the API server, rejects negative, fractional and oversized
 /// values.
 pub fn limit(text: &str) -> Result<i64, AmountError> {

@@ -236,9 +236,9 @@ impl AnyObject {
         of_backup().or_else(|| self.get::<Restore>()?.status.as_ref()?.job.as_ref())
     }
 
-    /// Why the Job of a backup or restore failed.
+    /// Why the Job of a backup or restore failed, also if the backup is being retried.
     pub fn failure(&self) -> Option<&RunFailure> {
-        let of_backup = || self.get::<Snapshot>()?.status.as_ref()?.failure.as_ref();
+        let of_backup = || self.get::<Snapshot>()?.status.as_ref()?.reported_failure();
         of_backup().or_else(|| self.get::<Restore>()?.status.as_ref()?.failure.as_ref())
     }
 

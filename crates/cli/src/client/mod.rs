@@ -14,6 +14,7 @@ pub mod inventory;
 pub mod kinds;
 mod kubeconfig;
 pub mod manifest;
+pub mod mover_resources;
 pub mod objects;
 pub mod operator;
 pub mod pages;

@@ -46,6 +46,17 @@ pub(crate) use conditions_from_status;
 impl Run for Snapshot {
     conditions_from_status!();
 
+    /// A backup can fail before its pod starts, for example in a hook.
+    fn keeps_log(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| {
+            status.job.is_some()
+                && status
+                    .failure
+                    .iter()
+                    .all(|failure| failure.class != Reason::PodNotStarted)
+        })
+    }
+
     fn outcome(&self) -> Option<bool> {
         match self.status.as_ref()?.phase? {
             SnapshotPhase::Succeeded | SnapshotPhase::Unchanged | SnapshotPhase::Discovered => Some(true),

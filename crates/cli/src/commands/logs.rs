@@ -52,6 +52,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let namespace = object.namespace();
     let mut uids: Vec<_> = object.uid().into_iter().collect();
     let mut central = object.job().and_then(|job| job.namespace.clone());
+    let mut backup = object.get::<Snapshot>().cloned();
     if object.kind.is::<SnapshotPolicy>() {
         let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
         all.retain(|s| snapshots::policy(s) == Some(name.as_str()));
@@ -64,6 +65,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .filter_map(|s| Some((s.creation_timestamp(), s.status.as_ref()?.job.as_ref()?)));
         let newest = jobs.max_by_key(|(created, _)| created.clone());
         central = newest.and_then(|(_, job)| job.namespace.clone());
+        backup = all.into_iter().max_by_key(|s| s.creation_timestamp());
     }
     let pod = match &central {
         Some(central) => newest_pod(connection, Some(central), &uids).await.with_context(|| {
@@ -72,10 +74,25 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
                  errors, run `kubectl describe {}`",
                 object.argument()
             )
-        })?,
-        None => newest_pod(connection, namespace.as_deref(), &uids).await?,
+        }),
+        None => newest_pod(connection, namespace.as_deref(), &uids).await,
     };
-    let pod = pod.with_context(|| {
+    // A backup that failed in a hook has no pod, and the log of an earlier backup would mislead.
+    let started = pod.iter().flatten().find_map(|pod| pod.creation_timestamp());
+    if let Some(backup) = backup
+        && started < backup.creation_timestamp()
+        && let Some(failure) = backup
+            .status
+            .as_ref()
+            .and_then(|status| status.reported_failure())
+    {
+        eprintln!(
+            "No Job log of snapshot/{} is available. Its error was:",
+            backup.name_any()
+        );
+        return Ok(format!("{}\n", printable(&failure.message)));
+    }
+    let pod = pod?.with_context(|| {
         format!(
             "{} {name} has no Job with a pod: none has started, or the Job was cleaned up (by default \
              within an hour). See the last result with `kubectl describe {}`",

@@ -381,8 +381,10 @@ fn policy_rows(
             };
             let own = history.iter().filter(is_of_row);
             let good: Vec<&Snapshot> = own.clone().filter(|s| snapshots::is_restore_point(s)).collect();
-            let failed =
-                own.filter(|s| s.status.as_ref().and_then(|s| s.phase) == Some(SnapshotPhase::Failed));
+            let failed = own.filter(|s| {
+                let mut status = s.status.iter();
+                status.any(|s| s.phase == Some(SnapshotPhase::Failed) || s.retried_failure().is_some())
+            });
             let failures: Vec<Timestamp> = failed.filter_map(snapshots::started).collect();
             let last_good = good.last().and_then(|s| snapshots::started(s));
             let mut state = state(&status.conditions);

@@ -173,7 +173,7 @@ reasons! {
     }
     "Backups" {
         SnapshotCreated: Normal, NoCommand, "The snapshot is in the repository.";
-        SnapshotFailed: Error, ReadLogs, "The backup failed without creating a snapshot. `status.failure.kopiaErrorClass` has another reason from this page. The next scheduled backup is not affected.";
+        SnapshotFailed: Error, ReadLogs, "The backup failed without creating a snapshot. `status.failure.kopiaErrorClass` has another reason from this page. `kubectl holdfast doctor` also reports this while a backup is [retried](../schedules.md#retries). The next scheduled backup is not affected.";
         SnapshotSplit: Normal, NoCommand, "The Snapshot was replaced by one for each source and repository of its policy.";
         SourceNotInPolicy: Error, NewBackup, "The SnapshotPolicy does not list `spec.pvc` or `spec.repository`. Create a new Snapshot.";
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";

@@ -13,9 +13,6 @@ use jiff::{SignedDuration, Timestamp};
 pub const FIRST_DEADLINE: i64 = 120;
 /// Maximum deadline of a connection attempt, in seconds.
 pub const LONGEST_DEADLINE: i64 = 3_600;
-/// A backup fails after this many consecutive attempts that could not reach the repository. If probes succeed
-/// in between, further retries are unlikely to help.
-pub const INTERRUPTED_RUNS: u32 = 4;
 /// Minimum time between a probe and the next requested probe.
 pub const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
@@ -91,10 +88,4 @@ pub fn next_attempt(probe: Probe, failures: u32, now: Timestamp) -> Timestamp {
 #[must_use]
 pub fn extended_deadline(seconds: i64) -> i64 {
     seconds.saturating_mul(2).clamp(FIRST_DEADLINE, LONGEST_DEADLINE)
-}
-
-/// Returns when to retry a backup after `interrupted` consecutive connection failures, or `None` to fail it.
-#[must_use]
-pub fn retry_run_at(interrupted: u32, now: Timestamp) -> Option<Timestamp> {
-    (interrupted < INTERRUPTED_RUNS).then(|| backoff::REPOSITORY.next(interrupted, now))
 }

@@ -144,6 +144,9 @@ pub async fn apply(
                 backup::record(ctx, view, &job.job, &job.output, now).await?;
             }
         }
+        BackupStep::GiveUp(until) => {
+            backup::give_up(ctx, view, &format!("its time for retries ended at {until}"), now).await?;
+        }
         BackupStep::DeleteJob(job) => next = delete_job(ctx, &job).await?,
     }
     Ok(Some(next))
@@ -250,7 +253,8 @@ async fn report_blocked(
         ctx.metrics.refused(&view.key().namespace, reason);
     }
     if WATCHED.contains(&reason) {
-        return Ok(Next::Settled);
+        let until = view.awaits_retry_until();
+        return Ok(until.map_or(Next::Settled, |until| until.duration_since(now).into()));
     }
     let soon = matches!(
         reason,

@@ -1,12 +1,12 @@
 //! Chooses the next step of a Snapshot's backup. Performs no I/O.
 
 use super::observe::{BackupFacts, BackupInputs};
-use crate::cache::views::JobState;
+use crate::cache::views::{JobState, SnapshotView};
 use crate::jobs::{Blocked, MoverJob};
 use holdfast_api::conditions;
 use holdfast_api::one_time::Start;
 use holdfast_api::shared::Origin;
-use holdfast_api::snapshot::{Interrupted, SnapshotPhase};
+use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::backoff;
 use jiff::{SignedDuration, Timestamp};
 
@@ -34,6 +34,8 @@ pub enum BackupStep {
     Record(Box<MoverJob>),
     /// Delete a failed Job whose result is recorded, so that the retry can use its name.
     DeleteJob(Box<MoverJob>),
+    /// Fail a scheduled backup whose retries ended at this time.
+    GiveUp(Timestamp),
 }
 
 /// Time allowed for the creator of a Snapshot to write its initial status.
@@ -51,7 +53,7 @@ pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
         .status
         .as_ref()
         .is_some_and(|s| conditions::is_true(&s.conditions, conditions::STATUS_LOST));
-    let interrupted = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
+    let interrupted = view.interrupted();
     match view.phase() {
         None => match facts.origin {
             Origin::Manual if start == Start::Copied => BackupStep::StatusLost,
@@ -79,20 +81,14 @@ pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
             }
         },
         Some(SnapshotPhase::Pending | SnapshotPhase::Running) => match (&facts.job, &facts.run) {
+            (Some(job), _) if interrupted.is_some_and(|run| run.job_uid == job.job.uid()) => {
+                BackupStep::DeleteJob(Box::new(job.clone()))
+            }
             (Some(job), _) => match job.state {
                 JobState::Waiting | JobState::Active => BackupStep::Running(Box::new(job.clone())),
-                JobState::Succeeded | JobState::Failed
-                    if interrupted.is_some_and(|run| run.job_uid == job.job.uid()) =>
-                {
-                    BackupStep::DeleteJob(Box::new(job.clone()))
-                }
                 JobState::Succeeded | JobState::Failed => BackupStep::Record(Box::new(job.clone())),
             },
-            (None, _)
-                if let Some(remaining_backoff) = interrupted.and_then(|run| remaining_backoff(run, now)) =>
-            {
-                BackupStep::Wait(remaining_backoff)
-            }
+            (None, _) if let Some(step) = before_retry(view, now) => step,
             (None, Some(Err(blocked))) => BackupStep::Blocked(blocked.clone()),
             (None, Some(Ok(run))) => BackupStep::Start(run.clone()),
             (None, None) => BackupStep::Wait(SignedDuration::from_secs(1)),
@@ -111,10 +107,15 @@ pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
     }
 }
 
-/// The remaining backoff after a failure to reach the repository.
-fn remaining_backoff(run: &Interrupted, now: Timestamp) -> Option<SignedDuration> {
-    let next = run.next_attempt_at;
+/// The step of a backup that may not start its next attempt: it is too early, or too late.
+pub fn before_retry(view: &SnapshotView, now: Timestamp) -> Option<BackupStep> {
+    if let Some(until) = view.awaits_retry_until()
+        && until <= now
+    {
+        return Some(BackupStep::GiveUp(until));
+    }
+    let next = view.interrupted()?.next_attempt_at;
     backoff::REPOSITORY
         .waits(next, now)
-        .then(|| next.duration_since(now))
+        .then(|| BackupStep::Wait(next.duration_since(now)))
 }

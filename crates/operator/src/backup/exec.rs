@@ -20,10 +20,11 @@ use tracing::Instrument;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
-/// How much of the end of a failed command's error output is reported.
-const STDERR_BYTES: usize = 256;
-/// Error output passes through the API server and the operator, so a command that writes more than this fails.
+/// How much of the end of a failed command's output is reported.
+const TAIL_BYTES: usize = 256;
+/// Output passes through the API server and the operator, so a command that writes more than this fails.
 const MAX_STDERR_MIB: u64 = 10;
+const MAX_STDOUT_MIB: u64 = 1024;
 /// An `afterSnapshot` hook whose pod is unreachable is retried for five minutes.
 const RETRIES: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -243,9 +244,7 @@ impl Task {
 
 async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
     use kube::client::UpgradeConnectionError::ProtocolSwitch;
-    let params = AttachParams::default()
-        .container(&command.container)
-        .stdout(false);
+    let params = AttachParams::default().container(&command.container);
     let mut process = match api.exec(&command.pod, command.args, &params).await {
         Ok(process) => process,
         Err(kube::Error::UpgradeConnection(ProtocolSwitch(code))) if matches!(code.as_u16(), 400 | 404) => {
@@ -257,27 +256,30 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
         Err(error) => return Err(ExecError::Unreachable(format!("cannot exec: {error}"))),
     };
     let closed = || ExecError::Unreachable("the connection closed before the command finished".into());
-    let (status, stderr) = process.take_status().zip(process.stderr()).ok_or_else(closed)?;
-    let mut stderr = stderr.take(MAX_STDERR_MIB << 20);
+    let status = process.take_status().ok_or_else(closed)?;
+    let (stdout, stderr) = process.stdout().zip(process.stderr()).ok_or_else(closed)?;
     let mut status = std::pin::pin!(status);
-    let mut tail = Vec::new();
-    // The command blocks unless its output is read, but the stream never ends if the connection breaks.
-    let status = tokio::select! {
-        status = &mut status => status,
-        () = read_tail(&mut stderr, &mut tail) => {
-            if stderr.limit() == 0 {
-                return Err(ExecError::Failed(format!(
-                    "it wrote {MAX_STDERR_MIB} MiB to stderr and may still be running. Redirect its output"
-                )));
-            }
-            status.await
+    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut read = Box::pin(futures::future::try_join(
+        read_tail(stdout, "stdout", MAX_STDOUT_MIB, &mut out),
+        read_tail(stderr, "stderr", MAX_STDERR_MIB, &mut err),
+    ));
+    // The command blocks unless its output is read, but the streams never end if the connection breaks.
+    let (status, has_more) = tokio::select! {
+        status = &mut status => (status, true),
+        ended = &mut read => {
+            ended?;
+            (status.await, false)
         }
     };
     let status = status.ok_or_else(closed)?;
     if status.status.as_deref() == Some("Success") {
         return Ok(());
     }
-    _ = tokio::time::timeout(Duration::from_secs(1), read_tail(&mut stderr, &mut tail)).await;
+    if has_more {
+        _ = tokio::time::timeout(Duration::from_secs(1), &mut read).await;
+    }
+    drop(read);
     // The status message repeats the command line, which can be long.
     let mut causes = status
         .details
@@ -288,16 +290,34 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
         Some(cause) => format!("exit code {}", cause.message.unwrap_or_default()),
         None => status.message.unwrap_or_default().chars().take(512).collect(),
     };
-    Err(ExecError::Failed(format!(
-        "{cause}, stderr {:?}",
-        String::from_utf8_lossy(&tail).trim()
-    )))
+    let (stream, tail) = if err.trim_ascii().is_empty() {
+        ("stdout", out)
+    } else {
+        ("stderr", err)
+    };
+    Err(ExecError::Failed(match String::from_utf8_lossy(&tail).trim() {
+        "" => format!("{cause}, no output"),
+        text => format!("{cause}, {stream} {text:?}"),
+    }))
 }
 
-async fn read_tail(stream: &mut (impl AsyncRead + Unpin), tail: &mut Vec<u8>) {
+/// Reads a stream to its end and keeps the last bytes in `tail`. Fails after `max_mib` MiB.
+async fn read_tail(
+    stream: impl AsyncRead + Unpin,
+    name: &str,
+    max_mib: u64,
+    tail: &mut Vec<u8>,
+) -> Result<(), ExecError> {
+    let mut stream = stream.take(max_mib << 20);
     let mut buffer = [0; 1024];
     while let Ok(count @ 1..) = stream.read(&mut buffer).await {
         tail.extend_from_slice(&buffer[..count]);
-        tail.drain(..tail.len().saturating_sub(STDERR_BYTES));
+        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
     }
+    if stream.limit() == 0 {
+        return Err(ExecError::Failed(format!(
+            "it wrote {max_mib} MiB to {name} and may still be running. Redirect its output"
+        )));
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Gathers the state needed to reconcile a Snapshot. Only pending and running backups cause API reads.
 
-use super::{hooks, split};
+use super::{decide, hooks, split};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
@@ -55,12 +55,13 @@ pub struct BackupInputs {
     pub workloads: Workloads,
 }
 
-pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<BackupFacts, Error> {
+pub async fn facts(ctx: &Context, view: Arc<SnapshotView>, now: Timestamp) -> Result<BackupFacts, Error> {
     let mut job = None;
     let mut run = None;
     if let Some(SnapshotPhase::Pending | SnapshotPhase::Running) = view.phase() {
         job = backup::find(ctx, &view).await?;
-        if job.is_none() && view.has_finalizer() {
+        // A backup that is backing off reserves no quota.
+        if job.is_none() && view.has_finalizer() && decide::before_retry(&view, now).is_none() {
             run = Some(match Box::pin(admitted_inputs(ctx, &view)).await {
                 Ok(inputs) => Ok(Box::new(inputs)),
                 Err(StartError::Blocked(blocked)) => Err(blocked),
@@ -281,7 +282,7 @@ fn require_ready(view: &SnapshotView, repository: &RepositoryView) -> Result<(),
         let message = format!("Waiting for {key} to become ready. Check its conditions.");
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
-    let is_retry = view.status.as_ref().is_some_and(|s| s.interrupted.is_some());
+    let is_retry = view.interrupted().is_some();
     let reachable = conditions::get(&repository.status.conditions, conditions::BACKEND_REACHABLE);
     // With `onFailure: Alert`, failed probes do not delay backups.
     if is_retry && access::probe(repository).degrades && reachable.is_some_and(|c| c.status == "False") {

@@ -261,6 +261,12 @@ impl Mover {
         let mut pod_labels = self.settings.pod_labels.clone().unwrap_or_default();
         pod_labels.extend(labels.clone());
         let mut pod_annotations = self.settings.pod_annotations.clone().unwrap_or_default();
+        if [names::OP_BACKUP, names::OP_RESTORE].contains(&self.profile.label) {
+            // Only a default, because these pods keep a node from being scaled down.
+            for (key, value) in names::DO_NOT_EVICT {
+                pod_annotations.entry(key.into()).or_insert_with(|| value.into());
+            }
+        }
         pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
         let template = PodTemplateSpec {
             metadata: Some(ObjectMeta {

@@ -8,15 +8,19 @@ use jiff::Timestamp;
 
 /// With several targets, sizes add up, and the worst target determines the other values.
 pub(super) fn summarize(facts: &PolicyFacts) -> PolicySummary {
-    let in_phase = |phase: SnapshotPhase| -> Vec<&SnapshotView> {
-        let all = facts.snapshots.iter().map(|view| &**view);
-        all.filter(|view| view.phase() == Some(phase) && view.metadata.deletion_timestamp.is_none())
-            .collect()
+    let all = facts.snapshots.iter().map(|view| &**view);
+    let (failed, others): (Vec<_>, Vec<_>) = all
+        .filter(|view| view.metadata.deletion_timestamp.is_none())
+        .partition(|view| view.is_failing());
+    let in_phase = |phase| {
+        others
+            .iter()
+            .copied()
+            .filter(move |view| view.phase() == Some(phase))
     };
-    let succeeded = in_phase(SnapshotPhase::Succeeded);
-    let failed = in_phase(SnapshotPhase::Failed);
+    let succeeded: Vec<_> = in_phase(SnapshotPhase::Succeeded).collect();
     let mut summary = PolicySummary {
-        pending: in_phase(SnapshotPhase::Pending).len(),
+        pending: in_phase(SnapshotPhase::Pending).count(),
         ..PolicySummary::default()
     };
     for target in facts.targets.iter().map(|facts| &facts.target) {

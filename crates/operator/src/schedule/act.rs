@@ -3,7 +3,7 @@
 
 use super::observe::ObservedSchedule;
 use super::report::{report, slot_of, write_status};
-use super::{cleanup, create, history, replace};
+use super::{cleanup, create, history, replace, retries};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::targets::scheduled_name;
@@ -29,6 +29,9 @@ pub async fn apply(
     propagate_cascade(ctx, observed).await?;
     let limit = observed.schedule.spec.failed_jobs_history_limit;
     history::prune(ctx, &history::beyond(&observed.children, limit)).await?;
+    for member in &observed.ready {
+        Box::pin(retries::end_overtaken(ctx, member, now)).await?;
+    }
     let wake_at = plan
         .wake_at
         .into_iter()
@@ -52,13 +55,15 @@ pub async fn apply(
     }
     for (member, turn) in observed.ready.iter().zip(&plan.turns) {
         let name = scheduled_name(&observed.schedule, &member.target, slot);
-        match turn {
+        let replaces = match turn {
             Turn::Wait(_) => continue,
-            Turn::Run => create::snapshot(ctx, key, observed, &member.target, &name, slot).await?,
-            Turn::Replace => {
-                create::snapshot(ctx, key, observed, &member.target, &name, slot).await?;
-                replace::apply(ctx, observed, &member.children, &name).await?;
-            }
+            Turn::Run => false,
+            Turn::Replace => true,
+        };
+        Box::pin(retries::end(ctx, member, &name, now)).await?;
+        create::snapshot(ctx, key, observed, &member.target, &name, slot).await?;
+        if replaces {
+            replace::apply(ctx, observed, &member.children, &name).await?;
         }
         ctx.metrics.scheduled();
     }

@@ -96,10 +96,7 @@ pub fn problem(observed: &ObservedSchedule, now: Timestamp) -> Option<(Reason, S
     observed.ready.iter().find_map(|member| {
         let policy = &member.target;
         let since = baseline(observed, member);
-        let failed = member
-            .children
-            .iter()
-            .filter(|c| c.phase() == Some(SnapshotPhase::Failed));
+        let failed = member.children.iter().filter(|c| c.is_failing());
         let latest = failed
             .filter_map(|c| Some((c.metadata.creation_timestamp.as_ref()?.0, c.name_any())))
             .max();

@@ -12,6 +12,7 @@ mod history;
 mod observe;
 mod replace;
 mod report;
+mod retries;
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};

@@ -186,7 +186,7 @@ fn same_timetable(slot: &Slot, times: &ScheduleTimes, effective: &Effective) -> 
 }
 
 /// Counts unfinished Snapshots other than `own`. A Snapshot that lost its status never runs and does not
-/// count.
+/// count. Neither does one that waits for a retry, because the next run ends its retries.
 fn count(children: &[Arc<SnapshotView>], own: &str) -> Runs {
     let mut runs = Runs::default();
     let others = children
@@ -195,6 +195,7 @@ fn count(children: &[Arc<SnapshotView>], own: &str) -> Runs {
     for child in others {
         match child.phase() {
             Some(SnapshotPhase::Running) => runs.begun += 1,
+            Some(SnapshotPhase::Pending) if child.awaits_retry_until().is_some() => {}
             Some(SnapshotPhase::Pending) => runs.parked += 1,
             None => {
                 let lost = child.status.as_ref().is_some_and(|s| {

@@ -190,13 +190,10 @@ fn history(children: &[std::sync::Arc<SnapshotView>]) -> (u32, Option<&SnapshotV
     let mut ended: Vec<&SnapshotView> = children
         .iter()
         .map(AsRef::as_ref)
-        .filter(|c| matches!(c.phase(), Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)))
+        .filter(|c| c.phase() == Some(SnapshotPhase::Succeeded) || c.is_failing())
         .collect();
     ended.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
-    let failures = ended
-        .iter()
-        .take_while(|c| c.phase() == Some(SnapshotPhase::Failed))
-        .count();
+    let failures = ended.iter().take_while(|c| c.is_failing()).count();
     let succeeded = ended
         .into_iter()
         .find(|c| c.phase() == Some(SnapshotPhase::Succeeded));

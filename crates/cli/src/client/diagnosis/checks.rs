@@ -341,7 +341,7 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
     let mut history = History::new(inventory.iter());
     let mut groups = BTreeMap::<_, Finding>::new();
     for object in newest_first {
-        let mut conditions = object.conditions().to_vec();
+        let mut conditions = super::failed_backup::conditions(object, now);
         if history.visit(object) || object.meta().deletion_timestamp.is_some() {
             conditions.retain(|x| RUN_CONDITIONS.iter().all(|kind| x.type_ != *kind));
         }

@@ -17,7 +17,7 @@ use holdfast_api::{
     Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, conditions as c, names,
 };
 use holdfast_core::reasons::{Reason, Remedy, Target};
-use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use k8s_openapi::api::core::v1::{PersistentVolumeSpec, ResourceQuota};
 use kube::{Resource, ResourceExt as _};
 
 use super::Finding;
@@ -25,6 +25,7 @@ use crate::client::MANAGER;
 use crate::client::any_object::AnyObject;
 use crate::client::inventory::Inventory;
 use crate::client::kinds::kubectl_argument;
+use crate::client::mover_resources;
 use crate::client::operator::DEPLOYMENT;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
@@ -40,6 +41,7 @@ pub struct Fixes<'a> {
     operator_namespace: &'a str,
     /// The policies and repositories, by their kubectl arguments.
     referents: BTreeMap<String, &'a AnyObject>,
+    quotas: &'a [ResourceQuota],
 }
 
 impl<'a> Fixes<'a> {
@@ -54,6 +56,7 @@ impl<'a> Fixes<'a> {
         Self {
             operator_namespace,
             referents,
+            quotas: &inventory.quotas,
         }
     }
 
@@ -61,7 +64,10 @@ impl<'a> Fixes<'a> {
     pub fn add(&self, mut finding: Finding, reason: Option<Reason>, object: &AnyObject) -> Finding {
         let problem = self.problem(object, &finding.object);
         // These conditions share their reasons with backups and restores, whose remedies do not fit a deletion.
-        finding.commands = if finding.reason == c::DELETION_BLOCKED {
+        finding.commands = if let Some(command) = problem.satisfy_quota(&finding.message) {
+            let next = (object.kind.is::<Snapshot>() && object.has_failed()).then(|| problem.backup());
+            [command].into_iter().chain(next).collect()
+        } else if finding.reason == c::DELETION_BLOCKED {
             vec![format!(
                 "kubectl describe {}  # shows the last error and the events",
                 finding.object
@@ -353,6 +359,16 @@ impl Problem<'_> {
             ],
             Remedy::ResumeDeletions => resume_deletions(self.fixes.operator_namespace),
         }
+    }
+
+    /// The command that gives Jobs the requests and limits whose absence a ResourceQuota reports in `message`.
+    fn satisfy_quota(&self, message: &str) -> Option<String> {
+        let all = self.fixes.quotas.iter();
+        let quotas: Vec<_> = all
+            .filter(|quota| quota.metadata.namespace.as_deref() == Some(self.namespace))
+            .collect();
+        let change = mover_resources::quota_remedy(message, self.repository_spec(), &quotas)?;
+        Some(patch(&self.repository(), &change, mover_resources::QUOTA_NOTE))
     }
 
     /// The commands that show why the object's last operation failed, and that repeat it.

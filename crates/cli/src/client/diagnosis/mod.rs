@@ -1,6 +1,7 @@
 //! Finds problems in a cluster or in manifests, each with the commands that address it.
 
 pub mod checks;
+pub mod failed_backup;
 mod fixes;
 pub mod manifests;
 mod recreated;

@@ -50,7 +50,11 @@ impl<'a> History<'a> {
 
     fn visit_backup(&mut self, snapshot: &'a Snapshot, phase: SnapshotPhase) -> bool {
         let source = BackupSource::of(snapshot);
-        match phase {
+        let is_retried = snapshot
+            .status
+            .iter()
+            .any(|status| status.retried_failure().is_some());
+        match if is_retried { SnapshotPhase::Failed } else { phase } {
             SnapshotPhase::Succeeded | SnapshotPhase::Failed => {
                 let is_superseded = self.backed_up.contains(&source) || !self.protected.contains(&source);
                 if phase == SnapshotPhase::Succeeded {

@@ -19,13 +19,15 @@ use holdfast_api::{Repository, conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
 use crate::client::connect::Connection;
+use crate::client::kinds::kubectl_argument;
 use crate::client::manifest::Manifest;
+use crate::client::mover_resources;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
 use crate::client::recovery::{self, missing::MissingPvc};
@@ -101,6 +103,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let name = flags.name.as_deref().unwrap_or(DEFAULT_NAME);
     let old: Option<Repository> = objects::find(connection, name).await?;
     let mut wanted = repository(args, namespace, name, old.as_ref())?;
+    if old.is_none() {
+        mover_resources::set_requests(connection, Some(namespace), &mut wanted.spec).await?;
+    }
     let given = args.password_file.as_deref().map(read_password).transpose()?;
     let replaced = unused_password::find(connection, old.as_ref(), given.as_deref()).await?;
     if let Some(secret) = &replaced {
@@ -178,9 +183,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 async fn report(connection: &Connection, flags: &Flags, mut repository: Repository) -> Result<String> {
     let deadline = flags.deadline();
     if flags.wait {
-        repository = submit::wait(connection, repository, deadline, true).await?;
+        // The operator would report this only at the deadline of its Job.
+        let violates_quota = |one: &Repository| {
+            mover_resources::quota_remedy(&runs::message(one), Some(&one.spec), &[]).is_some()
+        };
+        repository = submit::wait_unless(connection, repository, deadline, true, violates_quota).await?;
         if repository.outcome() != Some(true) {
-            bail!("{}", failure(&repository));
+            let quotas = objects::list(connection, Some(&connection.namespace), None).await;
+            bail!("{}", failure(&repository, &quotas.unwrap_or_default()));
         }
         scan::wait(connection, repository.clone(), deadline).await?;
     }
@@ -205,7 +215,7 @@ fn has_connected(repository: &Repository) -> bool {
         .is_some_and(|status| status.unique_id.is_some())
 }
 
-/// The Repository to create. It keeps the engine and the password of an `old` one.
+/// The Repository to create. It keeps the engine, the password and the mover settings of an `old` one.
 fn repository(args: &Args, namespace: &str, name: &str, old: Option<&Repository>) -> Result<Repository> {
     let credentials = args
         .credentials_secret
@@ -222,7 +232,10 @@ fn repository(args: &Args, namespace: &str, name: &str, old: Option<&Repository>
         ..RepositorySpec::default()
     };
     match old {
-        Some(old) => spec.encryption = old.spec.encryption.clone(),
+        Some(old) => {
+            spec.encryption = old.spec.encryption.clone();
+            spec.mover_defaults.clone_from(&old.spec.mover_defaults);
+        }
         None => spec.encryption.password_secret_ref.name = format!("{name}-password"),
     }
     if !args.existing {
@@ -486,7 +499,7 @@ fn correction(current: &Repository, wanted: &Repository) -> MergePatch {
     })
 }
 
-fn failure(repository: &Repository) -> String {
+fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
     let name = repository.name_any();
     let reason = runs::obstacle(repository.conditions()).and_then(|ready| Reason::parse(&ready.reason));
     let at = address(&repository.spec);
@@ -503,6 +516,17 @@ fn failure(repository: &Repository) -> String {
             "there is no repository at {at}. Check the URL and --engine. A new repository needs an empty location and no --existing."
         );
     }
+    let message = runs::message(repository);
+    let quotas: Vec<_> = quotas.iter().collect();
+    if let Some(patch) = mover_resources::quota_remedy(&message, Some(&repository.spec), &quotas) {
+        let namespace = repository.namespace();
+        let object = kubectl_argument("Repository", names::GROUP, &name, namespace.as_deref());
+        return format!(
+            "Repository {name} at {at} is not ready: {}.\nSet spec.moverDefaults.resources as the ResourceQuota \
+             requires, and run init again:\n    kubectl patch {object} --type=merge -p '{patch}'",
+            message.trim_end_matches('.')
+        );
+    }
     let fix = if reason == Some(Reason::CredentialsRefused) {
         "Correct the environment variables from which init fills the Secret, or the Secret of --credentials-secret"
     } else {
@@ -510,7 +534,7 @@ fn failure(repository: &Repository) -> String {
     };
     format!(
         "Repository {name} at {at} is not ready: {}.\n{fix}, and run init again.",
-        runs::message(repository).trim_end_matches('.')
+        message.trim_end_matches('.')
     )
 }
 

@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::{Args, CLEAR_TEXT_WARNING, DEFAULT_NAME};
 use crate::client::manifest::Manifest;
-use crate::client::{connect, runs};
+use crate::client::{connect, mover_resources, runs};
 
 /// Whether to use [`preview`]. With a kubeconfig, a dry run asks the cluster, so that it never prints a second password.
 pub fn applies(connection: &connect::Args, args: &Args) -> bool {
@@ -15,12 +15,13 @@ pub fn applies(connection: &connect::Args, args: &Args) -> bool {
 pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
     let namespace = connection.namespace.as_deref().unwrap_or("default");
     let flags = &args.flags;
-    let repository = super::repository(
+    let mut repository = super::repository(
         args,
         namespace,
         flags.name.as_deref().unwrap_or(DEFAULT_NAME),
         None,
     )?;
+    repository.spec.mover_defaults.get_or_insert_default().resources = mover_resources::requests(&[]);
     runs::validate(&repository)?;
     let spec = &repository.spec;
     let given = args

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::compact::Compactor;
 use crate::client::budget::{Budget, Cost};
 use crate::client::connect::Connection;
+use crate::client::diagnosis::failed_backup::ATTEMPT_REASONS;
 use crate::client::diagnosis::{Finding, Severity, checks};
 use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
@@ -101,9 +102,16 @@ impl Check {
         }
         let object = finding.object.split(' ').next().unwrap_or_default();
         let object = object.replacen(&format!(".{}/", names::GROUP), "/", 1);
+        // A backup that meets an obstacle, is retried and then fails is one error.
+        let is_attempt =
+            finding.source.is_some() && ATTEMPT_REASONS.iter().any(|reason| finding.reason == *reason);
+        let reason = if is_attempt {
+            Reason::SnapshotFailed.as_str()
+        } else {
+            &finding.reason
+        };
         let title = line(&format!(
-            "{}: {}",
-            finding.reason,
+            "{reason}: {}",
             finding.source.as_ref().unwrap_or(&object)
         ));
         self.errors

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_api::policy::CopyMethod;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -78,6 +79,14 @@ impl PolicyPlan {
         self.policy.name()
     }
 
+    /// Fails if no backup of one of the PVCs could ever start.
+    fn check_readable(&self, state: &NamespaceState) -> Result<()> {
+        if self.policy.object.spec.copy_method == CopyMethod::Direct {
+            state.check_live_read(&self.pvcs)?;
+        }
+        Ok(())
+    }
+
     /// Writes the policy and its schedule, and returns the policy.
     pub async fn write(&self, connection: &Connection, dry_run: bool) -> Result<SnapshotPolicy> {
         let policy = self.policy.write(connection, dry_run).await?;
@@ -136,14 +145,23 @@ pub fn for_groups(
                 to_update.insert(policy_to_update(args, pvc, &covering)?);
             }
         } else {
-            plans.push(create::plan(state, args, group, &pvcs)?);
+            let plan = create::plan(state, args, group, &pvcs)?;
+            match plan.check_readable(state) {
+                Ok(()) => plans.push(plan),
+                Err(error) if args.all => notes.push(format!("Skipped {}: {error}", group.name)),
+                Err(error) => return Err(error),
+            }
         }
     }
     for policy in policies
         .iter()
         .filter(|policy| to_update.contains(&policy.name_any()))
     {
-        plans.push(update::plan(state, args, policy)?);
+        let plan = update::plan(state, args, policy)?;
+        if args.copy_method.is_some() {
+            plan.check_readable(state)?;
+        }
+        plans.push(plan);
     }
     Ok((plans, notes))
 }

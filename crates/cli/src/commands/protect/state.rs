@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
+use holdfast_api::policy::CopyMethod;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -15,6 +16,7 @@ use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::inventory::Inventory;
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
+use crate::client::pods::has_volume;
 use crate::client::restore_user::allows_root;
 use crate::client::snapshots;
 
@@ -91,6 +93,45 @@ impl NamespaceState {
         };
         choose::may_need_root(&self.pods, &self.inventory.applications, pvc)
             .or_else(|| self.inventory.iter().any(needed_root).then_some(true))
+    }
+
+    /// Fails if a backup that reads the live volume could never start, because an application has a PVC to itself.
+    pub fn check_live_read(&self, pvcs: &[String]) -> Result<()> {
+        for pvc in pvcs.iter().filter_map(|name| self.pvc(name)) {
+            let name = pvc.name_any();
+            let mut modes = pvc
+                .spec
+                .iter()
+                .flat_map(|spec| spec.access_modes.iter().flatten());
+            if !modes.any(|mode| mode == "ReadWriteOncePod") {
+                continue;
+            }
+            let mut applications = self.inventory.applications.iter();
+            let workload = applications.find(|one| one.pod_with(&name).is_some());
+            // The pod of a Job releases the PVC when it ends.
+            let pod = self.pods.iter().find(|pod| {
+                pod.spec.iter().any(|spec| {
+                    spec.restart_policy.as_deref() == Some("Always") && has_volume(spec, &[&name])
+                })
+            });
+            let Some(user) = workload
+                .map(|one| one.name.clone())
+                .or(pod.map(|pod| pod.name_any()))
+            else {
+                continue;
+            };
+            let remedy = match choose::copy_method(&[pvc], self.classes.as_deref()) {
+                Ok((CopyMethod::Snapshot, _)) | Err(_) => "Use --copy-method snapshot",
+                Ok(_) => {
+                    "Create a default VolumeSnapshotClass for its CSI driver and use --copy-method snapshot, or use \
+                     --copy-method clone if the driver can clone volumes, or move the data to a ReadWriteOnce PVC"
+                }
+            };
+            bail!(
+                "PVC {name} is ReadWriteOncePod and {user} mounts it, so no backup pod can read the live volume. {remedy}."
+            );
+        }
+        Ok(())
     }
 
     /// Whether the policy has a restore point.

@@ -44,6 +44,34 @@ fn spec<K: Object + Serialize>(planned: &PlannedObject<K>) -> Value {
 }
 
 #[test]
+fn live_read_of_a_mounted_read_write_once_pod_pvc_is_refused() {
+    let mut state = state();
+    state.inventory.pvcs[2].spec.as_mut().unwrap().access_modes = Some(vec!["ReadWriteOncePod".to_owned()]);
+    let protect = |state: &NamespaceState, line| plan(state, line, Group::of_pvc("photos"));
+    protect(&state, "protect photos").unwrap();
+
+    let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "photos" } });
+    let template = json!({ "spec": { "containers": [], "volumes": [volume] } });
+    let gallery =
+        json!({ "metadata": { "name": "gallery" }, "spec": { "selector": {}, "template": template } });
+    let gallery: k8s_openapi::api::apps::v1::Deployment = serde_json::from_value(gallery).unwrap();
+    state.inventory.applications.push(gallery.into());
+    for line in ["protect photos", "protect photos --copy-method direct"] {
+        let error = protect(&state, line).err().unwrap().to_string();
+        assert!(
+            error.contains("gallery") && error.contains("--copy-method snapshot"),
+            "{error}"
+        );
+    }
+    protect(&state, "protect photos --copy-method snapshot").unwrap();
+    let (plans, notes) = protect(&state, "protect --all").unwrap();
+    assert!(
+        plans.is_empty() && notes[0].contains("ReadWriteOncePod"),
+        "{notes:?}"
+    );
+}
+
+#[test]
 fn pvc_without_csi_gets_a_policy_that_can_run() {
     let (plans, _) = plan(
         &state(),

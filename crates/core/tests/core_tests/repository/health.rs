@@ -1,7 +1,6 @@
 //! Tests the scheduling, failure threshold and deadlines of repository health probes.
 use holdfast_core::repository::health::{
-    Due, FIRST_DEADLINE, INTERRUPTED_RUNS, LONGEST_DEADLINE, Probe, due, extended_deadline, is_usable,
-    next_attempt, retry_run_at,
+    Due, FIRST_DEADLINE, LONGEST_DEADLINE, Probe, due, extended_deadline, is_usable, next_attempt,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -80,15 +79,4 @@ fn deadline_grows_for_slow_repository() {
     );
     assert_eq!(extended_deadline(LONGEST_DEADLINE), LONGEST_DEADLINE);
     assert_eq!(extended_deadline(0), FIRST_DEADLINE);
-}
-
-#[test]
-fn interrupted_backup_has_limited_retries() {
-    let mut last = t(0);
-    for interrupted in 1..INTERRUPTED_RUNS {
-        let next = retry_run_at(interrupted, t(0)).expect("another try");
-        assert!(next > last, "{interrupted}: each pause is longer");
-        last = next;
-    }
-    assert_eq!(retry_run_at(INTERRUPTED_RUNS, t(0)), None);
 }

@@ -1,14 +1,16 @@
 //! Records the result of a backup Job in the Snapshot's status and releases the resources that the Job used.
 //!
 //! The deletion controller uses this too, for a Snapshot that is deleted during its backup. A Job without a
-//! readable result fails the Snapshot.
+//! readable result fails the Snapshot, unless `retry` gives it another attempt.
 
+mod retry;
 mod unrecorded;
 mod vanished;
 
 pub use unrecorded::{abandoned, request_scan};
 
 use super::credentials::projection::{Consumer, ProjectedSecret};
+use super::driver::interruption::{self, Interruption};
 use super::volumes::recorded;
 use super::{BackupVolume, MoverJob, Output, Owner, UNEXPECTED_RESULT, job_name};
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
@@ -16,11 +18,12 @@ use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
 use crate::repository_state::{access, snapshot_status};
 use holdfast_api::restore::RecordedUser;
-use holdfast_api::snapshot::{Interrupted, RecordedSnapshot, RunFailure, SnapshotPhase, Stats, Timing};
+use holdfast_api::snapshot::{
+    FailurePolicy, Interrupted, RecordedSnapshot, RunFailure, Snapshot, SnapshotPhase, Stats, Timing,
+};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
-use holdfast_core::repository::health;
 use holdfast_core::retention::ended;
 use holdfast_core::units;
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
@@ -28,17 +31,11 @@ use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::api::PropagationPolicy;
+use retry::{FailedAttempt, Obstacle};
 use std::time::Duration;
 
 /// How often the terminating pod of a stopped Job is checked. No event marks the end of its grace period.
 const STOP_POLL_INTERVAL: Duration = Duration::from_secs(15);
-
-/// Failure classes that are caused by the repository and therefore retried.
-const RETRYABLE: [Reason; 3] = [
-    Reason::RepositoryFull,
-    Reason::BackendUnreachable,
-    Reason::CredentialsRefused,
-];
 
 /// Why a backup failed.
 #[derive(Debug)]
@@ -170,6 +167,23 @@ pub async fn fail(
     Ok(())
 }
 
+/// Fails a backup that is waiting for a retry with the error of its last attempt. `why` completes "It is not retried,
+/// because".
+pub async fn give_up(ctx: &Context, view: &SnapshotView, why: &str, now: Timestamp) -> Result<(), Error> {
+    let last = view.interrupted().and_then(|run| run.failure.as_ref());
+    let last = last.ok_or(Error::Internal("a backup that waits for a retry has no failure"))?;
+    let reason = Reason::parse(&last.class).unwrap_or(Reason::OperationFailed);
+    let cause = last.message.trim_end_matches('.');
+    fail(
+        ctx,
+        view,
+        reason,
+        format!("{cause}. It is not retried again, because {why}."),
+        now,
+    )
+    .await
+}
+
 /// Records the result of a finished backup Job. Returns a conflict if `view` is stale.
 pub async fn record(
     ctx: &Context,
@@ -186,8 +200,16 @@ pub async fn record(
     };
     vanished::report(ctx, view, output, now).await?;
     let mut outcome = parse_result(view.uid(), output);
-    if outcome.is_err() {
-        Box::pin(request_scan(ctx, job)).await;
+    let mut retry = None;
+    if let Err(failure) = &mut outcome {
+        if let Some(eviction) = Box::pin(eviction(ctx, view, job, output)).await? {
+            *failure = eviction;
+        }
+        retry = Box::pin(next_attempt(ctx, view, job, failure, output, now)).await?;
+        // The pod of a scan would take the room that the retry is waiting for.
+        if retry.is_none() || failure.reason != Reason::PodNotStarted {
+            Box::pin(request_scan(ctx, job)).await;
+        }
     }
     // Clean up first, because the Job is not reconciled again. A failure must not cost the result.
     let released = Box::pin(super::central::source::release(ctx, job)).await;
@@ -196,7 +218,6 @@ pub async fn record(
         Err(Error::NotLeader) => return Err(Error::NotLeader),
         Err(error) => tracing::warn!(snapshot = %view.key(), %error, "backup cleanup failed"),
     }
-    let retry = interrupted(view, job, &outcome, output, now);
     let stored = outcome.as_ref().ok().cloned();
     if let Some(pod) = view.restarted_pod()
         && stored.is_some()
@@ -224,15 +245,19 @@ pub async fn record(
         return Ok(());
     }
     if let Err(Failure { reason, message }) = &outcome {
-        if RETRYABLE.contains(reason)
+        if retry.is_some() {
+            // A pod that starts late must not read the source after the hooks have resumed the application.
+            super::delete(ctx, job, PropagationPolicy::Background).await?;
+        }
+        if Obstacle::of(*reason).is_some_and(Obstacle::is_of_repository)
             && let Some(repository) = view.recorded_repository()
         {
             access::request_probe(ctx, &repository, now).await?;
         }
         if let Some(retry) = retry {
-            // One event per outage. The metric counts only the final result.
+            // One event for all retries. The counter of backups has only the final result.
             if retry.attempts == 1 {
-                ctx.events.warn(view, *reason, message, "WaitForRepository").await;
+                ctx.events.warn(view, *reason, message, "Retry").await;
             }
             return Ok(());
         }
@@ -361,37 +386,91 @@ fn needed_user(view: &SnapshotView, output: &Output) -> Option<RecordedUser> {
         })
 }
 
-/// Schedules a retry: at once with another user, or after a repository failure unless the retry limit is reached.
-fn interrupted(
+/// The failure of a scheduled backup whose pod was stopped from outside.
+async fn eviction(
+    ctx: &Context,
     view: &SnapshotView,
     job: &JobView,
-    outcome: &Result<TakenSnapshot, Failure>,
+    output: &Output,
+) -> Result<Option<Failure>, Error> {
+    if view.schedule_owner().is_none() || view.metadata.deletion_timestamp.is_some() {
+        return Ok(None);
+    }
+    let pods = super::driver::output::pods(&ctx.client, job).await?;
+    let cause = match (output, interruption::classify(job, output, &pods)) {
+        (Output::Missing(lost @ super::NoResult::NodeLost(_)), _) => lost.to_string(),
+        (_, Some(Interruption::Disrupted(cause))) => cause,
+        (_, Some(Interruption::DeadlineExceeded | Interruption::Crashed(_)) | None) => return Ok(None),
+    };
+    Ok(Some(Failure {
+        reason: Reason::JobInterrupted,
+        message: format!("The backup was interrupted: {cause}."),
+    }))
+}
+
+/// Schedules a retry: at once with another user, or after a temporary obstacle unless a limit is reached.
+async fn next_attempt(
+    ctx: &Context,
+    view: &SnapshotView,
+    job: &JobView,
+    failure: &Failure,
     output: &Output,
     now: Timestamp,
-) -> Option<Interrupted> {
-    let failure = outcome.as_ref().err()?;
+) -> Result<Option<Box<Interrupted>>, Error> {
     if view.metadata.deletion_timestamp.is_some() {
-        return None;
+        return Ok(None);
     }
-    let before = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
+    let previous = view.interrupted();
     let job_uid = job.uid().to_owned();
-    let attempts = before.map_or(0, |run| run.attempts);
     if let Some(user) = needed_user(view, output) {
-        return Some(Interrupted {
+        return Ok(Some(Box::new(Interrupted {
             job_uid,
-            attempts,
+            attempts: previous.map_or(0, |run| run.attempts),
             next_attempt_at: backoff::REPOSITORY.next(0, now),
             user: Some(user),
-        });
+            failure: previous.and_then(|run| run.failure.clone()),
+            retry_until: previous.and_then(|run| run.retry_until),
+        })));
     }
-    let attempts = attempts.saturating_add(1);
-    let next_attempt_at = health::retry_run_at(attempts, now)?;
-    RETRYABLE.contains(&failure.reason).then(|| Interrupted {
-        job_uid,
-        attempts,
-        next_attempt_at,
-        user: super::pod::security::retry_user(view).cloned(),
-    })
+    let Some(obstacle) = Obstacle::of(failure.reason) else {
+        return Ok(None);
+    };
+    let failed = FailedAttempt {
+        obstacle,
+        previous,
+        created_at: view
+            .metadata
+            .creation_timestamp
+            .as_ref()
+            .map_or(now, |time| time.0),
+        is_scheduled: view.schedule_owner().is_some(),
+        has_hooks: view.status.iter().any(|status| status.hooks.is_some()),
+        limits: failure_policy(ctx, view).await?,
+    };
+    Ok(retry::decide(&failed, now).map(|retry| {
+        Box::new(Interrupted {
+            job_uid,
+            attempts: retry.attempts,
+            next_attempt_at: retry.at,
+            user: super::pod::security::retry_user(view).cloned(),
+            failure: Some(RunFailure {
+                class: failure.reason.to_string(),
+                message: failure.message.clone(),
+            }),
+            retry_until: retry.until,
+        })
+    }))
+}
+
+/// The limits that a user has set for the backup. The cache does not hold them.
+async fn failure_policy(ctx: &Context, view: &SnapshotView) -> Result<FailurePolicy, Error> {
+    let key = view.key();
+    let snapshot = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&key.namespace), &key.name).await?;
+    Ok(snapshot
+        .ok_or(Error::Conflict)?
+        .spec
+        .failure_policy
+        .unwrap_or_default())
 }
 
 /// Omits the snapshot ID, which changes when a snapshot in a restic repository is pinned.

@@ -1,7 +1,8 @@
 //! Tells a Job that was stopped from outside from one that failed by itself (`docs/design/backups.md#attempts`).
 
-use super::output::{self, MoverJob, NoResult};
+use super::output::{self, MoverJob, NoResult, Output};
 use super::stuck::termination;
+use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::Owner;
 use crate::jobs::pod::application::phase;
@@ -34,15 +35,21 @@ pub async fn observe(ctx: &Context, job: &MoverJob) -> Result<Option<Interruptio
     if !job.is_finished() {
         return Ok(None);
     }
-    Ok(classify(job, &output::pods(&ctx.client, &job.job).await?))
+    Ok(classify(
+        &job.job,
+        &job.output,
+        &output::pods(&ctx.client, &job.job).await?,
+    ))
 }
 
-fn classify(job: &MoverJob, pods: &[Pod]) -> Option<Interruption> {
-    let cause = job.output.outcome().err();
+/// Like [`observe`], for a finished Job whose pods the caller has listed.
+#[must_use]
+pub fn classify(job: &JobView, output: &Output, pods: &[Pod]) -> Option<Interruption> {
+    let cause = output.outcome().err();
     if matches!(cause, Some(NoResult::StartupTimeout(..))) {
         return None;
     }
-    if job.job.exceeded_deadline() {
+    if job.exceeded_deadline() {
         return Some(Interruption::DeadlineExceeded);
     }
     let Some(pod) = pods.iter().max_by_key(|pod| pod.creation_timestamp()) else {

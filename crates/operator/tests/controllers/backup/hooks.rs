@@ -237,6 +237,30 @@ async fn restart_between_the_hooks_fails_the_backup_and_hides_it_from_restores()
 }
 
 #[tokio::test(start_paused = true)]
+async fn scheduled_backup_resumes_the_application_between_its_three_retries() {
+    let test = Test::freezing("Direct");
+    test.fixture.server.edit(&snapshot_path("a"), |s| {
+        s["metadata"]["ownerReferences"] =
+            json!([{ "apiVersion": names::API_VERSION, "kind": "SnapshotSchedule", "name": "nightly", "uid": "s" }]);
+    });
+    for attempt in 1..=4 {
+        assert!(test.settle().await.ends_with("freeze"), "{attempt}");
+        crate::jobs::stuck_jobs::reject_pods(&test.fixture, &format!("{JOBS}/a"), 301);
+        assert_eq!(test.settle().await, ["freeze thaw"].repeat(attempt).join(" "));
+        assert_eq!(
+            test.snapshot()["status"]["phase"],
+            if attempt < 4 { "Pending" } else { "Failed" }
+        );
+        test.fixture.server.edit(&snapshot_path("a"), |s| {
+            if attempt < 4 {
+                s["status"]["interrupted"]["nextAttemptAt"] = json!("2026-01-01T00:00:00Z");
+                s["status"]["hooks"]["postCompletedAt"] = json!("2026-01-01T00:00:00Z");
+            }
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn restart_after_the_backup_has_ended_is_harmless() {
     let test = Test::freezing("Direct");
     assert_eq!(test.settle().await, "freeze");

@@ -98,6 +98,20 @@ fn exited(message: &str) -> Value {
 }
 
 #[tokio::test]
+async fn backup_and_restore_pods_ask_autoscalers_not_to_evict_them() {
+    for (kind, expected) in [
+        (KINDS[0], json!(["false", "true"])),
+        (KINDS[1], json!(["false", "true"])),
+        (KINDS[2], json!([null, null])),
+    ] {
+        let (fixture, job) = start(kind, json!({})).await;
+        let pod = fixture.server.get(&job).unwrap()["spec"]["template"]["metadata"].take();
+        let found = holdfast_api::names::DO_NOT_EVICT.map(|(key, _)| &pod["annotations"][key]);
+        assert_eq!(json!(found), expected, "{kind}");
+    }
+}
+
+#[tokio::test]
 async fn rejected_job_is_replaced_only_when_its_settings_change() {
     for kind in KINDS {
         let (fixture, job) = start(kind, json!({})).await;

@@ -1,6 +1,7 @@
 //! Tests for SnapshotSchedule: policy selectors, concurrency policies and defaults inherited from
 //! repositories.
 
+mod retries;
 mod spec_fields;
 
 use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};

@@ -4,6 +4,7 @@
 mod daily;
 mod first_use;
 mod lost_namespace;
+mod obstacles;
 mod progress;
 mod protect;
 mod rollback;
