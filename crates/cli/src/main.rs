@@ -11,6 +11,8 @@ mod commands;
 mod console;
 #[cfg(test)]
 mod fixtures;
+#[cfg(test)]
+mod printed_commands;
 mod terminal;
 
 use std::process::ExitCode;
@@ -160,69 +162,6 @@ async fn dispatch(cli: &Cli) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::error::ErrorKind;
-    use holdfast_core::reasons::{Reason, Remedy};
-    use std::path::Path;
-
-    /// The code of the files in `directory`, without comments and tests, and with continued string literals joined.
-    fn code_in(directory: &Path) -> String {
-        let mut code = String::new();
-        for entry in std::fs::read_dir(directory).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                code.push_str(&code_in(&path));
-            } else if path.extension().is_some_and(|end| end == "rs") && !path.ends_with("tests.rs") {
-                let text = std::fs::read_to_string(path).unwrap();
-                let lines = text
-                    .lines()
-                    .take_while(|line| *line != "mod tests {")
-                    .map(str::trim);
-                for line in lines.filter(|line| !line.starts_with("//")) {
-                    code.push_str(
-                        &line
-                            .strip_suffix('\\')
-                            .map_or_else(|| format!("{line}\n"), str::to_owned),
-                    );
-                }
-            }
-        }
-        code
-    }
-
-    /// The arguments of the command at the start of `text`, with `x` for each placeholder and quoted value.
-    fn arguments(text: &str) -> Vec<String> {
-        let line = text.split(['`', '"', '#', '>', '\\', '\n']).next().unwrap();
-        let line = line.replace("{scope}", "-A");
-        let parts = line.split(['{', '}', '\'']).enumerate();
-        let line: String = parts
-            .map(|(index, part)| if index % 2 == 1 { "x" } else { part })
-            .collect();
-        line.split_whitespace().map(str::to_owned).collect()
-    }
-
-    #[test]
-    fn every_printed_command_parses() {
-        let mut text = code_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
-        for reason in Reason::ALL {
-            if let Remedy::Run(commands) = reason.remedy() {
-                text.extend(commands.iter().map(|command| format!("{command}\n")));
-            }
-        }
-        let commands: Vec<_> = text.split("kubectl holdfast ").skip(1).map(arguments).collect();
-        assert!(commands.len() > 100);
-        let is_literal = |words: &&Vec<String>| words.first().is_some_and(|verb| verb != "x");
-        let errors: Vec<String> = commands
-            .iter()
-            .filter(is_literal)
-            .filter_map(|words| {
-                let error = Cli::try_parse_from([String::new()].iter().chain(words)).err()?;
-                // A sentence can name a command without its arguments.
-                let is_name = words.len() == 1 && error.kind() == ErrorKind::MissingRequiredArgument;
-                (!is_name).then(|| format!("{}: {error}", words.join(" ")))
-            })
-            .collect();
-        assert!(errors.is_empty(), "{}", errors.join("\n"));
-    }
 
     #[test]
     fn cli_definition_is_valid() {

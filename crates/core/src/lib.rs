@@ -7,6 +7,7 @@
 
 pub mod backoff;
 pub mod catalog;
+pub mod command;
 pub mod deletion;
 pub mod hash;
 pub mod identity;

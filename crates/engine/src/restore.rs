@@ -76,13 +76,14 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// Flushes the filesystem of the target `to`, if a later attempt or the caller relies on what it holds.
+    /// Calls `syncfs` for the target `to` of a resumable restore, so that finished files survive a power failure.
     pub(crate) fn sync(&self, to: &Path) -> Result<(), EngineError> {
         if self.attempt == Attempt::Single {
             return Ok(());
         }
-        // The restored mode of the directory may exclude the Job's user.
         let Ok(directory) = fs::File::open(to) else {
+            // The restored mode of the directory can exclude the Job's user, and `sync` needs no open file.
+            rustix::fs::sync();
             return Ok(());
         };
         match rustix::fs::syncfs(directory) {

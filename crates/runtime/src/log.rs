@@ -18,7 +18,9 @@ pub fn step(step: &impl Debug) {
     tracing::debug!(step = %variant_name(step), "chose a step");
 }
 
-fn variant_name(value: &impl Debug) -> String {
+/// The name of an enum's variant, without the objects that it holds.
+#[must_use]
+pub fn variant_name(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     text.chars().take_while(char::is_ascii_alphanumeric).collect()
 }

@@ -57,6 +57,23 @@ impl Budget {
         Ok(page)
     }
 
+    /// Reads all pages of a namespaced kind, and returns the objects that `keep` accepts and that fit.
+    pub async fn list<K>(
+        &mut self,
+        mut pages: Pages<K>,
+        keep: impl Fn(&K) -> bool,
+    ) -> Result<Vec<K>, kube::Error>
+    where
+        K: Resource + Clone + DeserializeOwned + Serialize,
+    {
+        let mut found = Vec::new();
+        while let Some(page) = self.next_page(&mut pages).await? {
+            let kept = page.into_iter().filter(&keep);
+            found.extend(kept.filter_map(|object| self.admit(object)));
+        }
+        Ok(found)
+    }
+
     /// Charges an object to its namespace, and returns it if it fits. Under a limit, removes its `managedFields`.
     pub fn admit<K: Resource + Serialize>(&mut self, mut object: K) -> Option<K> {
         let Some(limit) = self.limit else {

@@ -271,22 +271,14 @@ impl Inventory {
     ) -> Result<Vec<K>> {
         let namespace = scope.namespace(connection);
         let plural = K::plural(&());
-        let mut found = Vec::new();
-        let mut pages = Pages::new(scoped::<K>(connection, namespace), ListParams::default());
-        loop {
-            match self.budget.next_page(&mut pages).await {
-                Ok(Some(page)) => {
-                    let kept = page.into_iter().filter(&keep);
-                    found.extend(kept.filter_map(|object| self.budget.admit(object)));
-                }
-                Ok(None) => return Ok(found),
-                Err(error) if RequestInfo::forbidden(&error) => {
-                    self.notes
-                        .push(format!("Not checked: you may not list {plural}."));
-                    return Ok(found);
-                }
-                Err(error) => return Err(objects::failed("list", &plural, namespace, error)),
+        let pages = Pages::new(scoped::<K>(connection, namespace), ListParams::default());
+        match self.budget.list(pages, keep).await {
+            Err(error) if RequestInfo::forbidden(&error) => {
+                self.notes
+                    .push(format!("Not checked: you may not list {plural}."));
+                Ok(Vec::new())
             }
+            listed => listed.map_err(|error| objects::failed("list", &plural, namespace, error)),
         }
     }
 

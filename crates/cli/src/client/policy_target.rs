@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::SnapshotPolicy;
+use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
@@ -60,7 +61,8 @@ impl PolicyTarget {
         let found = Self::choose(argument, &pvcs, policies)?;
         ensure!(
             found.is_some() || !argument.contains('/'),
-            "no SnapshotPolicy backs up {argument}: create one with `kubectl holdfast protect {argument} -n {namespace}`"
+            "no SnapshotPolicy backs up {argument}: create one with `{}`",
+            Command::new("protect").arg(argument).namespace(namespace)
         );
         Ok(found)
     }

@@ -36,12 +36,9 @@ pub async fn find(
         return Ok(Vec::new());
     }
     let params = ListParams::default().labels(names::RESTORE_TEST_LABEL);
-    let mut pages = Pages::new(scoped::<CronJob>(connection, namespace), params);
+    let pages = Pages::new(scoped::<CronJob>(connection, namespace), params);
     let failed = |error| objects::failed("list", "cronjobs", namespace, error);
-    let mut listed = Vec::new();
-    while let Some(page) = budget.next_page(&mut pages).await.map_err(failed)? {
-        listed.extend(page.into_iter().filter_map(|cron_job| budget.admit(cron_job)));
-    }
+    let listed = budget.list(pages, |_| true).await.map_err(failed)?;
     let mut cron_jobs: BTreeMap<_, _> = listed
         .into_iter()
         .map(|one| ((one.namespace(), one.name_any()), one))

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_api::names;
+use holdfast_core::command::Command;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde::{Deserialize, Serialize};
@@ -63,20 +64,21 @@ impl RollbackRun {
 
     /// The command that repeats the run. It is safe to paste into a shell, even if the annotation was forged.
     pub fn command(&self, namespace: &str) -> String {
-        const FLAGS: [&str; 6] = [
-            "--pvc",
-            "--repository",
-            "--at",
-            "--user",
-            "--privileged",
-            "--no-safety-backup",
-        ];
-        let is_known = |flag: &&String| flag.split('=').next().is_some_and(|name| FLAGS.contains(&name));
-        let plain =
-            |word: &str| word.replace(|c: char| !c.is_ascii_alphanumeric() && !"-.:/=".contains(c), "");
-        let mut words = vec![plain(&self.source).trim_start_matches('-').to_owned()];
-        words.extend(self.flags.iter().filter(is_known).map(|flag| plain(flag)));
-        format!("kubectl holdfast rollback {} -n {namespace}", words.join(" "))
+        let values = |name: &'static str| {
+            let flags = self.flags.iter();
+            flags.filter_map(move |flag| flag.strip_prefix(name)?.strip_prefix('='))
+        };
+        let has = |name: &str| self.flags.iter().any(|flag| flag == name);
+        Command::new("rollback")
+            .arg(&self.source)
+            .options("--pvc", values("--pvc"))
+            .options("--repository", values("--repository"))
+            .options("--at", values("--at"))
+            .options("--user", values("--user"))
+            .flag_if("--privileged", has("--privileged"))
+            .flag_if("--no-safety-backup", has("--no-safety-backup"))
+            .namespace(namespace)
+            .into()
     }
 }
 
@@ -117,6 +119,9 @@ mod tests {
             flags: vec!["--context=prod".into(), "--pvc=a $(id)".into()],
             ..RollbackRun::default()
         };
-        assert_eq!(run.command("a"), "kubectl holdfast rollback yesid --pvc=aid -n a");
+        assert_eq!(
+            run.command("a"),
+            "kubectl holdfast rollback ' --yes;id' --pvc 'a $(id)' -n a"
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::bin::Cause;
+use holdfast_core::command::Command;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -142,13 +143,10 @@ fn legend(all: &[Deletion]) -> String {
 }
 
 fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
-    let command = |arguments: String| style.strong(&format!("kubectl holdfast {arguments}"));
+    let command = |command: Command| style.strong(&command.to_string());
     let mut text = format!(
         "\nTo get back one snapshot, or those of a policy except routine prunes:\n    {}\n",
-        command(format!(
-            "undelete NAME|POLICY -n {}",
-            namespace.unwrap_or("NAMESPACE")
-        ))
+        command(Command::new("undelete NAME|POLICY").namespace(namespace.unwrap_or("NAMESPACE")))
     );
     if all.iter().any(|one| one.cause == Cause::RetentionChange.as_str()) {
         text.push_str("Correct the policy's retention first. Otherwise its snapshots come back pinned.\n");
@@ -161,8 +159,8 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         text.push_str(&format!(
             "\n{} To get only the held snapshots back, or to review and approve their deletion:\n    {}\n    {}\n",
             style.bad(&format!("Deletions are held on {key}.")),
-            command(format!("undelete {}", argument(key))),
-            command(format!("approve {}", argument(key))),
+            command(Command::new("undelete").object(&argument(key))),
+            command(Command::new("approve").object(&argument(key))),
         ));
     }
     text

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::names;
+use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 use serde_json::json;
 
@@ -69,8 +70,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     Ok(format!(
         "The next delete Job deletes the data. To watch it, and to see any snapshot that the operator refuses:\n    \
-         kubectl holdfast deletions -n {namespace}\n    \
-         kubectl get events -n {namespace} --field-selector reason=PruneCancelled\n"
+         {}\n    \
+         kubectl get events -n {namespace} --field-selector reason=PruneCancelled\n",
+        Command::new("deletions").namespace(namespace)
     ))
 }
 

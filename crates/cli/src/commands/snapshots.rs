@@ -3,6 +3,7 @@
 use anyhow::Result;
 use holdfast_api::snapshot::DisplayValues;
 use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
+use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
@@ -33,10 +34,9 @@ fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<
         .count();
     (count > 0).then(|| {
         format!(
-            "The recycle bin has {}. To list and undelete backups, start with: kubectl holdfast \
-             deletions {}",
+            "The recycle bin has {}. To list and undelete backups, start with: {}",
             holdfast_core::units::count(count, "deleted backup"),
-            namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
+            Command::new("deletions").scope(namespace)
         )
     })
 }

@@ -9,6 +9,7 @@ use holdfast_api::repository::StoredSize;
 use holdfast_api::restore_test::TestStatus;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -147,11 +148,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             args.scope.describe_empty(connection)
         ));
     }
-    let flag = args
-        .scope
-        .namespace(connection)
-        .map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
-    sections.push(report.summary(&flag, if wide { usize::MAX } else { SHOWN }, style));
+    let scope = args.scope.namespace(connection);
+    sections.push(report.summary(scope, if wide { usize::MAX } else { SHOWN }, style));
     Ok(sections.join("\n"))
 }
 
@@ -271,7 +269,7 @@ impl Report {
         tables
     }
 
-    fn summary(&self, scope: &str, limit: usize, style: Style) -> String {
+    fn summary(&self, scope: Option<&str>, limit: usize, style: Style) -> String {
         let mut lines = Vec::new();
         if !self.uncovered_pvcs.is_empty() {
             let (shown, rest) = self.uncovered_pvcs.split_at(limit.min(self.uncovered_pvcs.len()));
@@ -295,15 +293,16 @@ impl Report {
         }
         if self.repositories.iter().any(|row| row.deletions_held) {
             lines.push(format!(
-                "Backups were deleted, but their data still exists. To undelete them, start with: kubectl holdfast \
-                 deletions {scope}"
+                "Backups were deleted, but their data still exists. To undelete them, start with: {}",
+                Command::new("deletions").scope(scope)
             ));
         }
         lines.push(match self.problems.as_slice() {
             [] => style.good("No problems found."),
             found => format!(
-                "{}. For details and fixes: kubectl holdfast doctor {scope}",
-                count(found)
+                "{}. For details and fixes: {}",
+                count(found),
+                Command::new("doctor").scope(scope)
             ),
         });
         lines.extend(self.notes.iter().cloned());
@@ -536,7 +535,7 @@ mod tests {
         let report = Report::new(inventory, now());
         assert_eq!(report.uncovered_pvcs, ["shop/forgotten"]);
         assert_eq!(report.repositories[0].state, "MassDeletionHeld");
-        let summary = report.summary("-n shop", usize::MAX, Style::PLAIN);
+        let summary = report.summary(Some("shop"), usize::MAX, Style::PLAIN);
         for part in [
             "\n  No policy backs up PVC forgotten.\n",
             "kubectl holdfast deletions -n shop",

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::{Snapshot, names};
+use holdfast_core::command::Command;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -91,8 +92,10 @@ async fn warn_about_quota(connection: &Connection, namespace: Option<&str>, sele
         if limit.is_exceeded_by_undeleting(&binned.map(|one| one.size_bytes).collect::<Vec<_>>()) {
             transcript::warn(&format!(
                 "these backups can take namespace {0} over its limit for {1}, and new backups then wait. \
-                 See `kubectl holdfast quota -n {0}`",
-                limit.namespace, limit.resource
+                 See `{2}`",
+                limit.namespace,
+                limit.resource,
+                Command::new("quota").namespace(&limit.namespace)
             ));
         }
     }
@@ -162,10 +165,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         report.render()
     } else {
         format!(
-            "{}Other deleted snapshots that stay deleted: {left}. List them with `kubectl holdfast deletions {}`, and \
+            "{}Other deleted snapshots that stay deleted: {left}. List them with `{}`, and \
              undelete them by policy or, for routine prunes, by name.\n",
             report.render(),
-            namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
+            Command::new("deletions").scope(namespace)
         )
     };
     if report.failed.is_empty() {

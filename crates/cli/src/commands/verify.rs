@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::command::Command;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
@@ -63,7 +64,10 @@ async fn wait(connection: &Connection, target: &PolicyTarget, deadline: Option<I
     loop {
         ensure!(
             deadline.is_none_or(|deadline| Instant::now() < deadline),
-            "timed out waiting for the verification of policy/{name}: see `kubectl holdfast logs policy/{name}`"
+            "timed out waiting for the verification of policy/{name}: see `{}`",
+            Command::new("logs")
+                .arg(format!("policy/{name}"))
+                .namespace(&connection.namespace)
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some(policy) = errors.tolerate(objects::get::<SnapshotPolicy>(connection, &name).await)? else {
@@ -115,7 +119,10 @@ impl Report {
                     ));
                 } else if runs.is_empty() && handled.error.is_none() {
                     report.problems.push(format!(
-                        "{subject} has no backup to verify: take one with `kubectl holdfast backup {name}`"
+                        "{subject} has no backup to verify: take one with `{}`",
+                        Command::new("backup")
+                            .arg(policy.name_any())
+                            .namespace(policy.namespace().unwrap_or_default())
                     ));
                 }
                 for (mode, run) in runs {

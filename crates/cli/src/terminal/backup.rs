@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use holdfast_api::shared::{LocalRef, PolicyRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use indicatif::ProgressDrawTarget;
 use jiff::Timestamp;
@@ -97,8 +98,11 @@ pub async fn back_up(
         let namespace = snapshot.namespace().unwrap_or_default();
         let line = format!(
             "Retention pruned snapshot/{name} of {}, which this backup displaces. While it is in the recycle bin, you \
-             can get it back:\n    kubectl holdfast undelete snapshot/{name} -n {namespace}\n",
-            cell(snapshots::started(snapshot).map(|time| format!("{time:.0}")))
+             can get it back:\n    {}\n",
+            cell(snapshots::started(snapshot).map(|time| format!("{time:.0}"))),
+            Command::new("undelete")
+                .arg(format!("snapshot/{name}"))
+                .namespace(&namespace)
         );
         if flags.output.is_structured() {
             eprint!("{line}");
@@ -215,7 +219,8 @@ fn manifest(policy: &SnapshotPolicy, options: &BackupOptions<'_>, flags: &Flags)
     let namespace = policy.namespace().unwrap_or_default();
     ensure!(
         !policy.spec.suspend,
-        "SnapshotPolicy {name} is suspended: run `kubectl holdfast resume {name} -n {namespace}` first"
+        "SnapshotPolicy {name} is suspended: run `{}` first",
+        Command::new("resume").arg(&name).namespace(&namespace)
     );
     Ok(Snapshot {
         metadata: flags.metadata(&namespace, &name),

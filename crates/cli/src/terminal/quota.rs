@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use holdfast_api::{Snapshot, SnapshotPolicy, names, workload};
+use holdfast_core::command::Command;
 use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -112,8 +113,9 @@ impl Growth {
         } = limit;
         Some(format!(
             "namespace {namespace} uses {} of its quota {resource}{estimate}. At the limit, a backup waits unless \
-             retention removes an older one in exchange. See `kubectl holdfast quota -n {namespace}`",
-            limit.usage()
+             retention removes an older one in exchange. See `{}`",
+            limit.usage(),
+            Command::new("quota").namespace(namespace)
         ))
     }
 }

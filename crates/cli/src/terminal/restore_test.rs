@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::restore_test::{TestResult, TestStatus};
 use holdfast_api::{Restore, names};
+use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
@@ -71,11 +72,12 @@ pub async fn run_tests(
         if let Some(cause) = &result.failure {
             let lines = result.output.iter().flat_map(|output| output.lines());
             bail!(
-                "restore test {name} failed. {}{}\nTo run the test again:\n    kubectl holdfast verify {policy} -n {namespace}",
+                "restore test {name} failed. {}{}\nTo run the test again:\n    {}",
                 printable(cause),
                 lines
                     .map(|line| format!("\n  | {}", printable(line)))
                     .collect::<String>(),
+                Command::new("verify").arg(policy).namespace(namespace),
             );
         }
         let took = units::duration(result.duration_seconds);

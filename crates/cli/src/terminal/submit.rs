@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_api::conditions;
+use holdfast_core::command::Command;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
@@ -95,8 +96,10 @@ impl Flags {
                 }
                 Some(false) if !object.keeps_log() => errors.push(format!("{title} failed: {message}")),
                 Some(false) => errors.push(format!(
-                    "{title} failed: {message}\nSee the log: kubectl holdfast logs {title} -n {}",
-                    object.namespace().unwrap_or_default()
+                    "{title} failed: {message}\nSee the log: {}",
+                    Command::new("logs")
+                        .arg(&title)
+                        .namespace(object.namespace().unwrap_or_default())
                 )),
             }
         }

@@ -38,7 +38,7 @@ const BATCH_BYTES: u64 = 64 << 20;
 const BATCH_PACKS: usize = 1_000;
 /// The memory that must be available to start a command, which needs about two thirds of it.
 const COMMAND_MEMORY: u64 = 256 << 20;
-/// Downloads stop at this multiple of the needed bytes, plus one batch.
+/// Prefetching stops once it has downloaded this multiple of the bytes that the restore needs, plus one batch.
 const MAX_AMPLIFICATION: u64 = 2;
 
 /// The prefetching for one `snapshot restore` command.

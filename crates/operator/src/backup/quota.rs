@@ -15,6 +15,7 @@ use crate::retention::decide;
 use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
@@ -70,7 +71,8 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             let message = format!(
                 "The backup is waiting: {message}. This usage leaves out the recycle bin, up to the limit, and the \
                  snapshots that the backup replaces. Delete Snapshots, shorten retention, or ask an administrator to \
-                 raise the limit. For details: kubectl holdfast quota -n {namespace}"
+                 raise the limit. For details: {}",
+                Command::new("quota").namespace(namespace)
             );
             Err(blocked(Reason::QuotaExceeded, message))
         }

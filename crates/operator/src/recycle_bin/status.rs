@@ -9,6 +9,7 @@ use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use crate::repository_state::scan;
 use holdfast_api::conditions::{self, EXPIRY_HELD, HISTORY_AT_RISK};
 use holdfast_api::repository::{BinStatus, DeletionProtectionStatus, RepositoryStatus};
+use holdfast_core::command::Command;
 use holdfast_core::deletion::messages;
 use holdfast_core::reasons::Reason;
 use holdfast_core::recycle_bin::Clock;
@@ -121,28 +122,25 @@ impl Reconciler<'_> {
         (!sources.is_empty()).then(|| {
             format!(
                 "Sources that lose more than half of their days of history when the recycle bin is emptied: {}, \
-                 including {}. To list the snapshots and undelete them: kubectl holdfast deletions {}",
+                 including {}. To list the snapshots and undelete them: {}",
                 sources.len(),
                 named.collect::<Vec<_>>().join(", "),
-                scope(view)
-            )
+                list_command(view))
         })
     }
 }
 
-/// The plugin's flag for the namespaces that use a repository. A tenant may not list all namespaces.
-fn scope(view: &RepositoryView) -> String {
-    view.key
-        .namespace()
-        .map_or_else(|| "-A".to_owned(), |namespace| format!("-n {namespace}"))
+/// Lists the deletions in the namespaces that use a repository. A tenant may not list all namespaces.
+fn list_command(view: &RepositoryView) -> Command {
+    Command::new("deletions").scope(view.key.namespace())
 }
 
 fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> String {
     format!(
         "Snapshots in the recycle bin that cannot expire without approval: {count}. Deleting them would leave too \
-         many days without a snapshot, or a source without any. To list and undelete them: kubectl holdfast \
-         deletions {}. To let them expire on their dates: {}",
-        scope(view),
+         many days without a snapshot, or a source without any. To list and undelete them: \
+         {}. To let them expire on their dates: {}",
+        list_command(view),
         messages::acknowledge_command(ANNOTATION_KEYS, &view.key, since)
     )
 }

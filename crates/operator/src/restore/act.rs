@@ -15,6 +15,7 @@ use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, Resto
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
+use holdfast_runtime::log;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
@@ -27,7 +28,7 @@ pub async fn apply(
     step: RestoreStep,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    tracing::debug!(restore = %facts.key(), stage = variant(&facts.stage()), step = variant(&step), "chose a step");
+    tracing::debug_span!("restore", stage = %log::variant_name(&facts.stage())).in_scope(|| log::step(&step));
     let target = Target::of(&facts.restore);
     match step {
         RestoreStep::Idle(delay) => {
@@ -99,14 +100,6 @@ pub async fn apply(
             }
         },
     }
-}
-
-/// The name of an enum's variant, without the objects that it holds.
-fn variant(value: &impl std::fmt::Debug) -> String {
-    format!("{value:?}")
-        .chars()
-        .take_while(char::is_ascii_alphanumeric)
-        .collect()
 }
 
 async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {

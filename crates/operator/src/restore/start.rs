@@ -107,7 +107,8 @@ pub async fn writing(
     Box::pin(record_or_create(ctx, facts, mover, record)).await
 }
 
-/// Creates the Job if the status names it. Otherwise records it, along with the changes that `record` makes.
+/// Starts a Job in two reconciles: the first writes its name and the changes of `record` to the status, and the next
+/// creates it.
 async fn record_or_create(
     ctx: &Context,
     facts: &RestoreFacts,

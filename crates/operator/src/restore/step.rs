@@ -55,7 +55,7 @@ pub enum RestoreStep {
     Written(Box<Written>),
     /// Hand over the files that `ignoreErrors` recovered, and then fail with this message.
     Salvaged(String),
-    /// Rebind the named PersistentVolume from the prime PVC to this PVC.
+    /// Move the named PersistentVolume from the temporary PVC to this target PVC.
     Rebind(String, Box<Pvc>),
 }
 

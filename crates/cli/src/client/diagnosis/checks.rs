@@ -11,6 +11,7 @@ use holdfast_api::{
     ClusterRepository, Repository, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions as c,
     names,
 };
+use holdfast_core::command::Command;
 use holdfast_core::reasons::{self, Reason};
 use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
@@ -85,10 +86,11 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
         findings.push(
             Finding::new(severity, &object, Reason::QuotaExceeded, &message)
-                .command(format!(
-                    "kubectl holdfast quota -n {}  # shows how to free space",
-                    limit.namespace
-                ))
+                .command(
+                    Command::new("quota")
+                        .namespace(&limit.namespace)
+                        .comment("shows how to free space"),
+                )
                 .command(format!("kubectl edit {object}  # or raise the limit")),
         );
     }
@@ -128,7 +130,7 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
             "echo '{nightly}' | kubectl create -f -  # backs up every night"
         ));
     }
-    finding.command(format!("kubectl holdfast backup {object}  # or backs up once"))
+    finding.command(Command::new("backup").object(&object).comment("or backs up once"))
 }
 
 /// Reports an unfinished rollback: as a warning while it appears to be in progress, and otherwise as an error.
@@ -219,12 +221,17 @@ fn unprotected(inventory: &Inventory) -> Vec<Finding> {
                 || (object.kind.is::<Repository>() && object.meta().namespace.as_deref() == Some(namespace))
         });
         if !has_repository && inventory.unused_repositories.is_empty() {
-            finding = finding.command(format!(
-                "kubectl holdfast init URL -n {namespace}  # such as s3://BUCKET/PREFIX"
-            ));
+            finding = finding.command(
+                Command::new("init URL")
+                    .namespace(namespace)
+                    .comment("such as s3://BUCKET/PREFIX"),
+            );
         }
-        let which = if pvcs.len() == 1 { pvcs[0] } else { "--all" };
-        finding.command(format!("kubectl holdfast protect {which} -n {namespace}"))
+        let protect = match pvcs.as_slice() {
+            [only] => Command::new("protect").arg(only),
+            _ => Command::new("protect --all"),
+        };
+        finding.command(protect.namespace(namespace))
     });
     findings.collect()
 }
@@ -235,9 +242,11 @@ fn recoverable(pvcs: &[MissingPvc]) -> Finding {
     let object = format!("pvc/{pvc} -n {namespace}");
     let mut finding = Finding::new(Warning, &object, Reason::PvcRecoverable, &missing::describe(pvcs));
     finding.similar = pvcs.len() - 1;
-    finding.command(format!(
-        "kubectl holdfast restore --all -n {namespace}  # shows its plan first"
-    ))
+    finding.command(
+        Command::new("restore --all")
+            .namespace(namespace)
+            .comment("shows its plan first"),
+    )
 }
 
 /// One finding for each source with restore points that belong to no policy. A PVC that is missing or unprotected gets
@@ -283,8 +292,8 @@ fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
             similar: found.len() - 1,
             ..Finding::new(Warning, &object, Reason::UnmanagedSnapshots, &message)
         }
-        .command(format!("kubectl holdfast snapshots -n {namespace}  # lists them without a policy"))
-        .command(format!("kubectl holdfast purge NAME -n {namespace}  # {} deletes one", fixes::DELETES))
+        .command(Command::new("snapshots").namespace(&namespace).comment("lists them without a policy"))
+        .command(Command::new("purge NAME").namespace(&namespace).comment(format!("{} deletes one", fixes::DELETES)))
     });
     findings.collect()
 }

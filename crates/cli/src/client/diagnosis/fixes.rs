@@ -16,6 +16,7 @@ use holdfast_api::{
     BackupStore, ClusterRepository, Maintenance, MaintenanceSpec, RepositoryReplication, RepositorySpec,
     Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, conditions as c, names,
 };
+use holdfast_core::command::Command;
 use holdfast_core::reasons::{Reason, Remedy, Target};
 use k8s_openapi::api::core::v1::{PersistentVolumeSpec, ResourceQuota};
 use kube::{Resource, ResourceExt as _};
@@ -120,7 +121,9 @@ impl<'a> Fixes<'a> {
 pub fn resume_deletions(operator_namespace: &str) -> Vec<String> {
     let note = format!("{DELETES} resumes the pending deletions");
     vec![
-        "kubectl holdfast snapshots -A  # pending deletions have the status Deleting".to_owned(),
+        Command::new("snapshots -A")
+            .comment("pending deletions have the status Deleting")
+            .into(),
         helm(operator_namespace, "--set deletions.paused=false", &note),
     ]
 }
@@ -238,10 +241,8 @@ impl Problem<'_> {
         let namespace = self.namespace;
         let upgrade = |flags: &str, note: &str| helm(self.fixes.operator_namespace, flags, note);
         let grant = |approval: Approval, prefix: &str| {
-            format!(
-                "kubectl holdfast approve {this}  # {prefix} {}",
-                approval.effect()
-            )
+            let note = format!("{prefix} {}", approval.effect());
+            Command::new("approve").object(this).comment(note).to_string()
         };
         match remedy {
             Remedy::NoCommand => vec![format!("kubectl describe {this}")],
@@ -346,15 +347,18 @@ impl Problem<'_> {
                 grant(Approval::EmptyRestore, "or"),
             ],
             Remedy::DecideDeletions => vec![
-                format!("kubectl holdfast undelete {this}  # gets the held snapshots back. After a retention edit, correct the policy first"),
-                format!("kubectl holdfast approve {this}  # {DELETES} approves the held deletions"),
+                Command::new("undelete")
+                    .object(this)
+                    .comment("gets the held snapshots back. After a retention edit, correct the policy first")
+                    .into(),
+                Command::new("approve").object(this).comment(format!("{DELETES} approves the held deletions")).into(),
             ],
             Remedy::DecideJournal => vec![
                 scan(&self.repository()),
                 grant(Approval::IncompleteJournal, DELETES),
             ],
             Remedy::DecideReplication => vec![
-                format!("kubectl holdfast suspend {this}  # keeps the copies while you check the source"),
+                Command::new("suspend").object(this).comment("keeps the copies while you check the source").into(),
                 grant(Approval::DestinationDeletion, DELETES),
             ],
             Remedy::ResumeDeletions => resume_deletions(self.fixes.operator_namespace),
@@ -374,7 +378,7 @@ impl Problem<'_> {
     /// The commands that show why the object's last operation failed, and that repeat it.
     fn read_logs(&self) -> Vec<String> {
         let this = self.this;
-        let logs = format!("kubectl holdfast logs {this}");
+        let logs = Command::new("logs").object(this).to_string();
         if self.is::<BackupStore>() {
             vec![operator_logs(self.fixes.operator_namespace)]
         } else if self.is::<Snapshot>() {
@@ -382,7 +386,10 @@ impl Problem<'_> {
         } else if self.is::<Restore>() {
             vec![format!("kubectl describe {this}")]
         } else if self.is::<SnapshotPolicy>() {
-            vec![logs, format!("kubectl holdfast verify {this}  # runs again")]
+            vec![
+                logs,
+                Command::new("verify").object(this).comment("runs again").into(),
+            ]
         } else {
             vec![logs, annotate(this, names::RUN_REQUESTED, NOW, "runs again")]
         }
@@ -468,7 +475,7 @@ impl Problem<'_> {
             } else {
                 self.this.to_owned()
             };
-        format!("kubectl holdfast resume {suspended}")
+        Command::new("resume").object(&suspended).into()
     }
 
     /// One command for each Secret that the object or its repository references. The message says which one failed.
@@ -496,7 +503,10 @@ impl Problem<'_> {
     }
 
     fn backup(&self) -> String {
-        format!("kubectl holdfast backup {}  # takes a new backup", self.policy())
+        Command::new("backup")
+            .object(&self.policy())
+            .comment("takes a new backup")
+            .into()
     }
 
     /// The command that restores the same source into a new PVC.
@@ -509,8 +519,12 @@ impl Problem<'_> {
             || self.policy(),
             |name| format!("snapshot/{name} -n {}", self.namespace),
         );
-        let flag = if privileged { " --privileged" } else { "" };
-        format!("kubectl holdfast restore {source}{flag} --to NEW-PVC  # restores into a new PVC")
+        Command::new("restore")
+            .object(&source)
+            .flag_if("--privileged", privileged)
+            .option("--to", "NEW-PVC")
+            .comment("restores into a new PVC")
+            .into()
     }
 
     /// The SnapshotPolicy of the reported object, as `kind.group/name -n namespace`.

@@ -49,8 +49,8 @@ impl Finding {
         }
     }
 
-    fn command(mut self, command: String) -> Self {
-        self.commands.push(command);
+    fn command(mut self, command: impl Into<String>) -> Self {
+        self.commands.push(command.into());
         self
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, conditions};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -41,7 +42,7 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
              warning."
         );
         let object = format!("pvc/{name} -n {namespace}");
-        let command = format!("kubectl holdfast rollback snapshot/{} -n {namespace}  # returns the PVC to that backup", backup.name_any());
+        let command = Command::new("rollback").arg(format!("snapshot/{}", backup.name_any())).namespace(namespace).comment("returns the PVC to that backup");
         Some(Finding::new(Severity::Warning, &object, Reason::PvcRecreated, &message).command(command))
     });
     findings.collect()

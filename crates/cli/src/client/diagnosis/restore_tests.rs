@@ -1,6 +1,7 @@
 //! Finds restore tests that failed, did not run, or no longer match their application.
 
 use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::Timetable;
 use jiff::{SignedDuration, Timestamp};
@@ -56,11 +57,11 @@ fn untested_pvc(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Findin
         .find(|pvc| !tested.contains(pvc) && is_mounted(pvc))?;
     let object = kubectl_argument("SnapshotPolicy", names::GROUP, &name, namespace);
     let message = format!("No restore test covers PVC {pvc}.");
-    let update = format!(
-        "kubectl holdfast protect {} --name {name} -n {} --test",
-        word(pvc)?,
-        namespace?
-    );
+    let update = Command::new("protect")
+        .arg(pvc)
+        .option("--name", &name)
+        .flag("--test")
+        .namespace(namespace?);
     Some(Finding::new(Warning, &object, Reason::RestoreTestOutdated, &message).command(update))
 }
 
@@ -74,18 +75,25 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
         source: Some(format!("cronjob/{name}")),
         ..Finding::new(severity, &object, reason, &format!("Restore test {name} {text}"))
     };
-    let protect = format!("kubectl holdfast protect {pvc} --name {policy} -n {namespace}");
-    let update = format!(
-        "{protect} --test  # follows changes of the application; --test COMMAND changes the command, --no-test removes the test"
+    let protect = Command::new("protect")
+        .arg(pvc)
+        .option("--name", policy)
+        .flag("--test")
+        .namespace(&namespace);
+    let update = protect.clone().comment(
+        "follows changes of the application; --test COMMAND changes the command, --no-test removes the test",
     );
-    let run = format!("kubectl holdfast verify {policy} -n {namespace}  # runs the test now");
+    let run = Command::new("verify")
+        .arg(policy)
+        .namespace(&namespace)
+        .comment("runs the test now");
     let Some(spec) = test.cron_job.as_ref().and_then(|cron_job| cron_job.spec.as_ref()) else {
         let missing = finding(
             Error,
             Reason::RestoreTestOverdue,
             "never runs, because it has no CronJob.",
         );
-        return vec![missing.command(format!("{protect} --test COMMAND  # or --no-test"))];
+        return vec![missing.command(protect.arg("COMMAND").comment("or --no-test"))];
     };
     let mut findings = Vec::new();
     if let Some(last) = test.restore.test_status().last_run

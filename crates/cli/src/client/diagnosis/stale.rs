@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use holdfast_api::schedule::OverduePvc;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -101,7 +102,11 @@ fn of_pvc(
     };
     let mut finding = Finding::new(Severity::Error, &object, reason, message);
     finding.source = Some(source.describe());
-    finding.command(format!("kubectl holdfast backup {object}  # takes a new backup"))
+    finding.command(
+        Command::new("backup")
+            .object(&object)
+            .comment("takes a new backup"),
+    )
 }
 
 /// Detects an operator whose pods are ready but do no work, as when no replica can become the leader.

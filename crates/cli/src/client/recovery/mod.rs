@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use holdfast_api::Snapshot;
+use holdfast_core::command::Command;
 use holdfast_core::restore::{self, PolicyRun, group_into_runs};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -60,8 +61,8 @@ impl Choice<'_> {
         others
             .chain([(self.snapshot, "the backup in the plan")])
             .map(|(snapshot, label)| {
-                let name = snapshot.name_any();
-                format!("\n    kubectl holdfast restore snapshot/{name} -n {namespace}  # {label}")
+                let restore = Command::new("restore").arg(format!("snapshot/{}", snapshot.name_any()));
+                format!("\n    {}", restore.namespace(namespace).comment(label))
             })
             .collect()
     }

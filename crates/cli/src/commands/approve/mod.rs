@@ -6,6 +6,7 @@ mod pending;
 use anyhow::{Result, bail};
 use holdfast_api::{ClusterRepository, Repository, conditions, names};
 use holdfast_cache::views::RepositoryView;
+use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
 use kube::Api;
 use serde_json::json;
@@ -80,14 +81,12 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             "approved": true, "repository": key.to_string(), "value": review.value, "deletions": deletions,
         }));
     }
-    let scope = key
-        .namespace()
-        .map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
+
     Ok(format!(
         "{} the deletions held on {key} up to {}.\nTo watch progress:\n    {}\n",
         style.good("Approved"),
         review.value,
-        style.strong(&format!("kubectl holdfast deletions {scope}")),
+        style.strong(&Command::new("deletions").scope(key.namespace()).to_string()),
     ))
 }
 
@@ -142,8 +141,8 @@ fn render(held: &Review, key: &RepositoryKey, listing: &Listing, style: Style) -
         }
     }
     text + &format!(
-        "\nTo keep them instead: kubectl holdfast undelete {}\n",
-        argument(key)
+        "\nTo keep them instead: {}\n",
+        Command::new("undelete").object(&argument(key))
     )
 }
 

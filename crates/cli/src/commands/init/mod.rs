@@ -16,6 +16,7 @@ use holdfast_api::backend::{BackendSecret, Storage};
 use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::repository::{Engine, RepositorySpec};
 use holdfast_api::{Repository, conditions, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use k8s_openapi::ByteString;
@@ -552,16 +553,20 @@ fn summary(repository: &Repository, missing: &[MissingPvc]) -> String {
         .and_then(|status| status.storage_stats.as_ref());
     let next = match stats.and_then(|stats| stats.snapshot_count).unwrap_or(0) {
         0 => format!(
-            "To back up a PVC, or the PVCs of a workload:\n    kubectl holdfast protect PVC -n {namespace}\n    kubectl holdfast protect deployment/NAME -n {namespace}"
+            "To back up a PVC, or the PVCs of a workload:\n    {}\n    {}",
+            Command::new("protect PVC").namespace(&namespace),
+            Command::new("protect deployment/NAME").namespace(&namespace)
         ),
         count if !missing.is_empty() => format!(
-            "The repository has {}. {} To restore every missing PVC:\n    kubectl holdfast restore --all -n {namespace}",
+            "The repository has {}. {} To restore every missing PVC:\n    {}",
             units::count(count, "backup"),
-            recovery::missing::describe(missing)
+            recovery::missing::describe(missing),
+            Command::new("restore --all").namespace(&namespace)
         ),
         count => format!(
-            "The repository has {}. To list the backups:\n    kubectl holdfast snapshots -n {namespace}",
-            units::count(count, "backup")
+            "The repository has {}. To list the backups:\n    {}",
+            units::count(count, "backup"),
+            Command::new("snapshots").namespace(&namespace)
         ),
     };
     let password = &repository.spec.encryption.password_secret_ref;

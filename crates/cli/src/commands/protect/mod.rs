@@ -17,6 +17,7 @@ mod update;
 use anyhow::Result;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::CopyMethod;
+use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
@@ -184,8 +185,8 @@ async fn apply(
             run_tests(connection, policy, None, deadline).await?
         } else {
             format!(
-                "To run the restore test after the backup:\n    kubectl holdfast verify {policy} -n {}",
-                state.namespace
+                "To run the restore test after the backup:\n    {}",
+                Command::new("verify").arg(policy).namespace(&state.namespace)
             )
         };
         flags.say(report.trim_end())?;
@@ -231,9 +232,9 @@ fn confirm_pruning(state: &NamespaceState, plans: &[PolicyPlan], args: &Args) ->
         return Ok(());
     }
     args.flags.say(&format!(
-        "{}\nTo list the backups:\n    kubectl holdfast snapshots -n {}",
+        "{}\nTo list the backups:\n    {}",
         warnings.join("\n"),
-        state.namespace
+        Command::new("snapshots").namespace(&state.namespace)
     ))?;
     prompt::confirm("Apply the new retention rules to these backups?", args.yes)
 }

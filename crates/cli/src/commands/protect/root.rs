@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 
@@ -99,9 +100,11 @@ pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotP
                 .iter()
                 .find(|s| snapshots::policy(s) == Some(name.as_str()))?;
             let pvc = snapshots::pvc(failed)?;
-            Some(format!(
-                "kubectl holdfast protect {pvc} --name {name} --privileged -n {namespace}"
-            ))
+            let protect = Command::new("protect")
+                .arg(pvc)
+                .option("--name", &name)
+                .flag("--privileged");
+            Some(protect.namespace(namespace).to_string())
         })
         .collect();
     if commands.is_empty() {

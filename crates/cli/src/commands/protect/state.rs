@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
+use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource, ResourceExt as _};
@@ -181,7 +182,8 @@ impl NamespaceState {
             [only] => Ok((kind, only.clone())),
             [] => bail!(
                 "namespace {namespace} has no repository. Add --repository NAME for one that you will apply later \
-                 (init names it backups), or --repository clusterrepository/NAME, or create one:\n    kubectl holdfast init s3://BUCKET/PREFIX -n {namespace}"
+                 (init names it backups), or --repository clusterrepository/NAME, or create one:\n    {}",
+                Command::new("init s3://BUCKET/PREFIX").namespace(namespace)
             ),
             _ => bail!(
                 "there are several repositories: add --repository {}/NAME with one of {}",

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::restore::{self, NewPvc};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{Repository, Restore, RestoreSpec, SnapshotPolicy};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -277,9 +278,9 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
     found.map(|other| other.name_any()).with_context(|| {
         format!(
             "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
-             same storage. Nothing was created. Print one with `kubectl holdfast init URL --existing --password-file \
-             FILE --dry-run -o yaml -n {to}`, add `mode: ReadOnly` to its spec, and apply it. To share a \
-             repository between namespaces, use a ClusterRepository instead"
+             same storage. Nothing was created. Print one with `{}`, add `mode: ReadOnly` to its spec, and apply \
+             it. To share a repository between namespaces, use a ClusterRepository instead",
+Command::new("init URL --existing --password-file FILE --dry-run -o yaml").namespace(to)
         )
     })
 }

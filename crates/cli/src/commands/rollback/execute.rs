@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use holdfast_api::{Restore, Snapshot, names};
+use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 
@@ -399,11 +400,8 @@ impl<'a> Rollback<'a> {
     /// Returns the commands that undo this run and the first unfinished one, and records one of them for the console.
     fn offer_undo(&self) -> String {
         let command = |snapshot: &Snapshot| {
-            let name = snapshot.name_any();
-            format!(
-                "kubectl holdfast rollback snapshot/{name} -n {}",
-                self.connection.namespace
-            )
+            let rollback = Command::new("rollback").arg(format!("snapshot/{}", snapshot.name_any()));
+            rollback.namespace(&self.connection.namespace).to_string()
         };
         let own = self.safety_backups.get().map_or(&[][..], Vec::as_slice);
         let is_incomplete = own.iter().any(snapshots::is_incomplete);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Restore, Snapshot, names};
+use holdfast_core::command::Command;
 use kube::{Resource, ResourceExt as _};
 
 use crate::client::connect::Connection;
@@ -55,10 +56,9 @@ impl Leftovers {
                 "an unfinished rollback may have left PVC {} partly restored, so the workload must not start. Nothing \
                  was changed. Finish that rollback first:\n    {}",
                 printable(pvc),
-                command.unwrap_or_else(|| format!(
-                    "kubectl holdfast rollback POLICY -n {}",
-                    connection.namespace
-                ))
+                command.unwrap_or_else(|| Command::new("rollback POLICY")
+                    .namespace(&connection.namespace)
+                    .into())
             );
         }
 

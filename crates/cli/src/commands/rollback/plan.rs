@@ -8,6 +8,7 @@ use holdfast_api::restore::{FromIdentity, PvcRef, RestoreSource};
 use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
 use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, names};
+use holdfast_core::command::Command;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt as _};
@@ -158,10 +159,10 @@ async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run
     })?;
     ensure!(
         !policy.spec.suspend,
-        "a suspended SnapshotPolicy takes no safety backup. Nothing was changed. Use --no-safety-backup, or run:\n    \
-         kubectl holdfast resume {} -n {}",
-        policy.name_any(),
-        connection.namespace
+        "a suspended SnapshotPolicy takes no safety backup. Nothing was changed. Use --no-safety-backup, or run:\n    {}",
+        Command::new("resume")
+            .arg(policy.name_any())
+            .namespace(&connection.namespace)
     );
     let mut repositories = policy.spec.repository_refs();
     let repository = repositories

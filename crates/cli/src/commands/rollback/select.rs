@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
 use holdfast_api::workload::is_block;
 use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_core::command::Command;
 use holdfast_core::restore::choose;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -55,7 +56,10 @@ pub async fn volumes(connection: &Connection, selection: &Selection) -> Result<V
         let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
             bail!(
                 "PVC {pvc} is missing or being deleted. Nothing was changed. Once it is gone, bring it back with \
-                 `kubectl holdfast restore pvc/{pvc}`"
+                 `{}`",
+                Command::new("restore")
+                    .arg(format!("pvc/{pvc}"))
+                    .namespace(&connection.namespace)
             );
         };
         let mut modes = claim

@@ -12,6 +12,7 @@ use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};
 use holdfast_api::{SnapshotPolicy, names, validate};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::work::{Operation, VerifyTuning};
@@ -109,9 +110,9 @@ fn usable_repository(
     access::check_namespace(&ctx.cache, &repository, &key.namespace)?;
     if !access::is_initialized(&repository) || repository.spec.suspend {
         let message = format!(
-            "Cannot verify backups: {} is suspended or not connected. For the cause and its fix, run `kubectl holdfast \
-             doctor -n {}`.",
-            repository.key, key.namespace
+            "Cannot verify backups: {} is suspended or not connected. For the cause and its fix, run `{}`.",
+            repository.key,
+            Command::new("doctor").namespace(&key.namespace)
         );
         return Err(blocked(Reason::RepositoryNotReady, message));
     }

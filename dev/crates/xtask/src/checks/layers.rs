@@ -160,7 +160,7 @@ fn plugin_violations(file: &str, source: &str) -> Vec<String> {
     let rank = |name: &str| PLUGIN_LAYERS.iter().position(|layer| *layer == name);
     forbidden_paths(file, source, |module, path| {
         match (module, resolve(module, path).as_deref()) {
-            ([.., "tests" | "fixtures"], _) | (_, Some(["cache", ..])) => false,
+            ([.., "tests" | "fixtures" | "printed_commands"], _) | (_, Some(["cache", ..])) => false,
             (["client", ..], None) => path.split("::").any(|name| PRINTERS.contains(&name)),
             (["commands", own, ..], Some(["commands", target @ ..])) => target.first() != Some(own),
             ([own, ..], Some([target, ..])) => rank(target).is_none() || rank(target) > rank(own),
@@ -248,7 +248,7 @@ fn allowed(from: &[&str], to: &[&str]) -> bool {
     }
 }
 
-/// The position of the innermost module in [`RESTORE_LAYERS`] that contains `path`.
+/// The index in [`RESTORE_LAYERS`] of the first module that contains `path`.
 fn restore_rank(path: &[&str]) -> Option<usize> {
     RESTORE_LAYERS
         .iter()

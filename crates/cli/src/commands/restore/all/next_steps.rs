@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::command::Command;
 
 use crate::client::recovery::{self, Choice};
 use crate::client::text::word;
@@ -28,8 +29,8 @@ pub fn describe(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namespace:
     if !lost.is_empty() {
         let commands = lost.iter().map(|(policy, pvcs)| {
             format!(
-                "\n    kubectl holdfast protect {} --yes -n {namespace}",
-                targets(policy, pvcs)
+                "\n    {}",
+                protect(policy, pvcs).flag("--yes").namespace(namespace)
             )
         });
         paragraphs.push(format!(
@@ -55,14 +56,14 @@ pub fn describe(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namespace:
 }
 
 /// The arguments of `protect` that create the policy again.
-fn targets(policy: &str, pvcs: &[&str]) -> String {
+fn protect(policy: &str, pvcs: &[&str]) -> Command {
     // The policy of a StatefulSet also covers its future replicas.
     if pvcs.iter().any(|pvc| pvc.ends_with(&format!("-{policy}-0"))) {
-        format!("statefulset/{policy}")
+        Command::new("protect").arg(format!("statefulset/{policy}"))
     } else if pvcs == [policy] {
-        policy.to_owned()
+        Command::new("protect").arg(policy)
     } else {
-        format!("{} --name {policy}", pvcs.join(" "))
+        Command::new("protect").args(pvcs).option("--name", policy)
     }
 }
 

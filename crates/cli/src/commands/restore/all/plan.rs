@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_api::{Restore, Snapshot};
+use holdfast_core::command::Command;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -121,15 +122,16 @@ impl<'a> RecoveryPlan<'a> {
         }
         if self.steps.iter().any(|step| step.action == Action::Exists) {
             text.push_str(&format!(
-                "A PVC that exists is not changed. If it was re-created without its data, see `kubectl holdfast \
-                 restore PVC -n {namespace}`.\n"
+                "A PVC that exists is not changed. If it was re-created without its data, see `{}`.\n",
+                Command::new("restore PVC").namespace(namespace)
             ));
         }
         if !self.without_choice.is_empty() {
             let names = printable(&self.without_choice.iter().copied().collect::<Vec<_>>().join(", "));
             text.push_str(&format!(
                 "Not restored: {names}. Each backup is later than --at, is a safety or inconsistent backup, \
-                 or names no PVC. To use one, run `kubectl holdfast restore snapshot/NAME --to PVC -n {namespace}`.\n"
+                 or names no PVC. To use one, run `{}`.\n",
+                Command::new("restore snapshot/NAME --to PVC").namespace(namespace)
             ));
         }
         text

@@ -1,0 +1,132 @@
+//! Builds the `kubectl holdfast` commands that messages suggest.
+//!
+//! Users paste these commands into a shell, and tenants control many of their values, so every value is quoted. A test
+//! of the plugin finds each use of [`Command::new`] in the source, and checks that the plugin parses that command.
+
+use std::fmt::{self, Display};
+
+/// A command line of the plugin. It is displayed as `kubectl holdfast WORDS [-n NAMESPACE | -A]  [# COMMENT]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct Command {
+    words: String,
+    scope: Option<String>,
+    comment: Option<String>,
+}
+
+impl Command {
+    /// Starts a command with its fixed words: the subcommand, and any flags or placeholders, as in `restore --all`.
+    pub fn new(words: &'static str) -> Self {
+        Self {
+            words: words.to_owned(),
+            scope: None,
+            comment: None,
+        }
+    }
+
+    /// Adds a positional argument. A value that starts with `-` gets the prefix `./`, so that it is not read as a flag.
+    pub fn arg(self, value: impl Display) -> Self {
+        let value = value.to_string();
+        let prefix = if value.starts_with('-') { "./" } else { "" };
+        self.push(&quote(&format!("{prefix}{value}")))
+    }
+
+    /// Adds a positional argument for each value.
+    pub fn args(self, values: impl IntoIterator<Item: Display>) -> Self {
+        values.into_iter().fold(self, Self::arg)
+    }
+
+    /// Adds an object that is given as kubectl arguments: `KIND/NAME`, optionally followed by ` -n NAMESPACE`.
+    pub fn object(self, arguments: &str) -> Self {
+        match arguments.rsplit_once(" -n ") {
+            Some((object, namespace)) => self.arg(object).namespace(namespace),
+            None => self.arg(arguments),
+        }
+    }
+
+    /// Adds a flag without a value, such as `--yes`.
+    pub fn flag(self, name: &'static str) -> Self {
+        self.push(name)
+    }
+
+    /// Adds a flag without a value if `condition` is true.
+    pub fn flag_if(self, name: &'static str, condition: bool) -> Self {
+        if condition { self.flag(name) } else { self }
+    }
+
+    /// Adds a flag with a value, such as `--name app`.
+    pub fn option(self, name: &'static str, value: impl Display) -> Self {
+        let value = value.to_string();
+        let separator = if value.starts_with('-') { '=' } else { ' ' };
+        self.push(&format!("{name}{separator}{}", quote(&value)))
+    }
+
+    /// Adds the flag once for each value. An `Option` adds it at most once.
+    pub fn options(self, name: &'static str, values: impl IntoIterator<Item: Display>) -> Self {
+        let values = values.into_iter();
+        values.fold(self, |command, value| command.option(name, value))
+    }
+
+    /// Selects a namespace.
+    pub fn namespace(mut self, namespace: impl Display) -> Self {
+        self.scope = Some(format!("-n {}", quote(&namespace.to_string())));
+        self
+    }
+
+    /// Selects all namespaces.
+    pub fn all_namespaces(mut self) -> Self {
+        self.scope = Some("-A".to_owned());
+        self
+    }
+
+    /// Selects a namespace, or all namespaces for `None`.
+    pub fn scope(self, namespace: Option<&str>) -> Self {
+        match namespace {
+            Some(namespace) => self.namespace(namespace),
+            None => self.all_namespaces(),
+        }
+    }
+
+    /// Ends the line with a shell comment that says what the command does.
+    pub fn comment(mut self, text: impl Display) -> Self {
+        self.comment = Some(text.to_string().replace(char::is_control, " "));
+        self
+    }
+
+    fn push(mut self, word: &str) -> Self {
+        self.words.push(' ');
+        self.words.push_str(word);
+        self
+    }
+}
+
+impl Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "kubectl holdfast {}", self.words)?;
+        if let Some(scope) = &self.scope {
+            write!(f, " {scope}")?;
+        }
+        match &self.comment {
+            Some(comment) => write!(f, "  # {comment}"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl From<Command> for String {
+    fn from(command: Command) -> Self {
+        command.to_string()
+    }
+}
+
+/// Returns `text` as one literal word of a POSIX shell. Control characters other than newlines become spaces, because
+/// a terminal acts on them even inside quotes.
+pub fn quote(text: &str) -> String {
+    let text = text.replace(|c: char| c.is_control() && c != '\n', " ");
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=,+".contains(c);
+    if text.chars().all(is_plain) && !text.is_empty() && !text.starts_with('=') {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
