@@ -108,7 +108,7 @@ types! {
     SERVER_UNPROTECTED: "ServerUnprotected", REPOSITORIES, Some(true), None, "kopia's web UI is writable or has no login.";
     SOURCES_READY: "SourcesReady", "SnapshotPolicy", Some(false), None, "Every source PVC exists and supports the copy method. `Ready` does not depend on this, so a GitOps rollout can create the PVCs later.";
     RESTORABLE: "Restorable", "SnapshotPolicy", Some(false), Some(Severity::Warning), "Only set to False, if a restore of the newest backup needs root and the namespace does not allow root movers.";
-    SOURCE_SHRANK: "SourceShrank", "SnapshotPolicy", Some(true), None, "Retention keeps a snapshot because a later backup was much smaller.";
+    SOURCE_SHRANK: "SourceShrank", "SnapshotPolicy", None, None, "Retention keeps a snapshot because a later backup was much smaller, or is of a re-created PVC. `kubectl holdfast doctor` says whether the loss still needs attention.";
     IDENTITY_CHANGE_HELD: "IdentityChangeHeld", "SnapshotPolicy", Some(true), None, "A change of username, hostname or path needs approval.";
     ADOPTION_CONFLICT: "AdoptionConflict", "SnapshotPolicy", Some(true), None, "Another policy has the same identity, so neither adopts snapshots.";
     ADOPTION_HELD: "AdoptionHeld", "SnapshotPolicy", Some(true), None, "Adoption is paused because information needed to adopt safely is missing.";

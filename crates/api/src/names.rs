@@ -174,6 +174,11 @@ pub const STARTED_UID: &str = "kopiur.home-operations.com/started-uid";
 pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";
 /// Annotation on a PVC that a Restore created: the time at which it received its volume.
 pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
+/// Annotation on a PVC: the user accepts that it lacks the data of the backups that started before this time, RFC 3339.
+/// On a Snapshot, with any value: the user accepts that its PVC is gone (`docs/design/plugin.md#data-loss`).
+pub const LOSS_ACCEPTED: &str = "kopiur.home-operations.com/loss-accepted";
+/// Label on a PVC: `"true"` means that a much smaller backup is no error. Backups record labels, so it survives a recovery.
+pub const SIZE_VARIES_LABEL: &str = "kopiur.home-operations.com/size-varies";
 /// Kubernetes' annotation on a provisioned PVC: its CSI driver. Tenants can read it, unlike the PersistentVolume.
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Label on a restore pod that fills a new PVC. Pods with the same value prefer the same node.

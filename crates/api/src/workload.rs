@@ -3,6 +3,7 @@
 use crate::names;
 use crate::restore::RecordedUser;
 use holdfast_core::restore::FileAccess;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus, Volume};
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,6 +132,19 @@ pub fn populator(pvc: &PersistentVolumeClaim) -> Option<&str> {
     let is_restore = source.api_group.as_deref() == Some(names::GROUP) && source.kind == "Restore";
     let is_local = source.namespace.as_deref().is_none_or(str::is_empty);
     (is_restore && is_local).then_some(source.name.as_str())
+}
+
+/// When the PVC was created, unless a Restore or a data source gave it data.
+#[must_use]
+pub fn created_empty_at(pvc: &PersistentVolumeClaim) -> Option<Timestamp> {
+    let has_source = pvc
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.data_source_ref.is_some());
+    if has_source || created_by_restore(pvc).is_some() {
+        return None;
+    }
+    Some(pvc.metadata.creation_timestamp.as_ref()?.0)
 }
 
 /// The UID of the Restore that created the PVC, according to its annotation.

@@ -230,6 +230,12 @@ impl Cache {
         self.read().selection.has_pvc(key)
     }
 
+    /// The PVC's [`holdfast_api::workload::created_empty_at`], if it exists and is not being deleted.
+    #[must_use]
+    pub fn pvc_created_empty_at(&self, key: &ObjectKey) -> Option<jiff::Timestamp> {
+        self.read().created_empty_at.get(key).copied()
+    }
+
     /// Whether a `pvcSelector` of the policy matches the PVC.
     #[must_use]
     pub fn is_selected(&self, policy: &SnapshotPolicy, pvc: &str) -> bool {

@@ -87,12 +87,13 @@ impl Observed {
             labels: workload::selectable(&pvc.metadata),
             populator: workload::populator(pvc).map(str::to_owned),
             created_by: workload::created_by_restore(pvc).map(str::to_owned),
+            created_empty_at: workload::created_empty_at(pvc),
         };
         Self::Pvc(key, view)
     }
 }
 
-/// The fields of a PVC that decide which objects its events requeue.
+/// The cached fields of a PVC.
 #[derive(Debug, Clone)]
 pub struct PvcView {
     /// `None` if the PVC is not [`workload::selectable`].
@@ -101,6 +102,7 @@ pub struct PvcView {
     populator: Option<String>,
     /// The UID of the Restore that created the PVC.
     created_by: Option<String>,
+    created_empty_at: Option<jiff::Timestamp>,
 }
 
 /// The cached fields of a namespace.
@@ -179,6 +181,8 @@ pub struct State {
     pub(super) selection: selection::Index,
     pub(super) terminating_pvcs: BTreeSet<ObjectKey>,
     pub(super) deleted_temporary_pvcs: u64,
+    /// The creation time of each PVC that was created without data.
+    pub(super) created_empty_at: HashMap<ObjectKey, jiff::Timestamp>,
     /// The Restore that each selectable PVC names as its volume populator.
     populators: BTreeMap<ObjectKey, ObjectKey>,
     /// The policies that list each PVC by name.
@@ -425,6 +429,8 @@ impl State {
                     self.populators.insert(key.clone(), populator.clone());
                 }
                 self.set_pvc(&key, view.labels, dirty);
+                self.created_empty_at
+                    .extend(view.created_empty_at.map(|at| (key, at)));
                 let creator = view
                     .created_by
                     .and_then(|uid| self.restores_by_uid.get(&uid).cloned());
@@ -654,6 +660,7 @@ impl State {
 
     fn set_pvc(&mut self, key: &ObjectKey, labels: Option<selection::Labels>, dirty: &mut BTreeSet<Dirty>) {
         self.terminating_pvcs.remove(key);
+        self.created_empty_at.remove(key);
         if self.selection.has_pvc(key) != labels.is_some() {
             let policies = self.policies_by_pvc.get(key).into_iter().flatten();
             dirty.extend(policies.cloned().map(Dirty::Policy));

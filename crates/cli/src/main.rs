@@ -22,8 +22,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::client::{connect, failure};
 use crate::commands::{
-    approve, backup, browse, completion, deletions, doctor, forecast, init, logs, notify, protect, purge,
-    quota, restore, rollback, snapshots, status, suspend, undelete, verify,
+    accept, approve, backup, browse, completion, deletions, doctor, forecast, init, logs, notify, protect,
+    purge, quota, restore, rollback, snapshots, status, suspend, undelete, verify,
 };
 use crate::terminal::style::Style;
 use crate::terminal::{help, output, transcript};
@@ -68,6 +68,8 @@ enum Command {
     Restore(restore::Args),
     /// Stop a workload, return its volumes to a backup, and start it again.
     Rollback(rollback::Args),
+    /// Accept that a PVC lost its data, is gone or has no backups. Deletes nothing.
+    Accept(accept::Args),
     /// Print the log of an object's most recent Job.
     Logs(logs::Args),
     /// Suspend a policy, schedule or repository. Restores still run.
@@ -144,6 +146,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Diff(args) => browse::diff(&connect()?, args).await,
         Command::Restore(args) => restore::run(&connect()?, args).await,
         Command::Rollback(args) => rollback::run(&connect()?, args).await,
+        Command::Accept(args) => accept::run(&connect()?, args).await,
         Command::Logs(args) => logs::run(&connect()?, args).await,
         Command::Suspend(args) => suspend::run(&connect()?, args, true).await,
         Command::Deletions(args) => deletions::run(&connect()?, args, style).await,

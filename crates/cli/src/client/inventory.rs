@@ -364,6 +364,13 @@ impl Inventory {
             .collect()
     }
 
+    /// A policy that backs up the PVC.
+    pub fn policy_of(&self, namespace: &str, pvc: &str) -> Option<&SnapshotPolicy> {
+        self.iter::<SnapshotPolicy>().find(|policy| {
+            policy.metadata.namespace.as_deref() == Some(namespace) && policy.reported_pvcs().contains(&pvc)
+        })
+    }
+
     /// The PVCs that have backups and are known not to exist.
     pub fn missing_pvcs(&self) -> Vec<MissingPvc> {
         match self.has_all_pvcs {

@@ -30,6 +30,11 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
         .filter(|name| is_name(name))
 }
 
+/// The snapshot's ID in the repository.
+pub fn id(snapshot: &Snapshot) -> Option<&str> {
+    Some(&snapshot.status.as_ref()?.snapshot.as_ref()?.kopia_snapshot_id)
+}
+
 /// The username, hostname and path recorded in the repository.
 pub fn identity(snapshot: &Snapshot) -> Option<&Identity> {
     snapshot.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()
@@ -92,6 +97,11 @@ pub fn is_restore_point(snapshot: &Snapshot) -> bool {
 /// Whether the backup was taken before a rollback, of data that the user wanted to discard.
 pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
     snapshot.annotations().contains_key(names::SAFETY_BACKUP)
+}
+
+/// Whether a user has accepted that the PVC of the backup is gone.
+pub fn is_retired(snapshot: &Snapshot) -> bool {
+    snapshot.annotations().contains_key(names::LOSS_ACCEPTED)
 }
 
 /// Whether the backup is of a volume whose restore was unfinished.

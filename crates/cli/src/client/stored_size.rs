@@ -11,9 +11,9 @@ use jiff::{SignedDuration, Timestamp};
 /// How long a measurement is usable. The estimate drifts, because it omits purged backups whose data is still stored.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// The end time and the new stored bytes of each backup, by the repository's unique ID and then by snapshot ID.
+/// The end time and the new stored bytes, if known, of each backup, by the repository's unique ID and then by snapshot ID.
 #[derive(Default)]
-pub struct Growth(BTreeMap<String, BTreeMap<String, (Timestamp, i64)>>);
+pub struct Growth(BTreeMap<String, BTreeMap<String, (Timestamp, Option<i64>)>>);
 
 impl Growth {
     /// Collects the backups whose data exists, including those in the recycle bin.
@@ -44,22 +44,27 @@ impl Growth {
     }
 
     fn add(&mut self, unique_id: &str, snapshot_id: &str, timing: &Timing, stats: Option<&Stats>) {
-        if let Some(added) = timing.end_time.zip(stats.and_then(|stats| stats.bytes_new)) {
+        if let Some(ended) = timing.end_time {
             let backups = self.0.entry(unique_id.to_owned()).or_default();
-            backups.insert(snapshot_id.to_owned(), added);
+            let known = backups.entry(snapshot_id.to_owned()).or_insert((ended, None));
+            known.1 = known.1.or(stats.and_then(|stats| stats.bytes_new));
         }
     }
 
-    /// The estimated bytes in the repository that has this unique ID. `None` if its measurement is over a week old.
+    /// The estimated bytes in the repository that has this unique ID. `None` if its measurement is over a week old, or if
+    /// it was empty then and the size of a later backup is unknown, as that of a discovered one is.
     pub fn estimate(&self, unique_id: &str, measured: StoredSize, now: Timestamp) -> Option<i64> {
         let since = measured
             .measured_at
             .filter(|at| now.duration_since(*at) <= MAX_AGE)?;
         let backups = self.0.get(unique_id).into_iter().flat_map(BTreeMap::values);
-        let added = backups
+        let mut added = backups
             .filter(|(ended, _)| *ended >= since)
             .map(|(_, bytes)| *bytes);
-        Some(added.fold(measured.bytes, i64::saturating_add))
+        added.try_fold(measured.bytes, |sum, bytes| match bytes {
+            None if measured.bytes == 0 => None,
+            _ => Some(sum.saturating_add(bytes.unwrap_or(0))),
+        })
     }
 }
 
@@ -87,5 +92,12 @@ mod tests {
         assert_eq!(growth.estimate("id-main", measured, now()), Some(54_320));
         assert_eq!(growth.estimate("id-other", measured, now()), Some(50_000));
         assert_eq!(growth.estimate("id-main", measured, now() + MAX_AGE), None);
+
+        let discovered = snapshot("found", |s| s["status"]["timing"]["endTime"] = json!(now()));
+        let empty = StoredSize { bytes: 0, ..measured };
+        assert_eq!(
+            Growth::new(&[discovered], &[]).estimate("id-main", empty, now()),
+            None
+        );
     }
 }

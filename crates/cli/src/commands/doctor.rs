@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use holdfast_api::names;
+use holdfast_api::{Snapshot, names};
+use holdfast_core::units;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -12,6 +13,7 @@ use crate::client::diagnosis::{Finding, Severity, checks, manifests};
 use crate::client::failure::{Code, failure};
 use crate::client::inventory::Inventory;
 use crate::client::objects::{self, Scope};
+use crate::client::snapshots;
 use crate::client::text::printable;
 use crate::terminal::findings::{count, headline};
 use crate::terminal::output::{Output, print, wrap};
@@ -96,6 +98,16 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
             .iter()
             .map(|test| last_pass(test, Timestamp::now())),
     );
+    let unmanaged = inventory.iter::<Snapshot>();
+    let unmanaged = unmanaged
+        .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
+        .count();
+    if unmanaged > 0 {
+        let count = units::count(unmanaged, "restore point");
+        inventory.notes.push(format!(
+            "No policy manages {count}. Such backups can be restored, and do not expire."
+        ));
+    }
     if !inventory.unused_repositories.is_empty() {
         let note = "Not checked: ClusterRepositories that this namespace does not use. Add -A to check them.";
         inventory.notes.push(note.to_owned());

@@ -2,6 +2,7 @@
 //!
 //! Commands do not import each other. What they share is in [`crate::client`] or [`crate::terminal`].
 
+pub mod accept;
 pub mod approve;
 pub mod backup;
 pub mod browse;

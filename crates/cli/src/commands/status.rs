@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
+use crate::client::diagnosis::losses::{self, Loss};
 use crate::client::diagnosis::{Finding, checks, stale};
 use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
@@ -25,9 +26,9 @@ use crate::client::progress::Running;
 use crate::client::quota::Limit;
 use crate::client::recovery::missing::MissingPvc;
 use crate::client::restore_test::RestoreTest;
-use crate::client::snapshots;
 use crate::client::stored_size::Growth;
 use crate::client::text::printable;
+use crate::client::{recovery, snapshots};
 use crate::terminal::findings::{count, headline};
 use crate::terminal::output::{self, Output, cell, table};
 use crate::terminal::restore_test::age_and_duration;
@@ -112,6 +113,7 @@ pub struct PolicyRow {
     pub pvc: String,
     pub repository: String,
     pub state: String,
+    /// The start of the newest backup that is no safety backup and shows no loss of data.
     pub last_good: Option<Timestamp>,
     pub size_bytes: Option<i64>,
     pub last_verified: Option<Timestamp>,
@@ -120,7 +122,7 @@ pub struct PolicyRow {
     pub next: Option<Timestamp>,
     pub restore_points: Vec<Timestamp>,
     pub failures: Vec<Timestamp>,
-    /// Number of further restore points of the PVC that belong to no policy.
+    /// Number of the restore points that belong to no policy.
     pub unmanaged: usize,
 }
 
@@ -172,6 +174,7 @@ impl Report {
             history.entry(key).or_default().push(snapshot);
         }
         let schedules = inventory.typed::<SnapshotSchedule>();
+        let losses = losses::find(&inventory);
         let policies = inventory
             .typed::<SnapshotPolicy>()
             .into_iter()
@@ -180,14 +183,15 @@ impl Report {
                 let unmanaged = history
                     .get(&(policy.namespace(), None))
                     .map_or(&[][..], Vec::as_slice);
-                policy_rows(&policy, own.unwrap_or_default(), unmanaged, &schedules)
+                policy_rows(&policy, own.unwrap_or_default(), unmanaged, &schedules, &losses)
             });
+        let policies = policies
+            .map(|row| row.with_test(&inventory.restore_tests))
+            .collect();
         Self {
             repositories: repositories.collect(),
             running,
-            policies: policies
-                .map(|row| row.with_test(&inventory.restore_tests))
-                .collect(),
+            policies,
             quotas: inventory.limits(),
             uncovered_pvcs: inventory.uncovered_pvcs(),
             missing_pvcs: inventory.missing_pvcs(),
@@ -353,6 +357,7 @@ fn policy_rows(
     mut history: Vec<Snapshot>,
     unmanaged: &[Snapshot],
     schedules: &[SnapshotSchedule],
+    losses: &[Loss<'_>],
 ) -> Vec<PolicyRow> {
     history.sort_by_key(snapshots::started);
     let status = policy.status.clone().unwrap_or_default();
@@ -372,6 +377,9 @@ fn policy_rows(
     }
     for pvc in pvcs {
         let path = policy.spec.path_of(&namespace, pvc).unwrap_or_default();
+        let loss = losses
+            .iter()
+            .find(|loss| loss.namespace == namespace && loss.pvc == pvc);
         for repository in policy.spec.repository_refs() {
             let is_of_row = |s: &&Snapshot| {
                 let requested = s.spec.pvc.as_ref().map(|pvc| pvc.name.as_str());
@@ -379,15 +387,31 @@ fn policy_rows(
                     && snapshots::repository(s).is_none_or(|name| name == repository.name)
             };
             let own = history.iter().filter(is_of_row);
-            let good: Vec<&Snapshot> = own.clone().filter(|s| snapshots::is_restore_point(s)).collect();
+            let found = unmanaged
+                .iter()
+                .filter(is_of_row)
+                .filter(|s| recovery::has_own_hostname(s));
+            let mut points: Vec<&Snapshot> = own.clone().chain(found).collect();
+            points.retain(|s| snapshots::is_restore_point(s));
+            points.sort_by_key(|s| snapshots::started(s));
+            let regular = points.iter().copied().filter(|s| !snapshots::is_safety_backup(s));
+            // Another cluster may have taken a backup without a policy, so it must not hide the policy's own state.
+            let newest = regular.clone().rfind(|s| snapshots::policy(s).is_some());
+            let last_good = regular
+                .filter(|s| !loss.is_some_and(|loss| loss.affects(s)))
+                .max_by_key(|s| snapshots::policy(s).is_some());
             let failed = own.filter(|s| {
                 let mut status = s.status.iter();
                 status.any(|s| s.phase == Some(SnapshotPhase::Failed) || s.retried_failure().is_some())
             });
             let failures: Vec<Timestamp> = failed.filter_map(snapshots::started).collect();
-            let last_good = good.last().and_then(|s| snapshots::started(s));
             let mut state = state(&status.conditions);
-            if state == "Ready" && failures.last().copied() > last_good {
+            if let Some(loss) = loss.filter(|loss| !loss.is_restored)
+                && state == "Ready"
+            {
+                state = loss.reason().to_string();
+            }
+            if state == "Ready" && failures.last().copied() > newest.and_then(snapshots::started) {
                 "BackupFailed".clone_into(&mut state);
             }
             if state == "Ready" && overdue.contains(&(pvc, repository.name.as_str())) {
@@ -402,20 +426,14 @@ fn policy_rows(
                 pvc: pvc.to_owned(),
                 repository: repository.name.clone(),
                 state,
-                last_good,
-                size_bytes: good
-                    .last()
-                    .and_then(|s| Some(s.status.as_ref()?.stats.as_ref()?.size_bytes)),
+                last_good: last_good.and_then(snapshots::started),
+                size_bytes: last_good.and_then(snapshots::size),
                 last_verified: status.last_verified,
                 test: None,
                 next,
-                restore_points: good.into_iter().filter_map(snapshots::started).collect(),
+                unmanaged: points.iter().filter(|s| snapshots::policy(s).is_none()).count(),
+                restore_points: points.into_iter().filter_map(snapshots::started).collect(),
                 failures,
-                unmanaged: unmanaged
-                    .iter()
-                    .filter(is_of_row)
-                    .filter(|s| snapshots::is_restore_point(s))
-                    .count(),
             });
         }
     }
@@ -505,6 +523,32 @@ mod tests {
     }
 
     #[test]
+    fn last_good_backup_has_the_data() {
+        use losses::tests::Event::{Accept, Backup, Foreign, Recover, Recreate, Rollback, SafetyBackup};
+        let cases: [(&[_], _, _); 5] = [
+            (&[Backup(1000), Recreate, Backup(0)], "PvcRecreated", 1000),
+            (
+                &[Backup(1000), Recreate, Backup(0), SafetyBackup, Rollback(2)],
+                "Ready",
+                1000,
+            ),
+            (&[Backup(1000), SafetyBackup], "Ready", 1000),
+            (&[Backup(1000), Backup(5), Accept], "Ready", 5),
+            (&[Foreign(1000), Recover], "Ready", 1000),
+        ];
+        for (events, state, bytes) in cases {
+            let row = Report::new(losses::tests::after(events), now())
+                .policies
+                .remove(0);
+            assert_eq!(
+                (row.state.as_str(), row.size_bytes),
+                (state, Some(bytes)),
+                "{events:?}"
+            );
+        }
+    }
+
+    #[test]
     fn each_source_has_its_own_history() {
         let mut inventory = Inventory::default();
         let spec = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "db" } }, { "pvc": { "name": "web" } }] });
@@ -551,7 +595,7 @@ mod tests {
             rows,
             [
                 "db|vault|BackupFailed|3 d ago|-|3 d ago|-|-|2|0|18 d ago|··········●·x·",
-                "web|vault|Ready|10 h ago|-|3 d ago|-|-|1|1|10 h ago|·············●",
+                "web|vault|Ready|10 h ago|-|3 d ago|-|-|2|1|15 d ago|·············●",
             ]
         );
     }

@@ -15,8 +15,8 @@ use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
 use crate::client::deletions::{Deletion, State};
-use crate::client::diagnosis::{Finding, checks, first_sentence};
-use crate::client::recovery::missing::MissingPvc;
+use crate::client::diagnosis::{Finding, Severity, checks, first_sentence};
+use crate::client::recovery::{self, missing::MissingPvc};
 use crate::client::retention::SAFETY_BACKUP_RETENTION;
 use crate::client::runs::{self, Run as _};
 use crate::client::snapshots::{self, size};
@@ -39,6 +39,13 @@ struct Problem<'a> {
     namespace: Option<&'a str>,
     policy: Option<&'a str>,
     needs_quota: bool,
+}
+
+impl Problem<'_> {
+    /// Whether the problem is one of the policy, and not of another of its PVCs.
+    fn concerns(&self, policy: Option<&str>, pvc: Option<&str>) -> bool {
+        policy.is_some() && self.policy == policy && (self.kind != "pvc" || Some(self.name) == pvc)
+    }
 }
 
 /// A PVC in the overview.
@@ -80,6 +87,10 @@ fn problems(data: &Data) -> Vec<Problem<'_>> {
             )
         })
         .collect();
+    let rows = data.status.policies.iter();
+    let by_pvc: BTreeMap<_, _> = rows
+        .map(|row| ((row.namespace.as_deref(), row.pvc.as_str()), row.name.as_str()))
+        .collect();
     let described = data.status.problems.iter().map(|finding| {
         // `kind.group/name -n namespace`.
         let mut words = finding.object.split(' ');
@@ -92,6 +103,7 @@ fn problems(data: &Data) -> Vec<Problem<'_>> {
         let policy = match kind {
             "snapshotpolicy" => Some(name),
             "snapshot" => policies.get(&(namespace, Some(name))).copied().flatten(),
+            "pvc" if finding.severity == Severity::Error => by_pvc.get(&(namespace, name)).copied(),
             _ => None,
         };
         let message = finding.message_above_commands();
@@ -167,7 +179,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>, problems: &[Problem<'_>]) -> Val
     let failed = protected.map_or(&[][..], |row| &row.failures);
     let own = problems
         .iter()
-        .filter(|one| policy.is_some() && one.policy == policy && one.namespace == Some(namespace));
+        .filter(|one| one.concerns(policy, Some(pvc)) && one.namespace == Some(namespace));
     json!({
         "namespace": namespace, "pvc": pvc, "policy": policy, "state": state,
         "last": last, "size": size, "next": protected.and_then(|row| row.next), "count": good.len(),
@@ -198,7 +210,7 @@ fn repository_rows(data: &Data) -> Vec<Value> {
         let newest = backups
             .iter()
             .copied()
-            .filter(|&s| seen.insert((s.namespace(), snapshots::pvc(s))));
+            .filter(|&s| !snapshots::is_safety_backup(s) && seen.insert((s.namespace(), snapshots::pvc(s))));
         json!({
             "status": row, "location": data.locations.get(&key), "backups": backups.len(),
             "size": newest.filter_map(size).reduce(i64::saturating_add),
@@ -235,7 +247,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         .filter(|one| one.finding.reason == Reason::PvcRecoverable);
     let recoverable: Vec<_> = recoverable.take(PROBLEMS).cloned().collect();
     // The table already shows the missing and the unprotected PVCs.
-    problems.retain(|problem| !matches!(problem.kind, "persistentvolumeclaim" | "pvc"));
+    problems.retain(|problem| problem.kind != "pvc" || problem.policy.is_some());
     let volumes = paged(&rows, params, |row| volume_row(data, row, &problems));
     let deletions = data.listing.deletions();
     let held = deletions.iter().filter(|one| one.state.is_held()).count();
@@ -271,17 +283,23 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         .policies
         .iter()
         .find(|policy| policy.metadata.name.as_deref() == name);
-    let mut own: Vec<_> = data
+    let of_policy = data
         .listing
         .snapshots
         .iter()
-        .filter(|s| snapshots::policy(s) == name)
-        .collect();
-    let mut pvcs: BTreeSet<_> = own.iter().copied().filter_map(snapshots::pvc).collect();
+        .filter(|s| snapshots::policy(s) == name);
+    let mut pvcs: BTreeSet<_> = of_policy.filter_map(snapshots::pvc).collect();
     pvcs.extend(policy.iter().flat_map(|policy| policy.reported_pvcs()));
     let pvc = params.get("pvc").or(pvcs.first().copied());
-    // A backup that has not started has no PVC yet.
-    own.retain(|s| snapshots::pvc(s).is_none_or(|name| Some(name) == pvc));
+    let own = data.listing.snapshots.iter().filter(|s| match snapshots::pvc(s) {
+        Some(source) if Some(source) != pvc => false,
+        Some(_) if snapshots::policy(s).is_none() && recovery::has_own_hostname(s) => true,
+        // A backup that has not started has no PVC yet.
+        Some(_) | None => snapshots::policy(s) == name,
+    });
+    let own: Vec<_> = own.collect();
+    let mut rows = data.status.policies.iter();
+    let row = rows.find(|row| Some(row.name.as_str()) == name && Some(row.pvc.as_str()) == pvc);
     let good: Vec<_> = own
         .iter()
         .copied()
@@ -291,12 +309,13 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         plot::chart(
             &good
                 .iter()
+                .filter(|s| !snapshots::is_safety_backup(s))
                 .filter_map(|&s| snapshots::started(s).zip(value(s)))
                 .collect::<Vec<_>>(),
         )
     };
     let mut problems = problems(data);
-    problems.retain(|problem| name.is_some() && problem.policy == name);
+    problems.retain(|problem| problem.concerns(name, pvc));
     let details = policy.map(|policy| {
         let schedules = data
             .schedules
@@ -331,16 +350,18 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
                 rule.trim_start_matches("keep").to_lowercase()
             ))
         });
-        let row = data
-            .status
-            .policies
-            .iter()
-            .find(|row| Some(row.name.as_str()) == name && Some(row.pvc.as_str()) == pvc);
+        let verified = conditions::get(
+            policy.status.as_ref().map_or(&[], |status| &status.conditions),
+            conditions::VERIFIED,
+        );
         json!({
             "repositories": policy.spec.repository_refs().map(|one| &one.name).collect::<Vec<_>>(),
             "schedules": schedules.collect::<Vec<_>>(),
             "keep": keep.collect::<Vec<_>>(),
             "state": row.map(|row| &row.state), "next": row.and_then(|row| row.next),
+            "last_good": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
+            "verified": row.and_then(|row| row.last_verified), "test": row.and_then(|row| row.test.as_ref()),
+            "verification_failed": verified.is_some_and(|condition| condition.status == "False"),
         })
     });
     let mut deleted = data.listing.deletions();

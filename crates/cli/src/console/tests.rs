@@ -259,6 +259,11 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
             ("history?ns=a&policy=p", "kubectl holdfast backup p -n a"),
             ("history?ns=a&policy=p&pvc=data", "until at least 2026-01-08"),
             ("history?ns=a&policy=p&pvc=data", "Undelete 4"),
+            (
+                "history?ns=a&policy=p&pvc=data",
+                "Verification</dt><dd>Has not run yet",
+            ),
+            ("history?ns=a&policy=p&pvc=data", "Restore test</dt><dd>None"),
             ("restore?ns=a&source=snapshot/live", "Pod app-0 is using the PVC"),
             ("history?ns=a", "There is no backup"),
             (
@@ -306,7 +311,7 @@ async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
     let overview = browser.get("").await;
     for expected in [
         "kubectl holdfast restore --all -n a",
-        "1</b>PVCs can be restored",
+        "1</b>PVC can be restored",
         "\"Backups\">2<",
         "\"Size of the data\">1.0 KiB",
         "href=\"recovery?ns=a\"",

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &["status", "snapshots", "doctor", "logs", "quota", "ui"],
     ),
     ("File Commands", &["ls", "cat", "download", "find", "diff"]),
-    ("Restore Commands", &["restore", "rollback"]),
+    ("Restore Commands", &["restore", "rollback", "accept"]),
     (
         "Deletion Commands",
         &["deletions", "undelete", "approve", "purge", "forecast"],

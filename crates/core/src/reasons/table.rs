@@ -150,13 +150,12 @@ reasons! {
         IdentityConflict: Error, Edit(Policy, "change spec.identity, or set spec.adoption to Ignore on all but one policy"),
             "Another policy uses the same repository, username, hostname and path, which would merge their histories. Change `spec.identity` on one of them.";
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
-        SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
-            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. A populator does not restore an empty newest backup until you confirm it.";
-        PvcRecreated: Warning, NoCommand, "The PVC was created after its last backup, and was not restored from it. Only `kubectl holdfast doctor` and `status` report this.";
+        SourceShrank: Error, NoCommand,
+            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. `kubectl holdfast doctor` reports this until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
+        PvcRecreated: Error, NoCommand, "The PVC was created again without the data of its backups. `kubectl holdfast doctor` reports this until the PVC is restored, its size recovers, or you accept the loss.";
         PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
         PvcRecoverable: Warning, Run(&["kubectl holdfast restore --all -n {namespace}"]), "A PVC does not exist, but it has backups. Only `kubectl holdfast doctor` and `status` report this.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
-        UnmanagedSnapshots: Warning, NoCommand, "A PVC has restore points that no policy manages, so retention never prunes them.";
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
         AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
         AdoptionHeld: Error, Scan, "Adoption is paused because the record of retained snapshots is incomplete, or a Snapshot cannot be matched to its data. Fix the cause in the message, and request a scan.";

@@ -1,5 +1,5 @@
-//! Exempts a snapshot from retention when a later backup of the same source is less than a tenth of its size, so that
-//! backups of an accidentally emptied volume cannot displace the last snapshot with data
+//! Exempts a snapshot from retention when a later backup of the same source is less than a tenth of its size, or is
+//! of a re-created PVC, so that backups of an accidentally emptied volume cannot displace the last snapshot with data
 //! (`docs/design/retention.md#sources-that-shrink`).
 
 use jiff::{SignedDuration, Timestamp};
@@ -12,6 +12,14 @@ const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Whether a backup of `new` bytes suggests that a source of `old` bytes lost its data.
 pub(crate) fn shrank(old: u64, new: u64) -> bool {
     new.saturating_mul(10) < old
+}
+
+/// Whether a source that lost `old` bytes has its data back with `new` bytes: at least half as many, or nine tenths if
+/// its PVC was re-created, because an empty database can be half the size of a small one.
+#[must_use]
+pub fn has_recovered(old: u64, new: u64, is_recreated: bool) -> bool {
+    let tenths = if is_recreated { 9 } else { 5 };
+    u128::from(new) * 10 >= u128::from(old) * tenths
 }
 
 /// A successful backup of known size.
@@ -29,7 +37,7 @@ pub struct Backup {
 pub struct Exemption {
     /// The larger backup.
     pub backup: Backup,
-    /// Since when later backups have been at least half its size.
+    /// Since when the source [has recovered](has_recovered).
     pub recovered_at: Option<Timestamp>,
 }
 
@@ -43,8 +51,9 @@ pub struct SizeHistory {
 }
 
 impl SizeHistory {
-    /// Processes the backups in `existing` that are new since the last call.
-    pub fn update(&mut self, mut existing: Vec<Backup>, now: Timestamp) {
+    /// Processes the backups in `existing` that are new since the last call. `created_empty` is the creation time of
+    /// the source's PVC, unless that PVC was created with data.
+    pub fn update(&mut self, mut existing: Vec<Backup>, created_empty: Option<Timestamp>, now: Timestamp) {
         existing.sort_by(|a, b| (a.ended_at, &a.id).cmp(&(b.ended_at, &b.id)));
         let exempt = self.exempt.iter_mut().map(|exemption| &mut exemption.backup);
         for known in self.recent.iter_mut().chain(exempt) {
@@ -61,13 +70,50 @@ impl SizeHistory {
         let oldest = self.recent.iter().map(|backup| backup.ended_at).min();
         for backup in &existing {
             if oldest < Some(backup.ended_at) && self.recent.iter().all(|known| known.id != backup.id) {
-                self.add(backup, &existing);
+                self.add(backup, &existing, created_empty);
             }
         }
         self.expire(now);
         if !existing.iter().any(|backup| self.is_exempt(&backup.id)) {
             self.exempt_returned(&existing);
         }
+        if let Some(created) = created_empty {
+            self.exempt_earlier_pvc(&existing, created);
+        }
+    }
+
+    /// Exempts the last backup from before the PVC was `created`, unless a later one shows that the data is back.
+    fn exempt_earlier_pvc(&mut self, existing: &[Backup], created: Timestamp) {
+        let (earlier, later): (Vec<_>, Vec<_>) = self.recent.iter().partition(|b| b.ended_at < created);
+        // Otherwise the backup that showed the data may have left the window.
+        let has_all_later = !earlier.is_empty() || later.len() < LOOKBACK;
+        let stored = existing.iter().filter(|backup| backup.ended_at < created);
+        let last = stored.chain(earlier).max_by_key(|backup| backup.ended_at);
+        if let Some(last) = last.cloned()
+            && has_all_later
+            && !later.is_empty()
+            && !later.iter().any(|new| has_recovered(last.bytes, new.bytes, true))
+        {
+            self.exempt_if_newer(last, existing);
+        }
+    }
+
+    /// Exempts `backup` if it exists and is newer than those that are exempt. Returns whether it did.
+    fn exempt_if_newer(&mut self, backup: Backup, existing: &[Backup]) -> bool {
+        let exists = |backup: &Backup| existing.iter().any(|other| other.id == backup.id);
+        let is_later = |e: &Exemption| exists(&e.backup) && e.backup.ended_at >= backup.ended_at;
+        if !exists(&backup) || self.exempt.iter().any(is_later) {
+            return false;
+        }
+        // Keep only the largest earlier exemption, so that a source whose size alternates cannot disable retention.
+        let earlier = self.exempt.drain(..).filter(|e| exists(&e.backup));
+        let largest = earlier.max_by_key(|e| e.backup.bytes);
+        self.exempt.extend(largest);
+        self.exempt.push(Exemption {
+            backup,
+            recovered_at: None,
+        });
+        true
     }
 
     /// Compares the newest backup again, because a larger one may have been undeleted or adopted since it was added.
@@ -96,29 +142,24 @@ impl SizeHistory {
     }
 
     /// Records a new backup. It can start or reset the recovery of each exemption, and exempts the largest recent
-    /// backup that is more than ten times its size.
-    fn add(&mut self, new: &Backup, existing: &[Backup]) {
-        for exemption in &mut self.exempt {
-            let recovered = new.bytes.saturating_mul(2) >= exemption.backup.bytes;
-            exemption.recovered_at = recovered.then(|| exemption.recovered_at.unwrap_or(new.ended_at));
+    /// backup that is more than ten times its size. If that is of an earlier loss, it exempts the newest such backup.
+    fn add(&mut self, new: &Backup, existing: &[Backup], created_empty: Option<Timestamp>) {
+        for Exemption { backup, recovered_at } in &mut self.exempt {
+            let is_recreated = recovered_at.is_none() && Some(backup.ended_at) < created_empty;
+            let recovered = has_recovered(backup.bytes, new.bytes, is_recreated);
+            *recovered_at = recovered.then(|| recovered_at.unwrap_or(new.ended_at));
         }
         self.expire(new.ended_at);
         let exists = |backup: &Backup| existing.iter().any(|other| other.id == backup.id);
-        let larger = self
+        let mut larger = self
             .recent
             .iter()
             .filter(|old| old.ended_at <= new.ended_at && shrank(old.bytes, new.bytes) && exists(old));
-        if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned()
-            && !self.is_exempt(&backup.id)
+        let largest = larger.clone().max_by_key(|old| old.bytes).cloned();
+        if let Some((largest, newest)) = largest.zip(larger.next_back().cloned())
+            && !self.exempt_if_newer(largest, existing)
         {
-            // Keep only the largest earlier exemption, so that a source whose size alternates cannot disable retention.
-            let earlier = self.exempt.drain(..).filter(|e| exists(&e.backup));
-            let largest = earlier.max_by_key(|e| e.backup.bytes);
-            self.exempt.extend(largest);
-            self.exempt.push(Exemption {
-                backup,
-                recovered_at: None,
-            });
+            self.exempt_if_newer(newest, existing);
         }
         self.recent.push(new.clone());
         self.recent.sort_by_key(|backup| backup.ended_at);

@@ -35,6 +35,8 @@ pub struct PolicyFacts {
     pub selection_problem: Option<(Reason, String)>,
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
+    /// The creation time of each source PVC that was created without data, by name.
+    pub created_empty_at: BTreeMap<String, Timestamp>,
 }
 
 /// Facts about one source of a policy in one repository.
@@ -151,8 +153,13 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> P
         all = targets::placeholders(&policy);
         selection_problem = targets::selection_problem(cache, &policy);
     }
+    let created_empty_at = all.iter().map(Target::pvc_name).filter_map(|pvc| {
+        let at = cache.pvc_created_empty_at(&ObjectKey::new(&key.namespace, pvc))?;
+        Some((pvc.to_owned(), at))
+    });
     PolicyFacts {
         selection_problem,
+        created_empty_at: created_empty_at.collect(),
         targets: all
             .into_iter()
             .map(|target| TargetFacts::observe(cache, key, target))

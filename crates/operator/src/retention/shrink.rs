@@ -70,7 +70,9 @@ pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
     for (source, mut views) in groups {
         let known = stored.iter().find(|sizes| sizes.source == source);
         let mut history = known.map(load).unwrap_or_default();
-        history.update(views.iter().filter_map(backup).collect(), now);
+        let pvc = views.iter().find_map(|view| view.recorded_pvc());
+        let created_empty = pvc.and_then(|pvc| facts.created_empty_at.get(pvc)).copied();
+        history.update(views.iter().filter_map(backup).collect(), created_empty, now);
         views.retain(|view| view.snapshot_id().is_some_and(|id| history.is_exempt(id)));
         exempt.extend(views.iter().map(|view| (view.key().name, view.uid().to_owned())));
         if !history.recent.is_empty() {
@@ -79,9 +81,9 @@ pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
     }
     let names: Vec<&str> = exempt.keys().map(String::as_str).collect();
     decision.shrank = (!names.is_empty()).then(|| format!(
-        "A backup was less than a tenth of the size of an earlier one, so retention keeps Snapshot {}. Check \
-         whether the volume lost data. The exemption ends when you delete the Snapshot, or when backups have \
-         been at least half its size for seven days.",
+        "Retention keeps Snapshot {}, because a later backup was much smaller or is of a re-created PVC. Check \
+         whether the volume lost data. The exemption ends when you delete the Snapshot, or seven days after the size \
+         of the backups has recovered.",
         names.join(" and ")
     ));
     exempt.into_values().collect()

@@ -2,7 +2,7 @@
 //!
 //! The tables of condition types and reasons say which conditions are problems. An unknown reason is an error.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use holdfast_api::repository::Mode;
 use holdfast_api::restore::RestorePhase;
@@ -13,7 +13,6 @@ use holdfast_api::{
 };
 use holdfast_core::command::Command;
 use holdfast_core::reasons::{self, Reason};
-use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -31,8 +30,8 @@ use crate::client::manifest::Manifest;
 use crate::client::operator::{DEPLOYMENT, is_paused};
 use crate::client::recovery::missing::{self, MissingPvc};
 use crate::client::rollback_state::Unfinished;
+use crate::client::schedule;
 use crate::client::text::word;
-use crate::client::{schedule, snapshots};
 
 /// How long the operator may take to reconcile an object, or a pod to start.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
@@ -100,16 +99,15 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     }
     findings.extend(super::stale::findings(inventory, operator_namespace, now));
     findings.extend(super::restore_tests::findings(inventory, now));
-    findings.extend(super::recreated::findings(inventory));
+    findings.extend(super::losses::findings(inventory));
     findings.extend(inventory.missing_passwords.iter().map(missing_password));
     findings.extend(failed_scans(inventory));
     let missing = inventory.missing_pvcs();
     findings.extend(
         missing
             .chunk_by(|a, b| a.namespace == b.namespace)
-            .map(recoverable),
+            .map(|pvcs| recoverable(inventory, pvcs)),
     );
-    findings.extend(unmanaged(inventory, &missing));
     findings.extend(unprotected(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings
@@ -237,65 +235,21 @@ fn unprotected(inventory: &Inventory) -> Vec<Finding> {
 }
 
 /// The finding for the missing PVCs of one namespace.
-fn recoverable(pvcs: &[MissingPvc]) -> Finding {
+fn recoverable(inventory: &Inventory, pvcs: &[MissingPvc]) -> Finding {
     let MissingPvc { namespace, pvc, .. } = &pvcs[0];
     let object = format!("pvc/{pvc} -n {namespace}");
     let mut finding = Finding::new(Warning, &object, Reason::PvcRecoverable, &missing::describe(pvcs));
     finding.similar = pvcs.len() - 1;
-    finding.command(
-        Command::new("restore --all")
-            .namespace(namespace)
-            .comment("shows its plan first"),
-    )
-}
-
-/// One finding for each source with restore points that belong to no policy. A PVC that is missing or unprotected gets
-/// no advice to delete its only backups.
-fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
-    let missing = missing.iter().map(|one| format!("{}/{}", one.namespace, one.pvc));
-    let needed: BTreeSet<_> = missing.chain(inventory.uncovered_pvcs()).collect();
-    let mut all = inventory.typed::<Snapshot>();
-    all.retain(|snapshot| {
-        let pvc = snapshot.namespace().zip(snapshots::pvc(snapshot));
-        pvc.is_none_or(|(namespace, pvc)| !needed.contains(&format!("{namespace}/{pvc}")))
-    });
-    // Holdfast cannot prune or purge the backups of a read-only repository.
-    let read_only = inventory.objects.iter().filter(|object| is_read_only(object));
-    let read_only: BTreeSet<_> = read_only.filter_map(|object| object.uid()).collect();
-    all.retain(|snapshot| {
-        let repository = snapshot.labels().get(names::REPOSITORY_UID_LABEL);
-        repository.is_none_or(|uid| !read_only.contains(uid))
-    });
-    let mut sources = BTreeMap::<_, Vec<&Snapshot>>::new();
-    for snapshot in all
-        .iter()
-        .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
-    {
-        let source = (
-            snapshot.namespace(),
-            snapshots::repository(snapshot),
-            snapshots::path(snapshot),
-        );
-        sources.entry(source).or_default().push(snapshot);
+    let restore = Command::new("restore --all").namespace(namespace);
+    finding = finding.command(restore.comment("shows its plan first"));
+    let mut names = pvcs.iter().map(|one| one.pvc.as_str());
+    if let Some(name) = names.find(|name| inventory.policy_of(namespace, name).is_none()) {
+        let accept = Command::new("accept")
+            .arg(format!("pvc/{name}"))
+            .namespace(namespace);
+        finding = finding.command(accept.comment("if you renamed or removed this PVC; keeps its backups"));
     }
-    let findings = sources.into_iter().map(|((namespace, _, path), found)| {
-        let object = kubectl_argument("Snapshot", names::GROUP, &found[0].name_any(), namespace.as_deref());
-        let message = format!(
-            "No policy manages {} of {}. Retention never prunes such backups, and they count against any \
-             quota. A policy with the same identity adopts them, unless a user chose to retain them. If their \
-             schedule was just deleted, do nothing: their policy adopts them again within a few minutes.",
-            units::count(found.len(), "restore point"),
-            path.unwrap_or("an unknown path"),
-        );
-        let namespace = namespace.unwrap_or_default();
-        Finding {
-            similar: found.len() - 1,
-            ..Finding::new(Warning, &object, Reason::UnmanagedSnapshots, &message)
-        }
-        .command(Command::new("snapshots").namespace(&namespace).comment("lists them without a policy"))
-        .command(Command::new("purge NAME").namespace(&namespace).comment(format!("{} deletes one", fixes::DELETES)))
-    });
-    findings.collect()
+    finding
 }
 
 fn is_read_only(object: &AnyObject) -> bool {
@@ -744,34 +698,45 @@ mod tests {
     }
 
     #[test]
-    fn restore_points_without_a_policy_are_reported_but_the_bin_is_not() {
-        let mut inventory = Inventory::default();
-        let entry = crate::fixtures::entry("x", 1, |_| {});
-        inventory.insert("DeletedSnapshot", "x", 1, json!(entry.spec), json!(null));
-        inventory.insert_backup("db", 1, true);
-        inventory.insert_discovered("db", 2);
-        inventory.insert_discovered("db", 3);
-        let found = all(&inventory, "ops", now());
-        assert_eq!(
-            found
-                .iter()
-                .map(|f| headline(f, Style::PLAIN))
-                .collect::<Vec<_>>(),
-            ["WARNING snapshot/found-2 -n shop (and 1 more): UnmanagedSnapshots"]
+    fn recovered_namespace_has_no_error_and_no_advice_to_delete() {
+        use super::super::losses::tests::{Event, after};
+        let mut inventory = after(&[Event::Foreign(900), Event::Foreign(1000), Event::Recover]);
+        inventory.has_all_pvcs = true;
+        let spec = json!({ "policyRef": { "name": "app" }, "schedule": { "cron": "0 2 * * *" } });
+        inventory.insert(
+            "SnapshotSchedule",
+            "app",
+            4,
+            spec,
+            json!({ "conditions": [condition("Ready", "True", "Scheduled", "")] }),
         );
+        let reasons = |inventory: &Inventory| -> Vec<_> {
+            all(inventory, "ops", now())
+                .into_iter()
+                .map(|found| found.reason)
+                .collect()
+        };
+        assert_eq!(reasons(&inventory), [""; 0]);
+        inventory.objects.retain(|object| object.kind.is::<Snapshot>());
+        assert_eq!(reasons(&inventory), ["PvcNotProtected"]);
+
+        inventory.pvcs.clear();
+        assert!(
+            all(&inventory, "ops", now())[0].commands[1]
+                .starts_with("kubectl holdfast accept pvc/db -n shop")
+        );
+        inventory.objects[1]
+            .edit(|newest| newest["metadata"]["annotations"] = json!({ names::LOSS_ACCEPTED: "x" }));
+        assert_eq!(reasons(&inventory), [""; 0]);
     }
 
     #[test]
-    fn read_only_repository_needs_no_maintenance_and_no_policy() {
-        for (mode, warnings) in [("ReadWrite", 2), ("ReadOnly", 0)] {
+    fn read_only_repository_needs_no_maintenance() {
+        for (mode, warnings) in [("ReadWrite", 1), ("ReadOnly", 0)] {
             let mut inventory = Inventory::default();
             let disabled = condition("MaintenanceConfigured", "False", "MaintenanceDisabled", "");
             let status = json!({ "conditions": [disabled] });
             inventory.insert("Repository", "old", 1, json!({ "mode": mode }), status);
-            inventory.insert_discovered("db", 2);
-            inventory.objects[0].meta_mut().uid = Some("uid".to_owned());
-            let labels = inventory.objects[1].labels_mut();
-            labels.insert(names::REPOSITORY_UID_LABEL.to_owned(), "uid".to_owned());
             let mut found = all(&inventory, "ops", now());
             found.retain(|finding| finding.severity == Warning);
             assert_eq!(found.len(), warnings, "{mode}: {found:?}");

@@ -3,8 +3,8 @@
 pub mod checks;
 pub mod failed_backup;
 mod fixes;
+pub mod losses;
 pub mod manifests;
-mod recreated;
 mod restore_tests;
 pub mod stale;
 mod superseded;

@@ -26,7 +26,7 @@ pub struct MissingPvc {
     pub restore_points: Vec<Timestamp>,
 }
 
-/// The missing PVCs, sorted by namespace and name.
+/// The missing PVCs that no user has retired, sorted by namespace and name.
 pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<MissingPvc> {
     let existing: BTreeSet<_> = existing
         .iter()
@@ -41,7 +41,7 @@ pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<Missing
     }
     let missing = backups.into_iter().filter_map(|((namespace, pvc), mut found)| {
         found.sort_by_key(|snapshot| snapshots::started(snapshot));
-        let newest = *found.last()?;
+        let newest = *found.last().filter(|newest| !snapshots::is_retired(newest))?;
         Some(MissingPvc {
             namespace: namespace?,
             pvc,

@@ -56,7 +56,7 @@ impl Choice<'_> {
         let others = self.doubts.iter().filter_map(|doubt| match doubt {
             Doubt::Shrank(larger) => Some((*larger, "the earlier, larger backup")),
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
-            Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
+            Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
         });
         others
             .chain([(self.snapshot, "the backup in the plan")])
@@ -73,6 +73,8 @@ impl Choice<'_> {
 pub enum Doubt<'a> {
     /// This earlier backup is much larger.
     Shrank(&'a Snapshot),
+    /// A user has accepted that the PVC is gone.
+    Retired,
     /// The backups of other PVCs continued until this time.
     Ended(Timestamp),
     /// This is the newest backup that another policy or cluster took of a PVC with the same name.
@@ -89,6 +91,7 @@ impl fmt::Display for Doubt<'_> {
                 "The volume may have been emptied: {} is more than ten times as large.",
                 describe(larger)
             ),
+            Self::Retired => f.write_str("The PVC was retired: a user has accepted that it is gone."),
             Self::Ended(others) => write!(
                 f,
                 "The PVC may have been retired: other PVCs were backed up until {others:.0}."
@@ -161,7 +164,10 @@ fn of_policy<'a>(pvcs: &[History<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
         let is_foreign = has_own_hostname(last) && !has_own_hostname(snapshot);
         let doubts = [
             chosen.larger.map(|larger| Doubt::Shrank(larger.item)),
-            (!is_current).then(|| Doubt::Ended(started(last))),
+            match snapshots::is_retired(snapshot) {
+                true => Some(Doubt::Retired),
+                false => (!is_current).then(|| Doubt::Ended(started(last))),
+            },
             history.other_identity.map(Doubt::OtherIdentity),
             is_foreign.then(|| Doubt::OtherHostname(owner(snapshot).1)),
         ];
@@ -217,7 +223,9 @@ impl<'a> History<'a> {
         let mut earlier = self.backups.iter().skip(1);
         let previous = earlier.find(|s| snapshots::repository(s) == snapshots::repository(self.newest));
         let interval = previous.map_or(SignedDuration::ZERO, |s| newest.duration_since(started(s)));
-        missed.len() >= ENDED_AFTER_RUNS || last.duration_since(newest) > ENDED_AFTER.max(interval * 2)
+        snapshots::is_retired(self.newest)
+            || missed.len() >= ENDED_AFTER_RUNS
+            || last.duration_since(newest) > ENDED_AFTER.max(interval * 2)
     }
 }
 
@@ -227,12 +235,13 @@ pub fn owner(snapshot: &Snapshot) -> (&str, &str) {
 }
 
 /// Whether the backup has a policy here, or the hostname `NAMESPACE` or `NAMESPACE.CLUSTER`.
-fn has_own_hostname(snapshot: &Snapshot) -> bool {
+pub fn has_own_hostname(snapshot: &Snapshot) -> bool {
     snapshots::policy(snapshot).is_some()
         || owner(snapshot).1.split('.').next() == snapshot.metadata.namespace.as_deref()
 }
 
-fn cluster(snapshot: &Snapshot) -> Option<&str> {
+/// The ID of the cluster that took the backup, unless that is this cluster.
+pub fn cluster(snapshot: &Snapshot) -> Option<&str> {
     snapshots::discovered(snapshot)?.other_cluster.as_deref()
 }
 

@@ -27,6 +27,7 @@ fn chosen(all: &[Snapshot], at: Option<&str>) -> Vec<String> {
         .iter()
         .map(|choice| {
             let doubts = choice.doubts.iter().map(|doubt| match doubt {
+                Doubt::Retired => " retired".to_owned(),
                 Doubt::Shrank(larger) => format!(" smaller than {}", larger.name_any()),
                 Doubt::Ended(_) => " ended".to_owned(),
                 Doubt::OtherIdentity(other) => format!(" or {}", other.name_any()),

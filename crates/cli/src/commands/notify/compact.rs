@@ -1,6 +1,6 @@
 //! Limits the memory of a check, by keeping only the objects that can change its errors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use kube::Resource as _;
@@ -8,21 +8,26 @@ use serde_json::json;
 
 use crate::client::any_object::AnyObject;
 use crate::client::backup_source::BackupSource;
+use crate::client::diagnosis::losses;
 use crate::client::inventory::Inventory;
-use crate::client::snapshots;
+use crate::client::{recovery, snapshots};
 
 /// Fills an [`Inventory`], keeping only the newest of the Snapshots or bin entries with the same source and state.
 #[derive(Default)]
 pub struct Compactor {
     /// The index in [`Inventory::objects`] for each [`group`].
     indexes: BTreeMap<String, usize>,
+    /// The IDs of the backups that show a loss, which are all kept. Policies are listed before Snapshots.
+    before_loss: BTreeSet<String>,
 }
 
 impl Compactor {
     /// Stores the object, unless a newer one represents it or it exceeds the inventory's budget.
     pub fn add(&mut self, inventory: &mut Inventory, object: AnyObject) {
         let Inventory { objects, budget, .. } = inventory;
-        let group = group(&object);
+        let id = object.get().and_then(snapshots::id);
+        let shows_loss = id.is_some_and(|id| self.before_loss.contains(id));
+        let group = if shows_loss { None } else { group(&object) };
         let index = group.as_ref().and_then(|group| self.indexes.get(group)).copied();
         if index.is_some_and(|index| objects[index].started() >= object.started()) {
             return;
@@ -30,6 +35,8 @@ impl Compactor {
         let Some(object) = budget.admit(object) else {
             return;
         };
+        let exempt = object.get().into_iter().flat_map(losses::unrecovered);
+        self.before_loss.extend(exempt.map(|backup| backup.id.clone()));
         if let Some(index) = index {
             budget.release(&std::mem::replace(&mut objects[index], object));
         } else {
@@ -52,6 +59,7 @@ fn group(object: &AnyObject) -> Option<String> {
         object.decoding_error().is_some(),
         snapshot.map(BackupSource::of),
         snapshot.and_then(snapshots::path),
+        snapshot.map(|s| (snapshots::is_default_candidate(s), recovery::has_own_hostname(s))),
         object.snapshot_phase(),
         object.meta().deletion_timestamp.is_some(),
         conditions

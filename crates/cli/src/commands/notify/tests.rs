@@ -14,6 +14,7 @@ use crate::client::connect::scoped;
 use crate::client::diagnosis::{Finding, Severity, checks};
 use crate::client::inventory::Inventory;
 use crate::client::inventory::tests::{condition, now};
+use crate::client::kinds::KINDS;
 use crate::client::objects::Scope;
 use crate::client::pages::Pages;
 
@@ -34,6 +35,29 @@ fn after_backups(results: &[bool]) -> Check {
         "the policy, one success and one failure"
     );
     check_of(&inventory)
+}
+
+#[test]
+fn loss_is_notified_although_newer_backups_succeed() {
+    use crate::client::diagnosis::losses::tests::{Event, after};
+    for (middle, title) in [
+        (Event::Recreate, "PvcRecreated: pvc/db"),
+        (Event::Backup(0), "SourceShrank: pvc/db"),
+    ] {
+        let mut inventory = after(&[Event::Backup(1000), middle, Event::Backup(0), Event::SafetyBackup]);
+        let mut listed = std::mem::take(&mut inventory.objects);
+        listed.sort_by_key(|object| KINDS.iter().position(|kind| kind.name == object.kind.name));
+        let mut compactor = Compactor::default();
+        for object in listed {
+            compactor.add(&mut inventory, object);
+        }
+        let titles: Vec<_> = check_of(&inventory)
+            .errors
+            .into_keys()
+            .map(|key| key.title)
+            .collect();
+        assert_eq!(titles, [title]);
+    }
 }
 
 fn check_of(inventory: &Inventory) -> Check {

@@ -12,6 +12,7 @@ struct Source {
     keep: Keep,
     snapshots: Vec<Backup>,
     sizes: SizeHistory,
+    created_empty: Option<Timestamp>,
 }
 
 impl Source {
@@ -32,7 +33,8 @@ impl Source {
     }
 
     fn reconcile(&mut self) {
-        self.sizes.update(self.snapshots.clone(), self.now);
+        self.sizes
+            .update(self.snapshots.clone(), self.created_empty, self.now);
         let completed = |b: &Backup| Completed {
             uid: b.id.clone(),
             id: b.id.clone(),
@@ -106,5 +108,31 @@ fn backup_that_was_in_the_recycle_bin_when_the_source_shrank_is_exempt_once_unde
         source.snapshots.push(deleted);
         source.reconcile();
         assert_eq!(source.exempt(), [1000]);
+    }
+}
+
+#[test]
+fn second_loss_exempts_the_backup_before_it() {
+    for (sizes, exempt) in [([0, 0, 300, 0], [1000, 300]), ([50, 50, 50, 0], [1000, 50])] {
+        let mut source = Source::new();
+        sizes.into_iter().for_each(|bytes| source.backup(1, bytes));
+        assert_eq!(source.exempt(), exempt);
+    }
+}
+
+#[test]
+fn last_backup_of_a_recreated_pvc_is_exempt_until_its_size_is_back() {
+    for (sizes, is_lost) in [
+        (vec![0], true),
+        (vec![899; 30], true),
+        (vec![600, 900, 800], false),
+        ([vec![900], vec![600; 30]].concat(), false),
+    ] {
+        let mut source = Source::new();
+        source.created_empty = Some(source.now + SignedDuration::from_mins(1));
+        sizes.iter().for_each(|bytes| source.backup(DAY, *bytes));
+        let lost = source.sizes.exempt.iter().filter(|e| e.recovered_at.is_none());
+        assert_eq!(lost.count(), usize::from(is_lost), "{sizes:?}");
+        assert!(!is_lost || source.exempt() == [1000], "{sizes:?}");
     }
 }

@@ -83,6 +83,29 @@ async fn empty_backups_do_not_displace_the_last_snapshot_with_data() {
 }
 
 #[tokio::test]
+async fn last_backup_of_a_recreated_pvc_is_kept_unless_the_pvc_was_restored() {
+    for (annotations, pruned) in [(json!({}), 0), (json!({ names::CREATED_BY_RESTORE: "uid" }), 1)] {
+        let fixture = with_backups(1, 60).await;
+        let created = Timestamp::now() - SignedDuration::from_mins(30);
+        let metadata = json!({ "name": "data", "namespace": "backup", "annotations": annotations });
+        let path = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
+        let pvc = json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata });
+        fixture.server.put(path, pvc);
+        fixture.server.edit(path, |pvc| {
+            pvc["metadata"]["creationTimestamp"] = json!(format!("{created:.0}"))
+        });
+        backup(&fixture, "initialized", 10, 600);
+        for name in ["s0", "initialized"] {
+            fixture.server.edit(&snapshot_path(name), |s| {
+                s["status"]["resolved"]["sources"] = json!([{ "pvc": "data" }])
+            });
+        }
+        fixture.retention().await;
+        assert_eq!(fixture.pruned_count(), pruned);
+    }
+}
+
+#[tokio::test]
 async fn default_deletion_policy_applies_to_new_and_existing_manual_snapshots() {
     let retain = |p: &mut Value| p["spec"]["defaultDeletionPolicy"] = json!("Retain");
     let policy_of = |fixture: &Fixture, name| {

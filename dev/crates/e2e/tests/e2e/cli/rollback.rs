@@ -488,3 +488,55 @@ async fn rollback_that_would_lose_a_file_excluded_by_kopiaignore_is_refused_befo
         .await?;
     app.scenario.end().await
 }
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn lost_data_is_an_error_until_it_is_rolled_back_or_accepted() -> Result<()> {
+    let app = App::new("loss", &["wiki"]).await?;
+    let Scenario { lab, namespace } = &app.scenario;
+    let doctor = async |code, text: &str| eventually(text, || app.tenant.expect("doctor", code, text)).await;
+    let paste = async |findings: &str, command: &str, flags: &str| {
+        let mut lines = findings.lines().filter_map(|line| line.split_once("$ "));
+        let (_, line) = lines
+            .find(|(_, line)| line.contains(command))
+            .context(findings.to_owned())?;
+        app.shell(&format!("{} {flags}", line.split('#').next().unwrap_or_default()))
+            .await
+    };
+    let delete_pvc = async || {
+        app.kubectl("delete deployment/app --cascade=foreground --timeout=5m")
+            .await?;
+        app.kubectl("delete pvc/wiki --timeout=5m").await
+    };
+    app.exec("head -c 102400 /dev/urandom > wiki/page").await?;
+    app.back_up().await?;
+
+    delete_pvc().await?;
+    lab.create(objects::pvc(namespace, "wiki")).await?;
+    app.deploy().await?;
+    doctor(6, "PvcRecreated").await?;
+    app.exec("true").await?;
+    app.back_up().await?;
+    let findings = doctor(6, "PvcRecreated").await?;
+    paste(&findings, "holdfast rollback", "--yes --timeout 10m").await?;
+    app.tenant.expect("doctor", 0, "").await?;
+    app.tenant.expect("status", 0, "100.0 KiB").await?;
+
+    app.exec("rm wiki/page").await?;
+    app.back_up().await?;
+    let findings = doctor(6, "SourceShrank").await?;
+    let backups = app.find("kopiasnap").await?;
+    paste(&findings, "holdfast accept", "").await?;
+    app.tenant.expect("doctor", 0, "").await?;
+    assert_eq!(app.find("kopiasnap").await?, backups);
+
+    app.kubectl("delete kopiasp/app --timeout=5m").await?;
+    app.tenant.expect("accept wiki", 0, "stays unprotected").await?;
+    let findings = doctor(0, "No policy manages").await?;
+    ensure!(!findings.contains("wiki"), "{findings}");
+    delete_pvc().await?;
+    paste(&doctor(0, "restore --all").await?, "holdfast accept", "").await?;
+    let findings = app.tenant.expect("doctor", 0, "").await?;
+    ensure!(!findings.contains("wiki"), "{findings}");
+    app.scenario.end().await
+}
