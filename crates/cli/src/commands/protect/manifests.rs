@@ -3,6 +3,7 @@
 use anyhow::Result;
 use holdfast_api::restore::{FromPolicy, Populator};
 use holdfast_api::{Restore, RestoreSpec, names, workload};
+use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use super::choose;
@@ -43,11 +44,10 @@ pub async fn preview(
         }
         manifests.push(Manifest::of(&populator(state, plan)?)?);
         instructions.extend(pvc_instructions(state, plan));
-        commands.push_str(&format!(
-            "\n    kubectl holdfast backup {} -n {}",
-            plan.name(),
-            state.namespace
-        ));
+        let backup = Command::new("backup")
+            .arg(plan.name())
+            .namespace(&state.namespace);
+        commands.push_str(&format!("\n    {backup}"));
     }
     flags.say(&format!(
         "{instructions}Applying the manifests takes no backup before the schedule's first run. To back up at once:{commands}"
