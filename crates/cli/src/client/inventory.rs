@@ -335,7 +335,8 @@ impl Inventory {
         self.iter().cloned().collect()
     }
 
-    /// The PVCs that no policy backs up, as `namespace/name`. Repository and temporary volumes are left out.
+    /// The PVCs that no policy backs up, as `namespace/name`. Repository volumes are left out, and so are those
+    /// that fail [`needs_backups`].
     pub fn uncovered_pvcs(&self) -> Vec<String> {
         let mut covered = BTreeSet::new();
         for policy in self.iter::<SnapshotPolicy>() {
@@ -357,7 +358,7 @@ impl Inventory {
             let known = [pvc.namespace(), None]
                 .into_iter()
                 .any(|namespace| covered.contains(&(namespace, pvc.name_any())));
-            !known && holdfast_api::workload::selectable(&pvc.metadata).is_some()
+            !known && needs_backups(pvc)
         });
         uncovered
             .map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))
@@ -383,6 +384,22 @@ impl Inventory {
     pub fn limits(&self) -> Vec<Limit> {
         self.quotas.iter().flat_map(Limit::all_of).collect()
     }
+}
+
+/// Whether the PVC is neither temporary, nor a cache, nor labelled as unprotected.
+pub fn needs_backups(pvc: &PersistentVolumeClaim) -> bool {
+    // Volume populators and VolSync own their temporary and cache PVCs through these kinds.
+    const TEMPORARY_OWNERS: [&str; 3] = ["Job", "PersistentVolumeClaim", "ReplicationSource"];
+    let mut owners = pvc.owner_references().iter();
+    holdfast_api::workload::selectable(&pvc.metadata).is_some()
+        && !owners.any(|owner| TEMPORARY_OWNERS.contains(&owner.kind.as_str()))
+        && !is_opted_out(pvc)
+}
+
+/// Whether the PVC's label says that it needs no backups.
+pub fn is_opted_out(pvc: &PersistentVolumeClaim) -> bool {
+    let value = pvc.labels().get(names::UNPROTECTED_LABEL);
+    value.is_some_and(|value| value == "true")
 }
 
 #[cfg(test)]

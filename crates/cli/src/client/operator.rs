@@ -15,6 +15,21 @@ pub fn enforces_quota(deployment: &Deployment) -> bool {
     is_enabled(deployment, "HOLDFAST_QUOTA_ENFORCEMENT")
 }
 
+/// Whether the operator's Deployment has the Helm value `features.credentialProjection.enabled`.
+pub fn projects_credentials(deployment: &Deployment) -> bool {
+    is_enabled(deployment, "HOLDFAST_CREDENTIAL_PROJECTION")
+}
+
+/// Whether the operator's Deployment has the Helm value `features.centralMovers.enabled`.
+pub fn has_central_movers(deployment: &Deployment) -> bool {
+    is_enabled(deployment, "HOLDFAST_CENTRAL_MOVERS")
+}
+
+/// The command that changes Helm values of the release in `namespace` with `flags`. `note` becomes a shell comment.
+pub fn upgrade_command(namespace: &str, flags: &str, note: &str) -> String {
+    format!("helm upgrade holdfast CHART -n {namespace} --reuse-values {flags}  # {note}")
+}
+
 fn is_enabled(deployment: &Deployment, name: &str) -> bool {
     let pod = deployment.spec.as_ref().and_then(|s| s.template.spec.as_ref());
     pod.into_iter()

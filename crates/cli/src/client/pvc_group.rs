@@ -9,10 +9,10 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
-use crate::client::objects::{find, get};
+use crate::client::objects::{find, get, list};
 
 /// The PVCs that one or more arguments name.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Group {
     /// The name of the PVC or workload.
     pub name: String,
@@ -64,6 +64,27 @@ impl Group {
         }
         group
     }
+}
+
+/// The PVCs of each StatefulSet, Deployment and DaemonSet of the namespace. `all` are the PVCs of the namespace.
+pub async fn of_workloads(connection: &Connection, all: &[PersistentVolumeClaim]) -> Result<Vec<Group>> {
+    let namespace = Some(connection.namespace.as_str());
+    let mut groups = Vec::new();
+    for set in list(connection, namespace, None).await? {
+        groups.push(Group::of_stateful_set(set, all));
+    }
+    for deployment in list::<Deployment>(connection, namespace, None).await? {
+        let name = deployment.name_any();
+        groups.push(Group::of_pod(
+            &name,
+            deployment.spec.and_then(|spec| spec.template.spec),
+        ));
+    }
+    for set in list::<DaemonSet>(connection, namespace, None).await? {
+        let name = set.name_any();
+        groups.push(Group::of_pod(&name, set.spec.and_then(|spec| spec.template.spec)));
+    }
+    Ok(groups)
 }
 
 /// Resolves `PVC` or `KIND/NAME`. `all` are the PVCs of the namespace.

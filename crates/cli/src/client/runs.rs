@@ -119,7 +119,7 @@ pub fn has_reason(object: &impl Run, reasons: &[Reason]) -> bool {
 }
 
 /// Fails if the operator would reject the object.
-pub fn validate<K: Object + Serialize>(object: &K) -> Result<()> {
+pub fn validate<K: kube::Resource<DynamicType = ()> + Serialize>(object: &K) -> Result<()> {
     match holdfast_api::manifest::violations(&serde_json::to_value(object)?)?.first() {
         Some(violation) => bail!("the {} would be invalid: {violation}", K::kind(&())),
         None => Ok(()),

@@ -79,15 +79,7 @@ pub async fn back_up(
     let deadline = flags.deadline();
     let mut finished = Vec::new();
     for snapshot in created {
-        let namespace = snapshot.namespace();
-        let uid = snapshot.uid();
-        let run = format!("{}={}", names::RUN_LABEL, snapshot.uid().unwrap_or_default());
-        finished.push(wait(connection, snapshot, deadline).await?);
-        // The operator adds a Snapshot for each further source and repository of the policy.
-        let members: Vec<Snapshot> = objects::list(connection, namespace.as_deref(), Some(&run)).await?;
-        for sibling in members.into_iter().filter(|member| member.uid() != uid) {
-            finished.push(wait(connection, sibling, deadline).await?);
-        }
+        finished.extend(wait_for_run(connection, snapshot, deadline).await?);
     }
     let mut text = flags.report(&finished)?;
     let candidates = policies
@@ -111,6 +103,36 @@ pub async fn back_up(
         }
     }
     Ok(text)
+}
+
+/// Creates a Snapshot for the policy, with the default options.
+pub async fn start(connection: &Connection, policy: &SnapshotPolicy, flags: &Flags) -> Result<Snapshot> {
+    runs::create(
+        connection,
+        &manifest(policy, &BackupOptions::default(), flags)?,
+        false,
+    )
+    .await
+}
+
+/// Waits for the Snapshot, and for those that the operator adds for further sources and repositories of its policy.
+///
+/// # Errors
+/// If a backup stays blocked or `deadline` passes. A backup that fails is returned like the others.
+pub async fn wait_for_run(
+    connection: &Connection,
+    snapshot: Snapshot,
+    deadline: Option<Instant>,
+) -> Result<Vec<Snapshot>> {
+    let namespace = snapshot.namespace();
+    let uid = snapshot.uid();
+    let run = format!("{}={}", names::RUN_LABEL, snapshot.uid().unwrap_or_default());
+    let mut finished = vec![wait(connection, snapshot, deadline).await?];
+    let members: Vec<Snapshot> = objects::list(connection, namespace.as_deref(), Some(&run)).await?;
+    for sibling in members.into_iter().filter(|member| member.uid() != uid) {
+        finished.push(wait(connection, sibling, deadline).await?);
+    }
+    Ok(finished)
 }
 
 /// Waits for the backup to finish. Returns an error if the backup stays blocked by a problem that a user must fix.

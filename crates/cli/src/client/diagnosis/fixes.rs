@@ -27,7 +27,7 @@ use crate::client::any_object::AnyObject;
 use crate::client::inventory::Inventory;
 use crate::client::kinds::kubectl_argument;
 use crate::client::mover_resources;
-use crate::client::operator::DEPLOYMENT;
+use crate::client::operator::{DEPLOYMENT, upgrade_command};
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
 
@@ -124,7 +124,7 @@ pub fn resume_deletions(operator_namespace: &str) -> Vec<String> {
         Command::new("snapshots -A")
             .comment("pending deletions have the status Deleting")
             .into(),
-        helm(operator_namespace, "--set deletions.paused=false", &note),
+        upgrade_command(operator_namespace, "--set deletions.paused=false", &note),
     ]
 }
 
@@ -141,10 +141,6 @@ pub fn scan(repository: &str) -> String {
 /// The command that shows the operator's log.
 pub fn operator_logs(namespace: &str) -> String {
     format!("kubectl logs deployment/{DEPLOYMENT} -n {namespace} --tail=100")
-}
-
-fn helm(namespace: &str, flags: &str, note: &str) -> String {
-    format!("helm upgrade holdfast CHART -n {namespace} --reuse-values {flags}  # {note}")
 }
 
 fn edit(object: &str, note: &str) -> String {
@@ -239,7 +235,7 @@ impl Problem<'_> {
     fn remedy(&self, remedy: Remedy) -> Vec<String> {
         let this = self.this;
         let namespace = self.namespace;
-        let upgrade = |flags: &str, note: &str| helm(self.fixes.operator_namespace, flags, note);
+        let upgrade = |flags: &str, note: &str| upgrade_command(self.fixes.operator_namespace, flags, note);
         let grant = |approval: Approval, prefix: &str| {
             let note = format!("{prefix} {}", approval.effect());
             Command::new("approve").object(this).comment(note).to_string()

@@ -1,9 +1,12 @@
-//! `kubectl holdfast init`: creates a Repository and its Secrets from a URL, and waits until it is connected.
+//! `kubectl holdfast init`: creates a Repository or ClusterRepository and its Secrets from a URL, and waits until it
+//! is connected.
 //!
 //! The password has its own immutable Secret, which this command never replaces once it may be in use
 //! (`docs/design/plugin.md#setup-commands`).
 
+mod cluster;
 pub mod offline;
+mod target;
 mod unused_password;
 mod url;
 
@@ -34,8 +37,8 @@ use crate::client::patch::MergePatch;
 use crate::client::recovery::{self, missing::MissingPvc};
 use crate::client::runs::{self, Run};
 use crate::client::text::printable;
-use crate::terminal::scan;
-use crate::terminal::submit::{self, Flags};
+use crate::terminal::submit::Flags;
+use target::Target;
 
 const DEFAULT_NAME: &str = "backups";
 /// Seconds after which the operator, which polls Secrets, has noticed a change.
@@ -54,13 +57,15 @@ const EXAMPLES: &str = "URLs, and the environment variables that hold their cred
   nfs://SERVER/PATH
   pvc://NAME[/PATH]
 
-The Repository is named `backups` by default. Give each namespace its own prefix.
+The Repository is named `backups` by default. Give each namespace its own prefix, or use --cluster, which creates the
+ClusterRepository `shared` for all namespaces.
 If connecting fails, correct the command and run it again. It never changes a password that is in use.
 
 Examples:
   kubectl holdfast init s3://my-bucket/shop
   kubectl holdfast init s3://my-bucket/shop --endpoint http://minio.minio:9000
   kubectl holdfast init s3://my-bucket/shop --existing --password-file password.txt
+  kubectl holdfast init s3://my-bucket/cluster --cluster
   kubectl holdfast init s3://my-bucket/shop --dry-run -o yaml";
 
 #[derive(Debug, clap::Args)]
@@ -83,6 +88,8 @@ pub struct Args {
     #[arg(long)]
     existing: bool,
     #[command(flatten)]
+    cluster: cluster::ClusterFlags,
+    #[command(flatten)]
     flags: Flags,
 }
 
@@ -99,20 +106,22 @@ impl Run for Repository {
 }
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let (target, old, connection) = Target::read(connection, args).await?;
+    let connection = &connection;
     let namespace = connection.namespace.as_str();
     let flags = &args.flags;
-    let name = flags.name.as_deref().unwrap_or(DEFAULT_NAME);
-    let old: Option<Repository> = objects::find(connection, name).await?;
-    let mut wanted = repository(args, namespace, name, old.as_ref())?;
+    let name = target::name(args);
+    let mut wanted = target.adapt(repository(args, namespace, name, old.as_ref())?)?;
     if old.is_none() {
-        mover_resources::set_requests(connection, Some(namespace), &mut wanted.spec).await?;
+        let scope = wanted.namespace();
+        mover_resources::set_requests(connection, scope.as_deref(), &mut wanted.spec).await?;
     }
     let given = args.password_file.as_deref().map(read_password).transpose()?;
-    let replaced = unused_password::find(connection, old.as_ref(), given.as_deref()).await?;
+    let replaced = unused_password::find(connection, &target, old.as_ref(), given.as_deref()).await?;
     if let Some(secret) = &replaced {
         wanted.spec.encryption.password_secret_ref.name = unused_password::replacement_name(name, secret);
     }
-    runs::validate(&wanted)?;
+    target.validate(&wanted)?;
     let connected = old.as_ref().filter(|old| has_connected(old));
     if let Some(old) = connected {
         ensure_same_storage(old, &wanted.spec)?;
@@ -136,7 +145,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
     if old.is_none() && flags.dry_run.as_deref() != Some("client") {
         // Admission checks the Repository first, so that a rejection leaves no Secret behind.
-        runs::create(connection, &wanted, true).await?;
+        target.create(connection, &wanted, true).await?;
+    }
+    if let Some(holders) = target.key_holders(&wanted, namespace) {
+        flags.say(&format!("{holders}\n"))?;
     }
     if flags.dry_run.is_some() {
         if password.is_none() {
@@ -160,7 +172,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         } else {
             &[]
         };
-        all.push(Manifest::with_defaults(&wanted, explicit)?);
+        all.push(target.manifest(&wanted, explicit)?);
         return flags.preview_all(&all);
     }
     if let Some(password) = &password {
@@ -170,41 +182,54 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         store_credentials(connection, keys).await?;
     }
     let repository: Repository = match &old {
-        None => runs::create(connection, &wanted, false).await?,
+        None => target.create(connection, &wanted, false).await?,
         Some(old) if is_ready => old.clone(),
-        Some(old) => retry(connection, old, &wanted, flags.wait).await?,
+        Some(old) => retry(connection, &target, old, &wanted, flags.wait).await?,
     };
     if let Some(secret) = &replaced {
         unused_password::delete(connection, secret, &repository).await?;
     }
-    report(connection, flags, repository).await
+    report(connection, &target, flags, repository).await
 }
 
 /// Waits for the connection and for the list of backups, and says what to do next.
-async fn report(connection: &Connection, flags: &Flags, mut repository: Repository) -> Result<String> {
+async fn report(
+    connection: &Connection,
+    target: &Target,
+    flags: &Flags,
+    mut repository: Repository,
+) -> Result<String> {
     let deadline = flags.deadline();
     if flags.wait {
         // The operator would report this only at the deadline of its Job.
         let violates_quota = |one: &Repository| {
             mover_resources::quota_remedy(&runs::message(one), Some(&one.spec), &[]).is_some()
         };
-        repository = submit::wait_unless(connection, repository, deadline, true, violates_quota).await?;
+        repository = target
+            .wait_unless(connection, repository, deadline, violates_quota)
+            .await?;
         if repository.outcome() != Some(true) {
             let quotas = objects::list(connection, Some(&connection.namespace), None).await;
             bail!("{}", failure(&repository, &quotas.unwrap_or_default()));
         }
-        scan::wait(connection, repository.clone(), deadline).await?;
+        repository = target.wait_for_scan(connection, repository, deadline).await?;
     }
     let at_risk = conditions::get(repository.conditions(), conditions::STORAGE_AT_RISK);
     if let Some(risk) = at_risk.filter(|risk| risk.status == "True") {
         flags.say(&format!("Warning: {}\n", printable(&risk.message)))?;
     }
-    let namespace = Some(connection.namespace.as_str());
-    let snapshots = objects::list(connection, namespace, None).await?;
-    let pvcs = objects::list(connection, namespace, None).await?;
-    flags.say(&summary(&repository, &recovery::missing::find(&snapshots, &pvcs)))?;
+    let namespace = connection.namespace.as_str();
+    flags.say(&summary(&repository, namespace))?;
+    flags.say(&match target {
+        Target::Namespaced => {
+            let snapshots = objects::list(connection, Some(namespace), None).await?;
+            let pvcs = objects::list(connection, Some(namespace), None).await?;
+            next_step(&repository, &recovery::missing::find(&snapshots, &pvcs))
+        }
+        Target::Cluster(_) => cluster::next_step(connection, &repository).await?,
+    })?;
     if flags.output.is_structured() {
-        return flags.output.serialize(&repository);
+        return flags.output.serialize(&target.object(&repository)?);
     }
     Ok(String::new())
 }
@@ -288,8 +313,9 @@ fn ensure_same_storage(old: &Repository, wanted: &RepositorySpec) -> Result<()> 
     let wanted = address(wanted);
     ensure!(
         current == wanted,
-        "Repository {} already stores backups at {current}, so nothing was changed. To add a repository at \
+        "{} {} already stores backups at {current}, so nothing was changed. To add a repository at \
          {wanted}, choose another name with --name.",
+        target::kind(old),
         old.name_any()
     );
     Ok(())
@@ -454,16 +480,17 @@ async fn store_credentials(connection: &Connection, secret: &Secret) -> Result<(
 /// the status no longer reports the earlier attempt.
 async fn retry(
     connection: &Connection,
+    target: &Target,
     old: &Repository,
     wanted: &Repository,
     wait: bool,
 ) -> Result<Repository> {
     let name = old.name_any();
-    let mut current: Repository = objects::get(connection, &name).await?;
+    let mut current = target.get(connection, &name).await?;
     if !has_connected(&current) {
         // The operator may connect meanwhile, and the storage must not change after that.
         let patch = correction(&current, wanted).if_unchanged(&current.metadata);
-        current = objects::patch(connection, &name, &patch, false).await?;
+        current = target.patch(connection, &name, &patch).await?;
     }
     // Any change of a Secret ends the operator's backoff.
     let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, jiff::Timestamp::now());
@@ -478,7 +505,7 @@ async fn retry(
             break;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        current = objects::get(connection, &name).await?;
+        current = target.get(connection, &name).await?;
     }
     Ok(current)
 }
@@ -517,13 +544,14 @@ fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
             "there is no repository at {at}. Check the URL and --engine. A new repository needs an empty location and no --existing."
         );
     }
+    let kind = target::kind(repository);
     let message = runs::message(repository);
     let quotas: Vec<_> = quotas.iter().collect();
     if let Some(patch) = mover_resources::quota_remedy(&message, Some(&repository.spec), &quotas) {
         let namespace = repository.namespace();
-        let object = kubectl_argument("Repository", names::GROUP, &name, namespace.as_deref());
+        let object = kubectl_argument(kind, names::GROUP, &name, namespace.as_deref());
         return format!(
-            "Repository {name} at {at} is not ready: {}.\nSet spec.moverDefaults.resources as the ResourceQuota \
+            "{kind} {name} at {at} is not ready: {}.\nSet spec.moverDefaults.resources as the ResourceQuota \
              requires, and run init again:\n    kubectl patch {object} --type=merge -p '{patch}'",
             message.trim_end_matches('.')
         );
@@ -534,24 +562,18 @@ fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
         "Fix that"
     };
     format!(
-        "Repository {name} at {at} is not ready: {}.\n{fix}, and run init again.",
+        "{kind} {name} at {at} is not ready: {}.\n{fix}, and run init again.",
         message.trim_end_matches('.')
     )
 }
 
-fn summary(repository: &Repository, missing: &[MissingPvc]) -> String {
-    let name = repository.name_any();
+fn next_step(repository: &Repository, missing: &[MissingPvc]) -> String {
     let namespace = repository.namespace().unwrap_or_default();
-    let state = if repository.outcome() == Some(true) {
-        "is ready"
-    } else {
-        "is connecting"
-    };
     let stats = repository
         .status
         .as_ref()
         .and_then(|status| status.storage_stats.as_ref());
-    let next = match stats.and_then(|stats| stats.snapshot_count).unwrap_or(0) {
+    match stats.and_then(|stats| stats.snapshot_count).unwrap_or(0) {
         0 => format!(
             "To back up a PVC, or the PVCs of a workload:\n    {}\n    {}",
             Command::new("protect PVC").namespace(&namespace),
@@ -568,11 +590,22 @@ fn summary(repository: &Repository, missing: &[MissingPvc]) -> String {
             units::count(count, "backup"),
             Command::new("snapshots").namespace(&namespace)
         ),
+    }
+}
+
+/// `namespace` holds the Secrets.
+fn summary(repository: &Repository, namespace: &str) -> String {
+    let name = repository.name_any();
+    let state = if repository.outcome() == Some(true) {
+        "is ready"
+    } else {
+        "is connecting"
     };
     let password = &repository.spec.encryption.password_secret_ref;
     format!(
-        "Repository {name} {state}: {}.\n\nStore the password outside this cluster. Without it, no backup can be \
-         restored. To show it:\n    kubectl get secret {} -n {namespace} -o go-template='{{{{index .data \"{}\" | base64decode}}}}'\n\n{next}",
+        "{} {name} {state}: {}.\n\nStore the password outside this cluster. Without it, no backup can be \
+         restored. To show it:\n    kubectl get secret {} -n {namespace} -o go-template='{{{{index .data \"{}\" | base64decode}}}}'\n",
+        target::kind(repository),
         address(&repository.spec),
         password.name,
         password.key,
@@ -658,6 +691,28 @@ mod tests {
                 "create": { "enabled": true },
             })
         );
+    }
+
+    #[test]
+    fn cluster_repository_serves_all_namespaces_from_the_secrets_of_one() {
+        let target = |mode: cluster::Mode| Target::Cluster(Box::new(mode.sharing()));
+        let manifest = |mode, line| {
+            let shared = target(mode).adapt(repository(line))?;
+            target(mode).validate(&shared)?;
+            anyhow::Ok(json!(target(mode).manifest(&shared, &[])?))
+        };
+        let projected = manifest(cluster::Mode::Projection, "init s3://b/all --cluster").unwrap();
+        assert_eq!(projected["kind"], "ClusterRepository");
+        assert_eq!(projected["metadata"], json!({ "name": "backups" }));
+        let spec = &projected["spec"];
+        assert_eq!(spec["allowedNamespaces"], json!({ "all": true }));
+        assert_eq!(spec["credentialProjection"], json!({ "allowed": true }));
+        assert_eq!(spec["encryption"]["passwordSecretRef"]["namespace"], "shop");
+
+        manifest(cluster::Mode::Projection, "init pvc://vault --cluster").unwrap_err();
+        let central = manifest(cluster::Mode::Central, "init pvc://vault --cluster=central").unwrap();
+        assert_eq!(central["spec"]["execution"], json!({ "mode": "Central" }));
+        assert_eq!(central["spec"].get("credentialProjection"), None);
     }
 
     #[test]

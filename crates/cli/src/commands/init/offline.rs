@@ -1,10 +1,13 @@
 //! `init --dry-run` on a computer without a kubeconfig, such as one that only writes to Git.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
-use super::{Args, CLEAR_TEXT_WARNING, DEFAULT_NAME};
+use super::cluster::Mode;
+use super::target::{self, Target};
+use super::{Args, CLEAR_TEXT_WARNING};
+use crate::client::connect;
 use crate::client::manifest::Manifest;
-use crate::client::{connect, mover_resources, runs};
+use crate::client::mover_resources;
 
 /// Whether to use [`preview`]. With a kubeconfig, a dry run asks the cluster, so that it never prints a second password.
 pub fn applies(connection: &connect::Args, args: &Args) -> bool {
@@ -13,16 +16,24 @@ pub fn applies(connection: &connect::Args, args: &Args) -> bool {
 
 /// Returns the manifests for a namespace that has neither the Repository nor its Secrets.
 pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
-    let namespace = connection.namespace.as_deref().unwrap_or("default");
+    let (target, namespace) = match args.cluster.cluster {
+        None => (
+            Target::Namespaced,
+            connection.namespace.as_deref().unwrap_or("default"),
+        ),
+        Some(Some(mode)) => (
+            Target::Cluster(Box::new(mode.sharing())),
+            args.cluster.operator_namespace.as_str(),
+        ),
+        Some(None) => bail!(
+            "without a kubeconfig, the operator's features are unknown. {}",
+            Mode::choices()
+        ),
+    };
     let flags = &args.flags;
-    let mut repository = super::repository(
-        args,
-        namespace,
-        flags.name.as_deref().unwrap_or(DEFAULT_NAME),
-        None,
-    )?;
+    let mut repository = target.adapt(super::repository(args, namespace, target::name(args), None)?)?;
     repository.spec.mover_defaults.get_or_insert_default().resources = mover_resources::requests(&[]);
-    runs::validate(&repository)?;
+    target.validate(&repository)?;
     let spec = &repository.spec;
     let given = args
         .password_file
@@ -43,7 +54,10 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
             &found.ok_or_else(|| super::missing_credentials(&needed))?,
         )?);
     }
-    all.push(Manifest::of(&repository)?);
+    all.push(target.manifest(&repository, &[])?);
+    if let Some(holders) = target.key_holders(&repository, namespace) {
+        flags.say(&holders)?;
+    }
     if args.password_file.is_none() {
         flags.say(
             "There is no kubeconfig, so the password is a new one. Do not replace a password that is in use.",

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Preconditions};
 
+use super::target::Target;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 
@@ -21,7 +22,7 @@ pub fn record(repository: &mut Repository, secret: &Secret) {
         .insert(names::PASSWORD_SECRET_UID.to_owned(), uid);
 }
 
-/// Whether the Secret has never opened a repository. `all` are the Repositories of its namespace.
+/// Whether the Secret has never opened a repository. `all` are the repositories that may use it.
 pub fn is_unused(secret: &Secret, all: &[Repository]) -> bool {
     let name = secret.name_any();
     let users: Vec<_> = all
@@ -36,6 +37,7 @@ pub fn is_unused(secret: &Secret, all: &[Repository]) -> bool {
 /// Returns the Repository's password Secret if it is unused and holds another password than `given`.
 pub async fn find(
     connection: &Connection,
+    target: &Target,
     repository: Option<&Repository>,
     given: Option<&str>,
 ) -> Result<Option<Secret>> {
@@ -44,7 +46,7 @@ pub async fn find(
     };
     let reference = &repository.spec.encryption.password_secret_ref;
     let secret = objects::find::<Secret>(connection, &reference.name).await?;
-    let all = objects::list(connection, Some(&connection.namespace), None).await?;
+    let all = target.secret_users(connection).await?;
     Ok(secret.filter(|secret| {
         is_unused(secret, &all) && !super::is_same_password(super::value(secret, &reference.key), given)
     }))

@@ -6,6 +6,7 @@ use holdfast_api::shared::{LocalRef, PeriodicSchedule, ProjectionUse};
 use holdfast_api::source_options::{Compression, Files};
 use holdfast_api::verification::{QuickVerification, Verification};
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule};
+use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
@@ -42,12 +43,27 @@ pub fn plan(
         None => choose::copy_method(pvcs, state.classes.as_deref())?,
     };
     let (reference, repository) = state.repository(args.repository.as_deref())?;
+    ensure!(
+        method == CopyMethod::Snapshot || !repository.is_some_and(AnyObject::has_central_movers),
+        "repository {} has central movers, which read only VolumeSnapshots, but a backup of PVC {} would read {reads}. \
+         Install a VolumeSnapshotClass, or give the namespace its own repository:\n    {}",
+        reference.name,
+        pvc_names.join(", "),
+        Command::new("init s3://BUCKET/PREFIX").namespace(&state.namespace)
+    );
+    // A tenant cannot read a ClusterRepository, but another policy shows how to use it.
+    let like_others = || {
+        let mut others = state.inventory.iter::<SnapshotPolicy>();
+        let other =
+            others.find(|other| repository.is_none() && other.spec.repository.as_ref() == Some(&reference));
+        other?.spec.credential_projection.clone()
+    };
     let mut spec = SnapshotPolicySpec {
         repository: Some(reference.clone()),
         sources: sources(state, group, pvcs),
         copy_method: method,
         retention: Some(retention),
-        credential_projection: credential_projection(repository),
+        credential_projection: credential_projection(repository).or_else(like_others),
         ..fixed_settings()
     };
     let (requests_root, user) = user(state, args, &pvc_names, repository);
@@ -64,16 +80,17 @@ pub fn plan(
             .as_deref()
     };
     let zone = args.timezone.as_deref().or_else(default_zone);
+    let remarks = format!("{gap}{}", consistency_notes(method, pvcs.len()));
     Ok(PolicyPlan {
         summary: format!(
             "Policy {name} backs up PVC {} to repository {}.\n  Reads: {reads}\n  User: {user}\n  Schedule: {} ({})\n  \
-             Keeps: {keeps}\n  Verifies: weekly{cache}\n{gap}{}",
+             Keeps: {keeps}\n  Verifies: weekly{cache}\n{remarks}",
             pvc_names.join(", "),
             reference.name,
             describe_schedule(cron),
             zone.unwrap_or("UTC"),
-            consistency_notes(method, pvcs.len()),
         ),
+        remarks,
         policy: PlannedObject::new(SnapshotPolicy {
             metadata: objects::metadata(&state.namespace, name),
             spec,

@@ -16,6 +16,9 @@ use crate::client::{objects, runs};
 use crate::terminal::output::Output;
 use crate::terminal::submit::Flags;
 
+/// The output of a dry run without `--output`.
+pub const NOTHING_CHANGED: &str = "Nothing was changed (dry run). To print the manifests, add -o yaml.\n";
+
 /// Prints the choices, and returns the manifests if `--output` asks for them.
 pub async fn preview(
     connection: &Connection,
@@ -32,8 +35,19 @@ pub async fn preview(
     }
     tests.summaries().try_for_each(|summary| flags.say(&summary))?;
     if !flags.output.is_structured() {
-        return Ok("Nothing was changed (dry run). To print the manifests, add -o yaml.\n".to_owned());
+        return Ok(NOTHING_CHANGED.to_owned());
     }
+    render(connection, state, plans, tests, flags).await
+}
+
+/// Returns the manifests as YAML or JSON, and prints what else they need.
+pub async fn render(
+    connection: &Connection,
+    state: &NamespaceState,
+    plans: &[PolicyPlan],
+    tests: &TestPlan,
+    flags: &Flags,
+) -> Result<String> {
     let mut manifests = Vec::new();
     let mut instructions = String::new();
     let mut commands = String::new();

@@ -3,6 +3,7 @@
 //! If a policy already backs up the PVCs, the command changes only the settings that its flags name
 //! (`docs/design/plugin.md#setup-commands`).
 
+mod all;
 mod choose;
 mod create;
 mod manifests;
@@ -24,6 +25,7 @@ use crate::client::connect::Connection;
 use crate::client::pvc_group::{self, Group};
 use crate::client::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
+use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::output::print;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::submit::Flags;
@@ -39,6 +41,7 @@ Examples:
   kubectl holdfast protect photos
   kubectl holdfast protect statefulset/db --schedule @hourly
   kubectl holdfast protect --all --keep daily=30,monthly=12
+  kubectl holdfast protect --all -A
   kubectl holdfast protect deployment/wiki --test 'test -s /data/wiki.db'
   kubectl holdfast protect deployment/wiki --dry-run -o yaml";
 
@@ -48,9 +51,12 @@ pub struct Args {
     /// A PVC, or a deployment, statefulset, daemonset or pod as KIND/NAME.
     #[arg(value_name = "PVC|KIND/NAME", required_unless_present = "all")]
     targets: Vec<String>,
-    /// Protect each PVC of the namespace that no policy backs up.
+    /// Protect each PVC that no policy backs up, with a policy for each workload. Skips PVCs with the label
+    /// kopiur.home-operations.com/unprotected=true.
     #[arg(long, conflicts_with_all = ["targets", "name"])]
     all: bool,
+    #[command(flatten)]
+    namespaces: NamespaceFlags,
     /// NAME or clusterrepository/NAME. Needed only if there are several.
     #[arg(long)]
     repository: Option<String>,
@@ -72,7 +78,7 @@ pub struct Args {
     privileged: Option<bool>,
     #[command(flatten)]
     test: restore_test::TestArgs,
-    /// Do not ask for confirmation if existing backups may be pruned. This never allows root in the namespace.
+    /// Do not ask for confirmation, even if existing backups may be pruned. This never allows root in a namespace.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -106,6 +112,9 @@ pub fn describe_schedule(cron: &str) -> &str {
 /// Changes nothing if a target or flag is invalid, if admission rejects the dry run, or if root access stays undecided.
 /// If a backup or a restore test fails, the written objects remain.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    if args.all {
+        return Box::pin(all::run(connection, args)).await;
+    }
     let flags = &args.flags;
     let mut state = NamespaceState::read(connection).await?;
     let mut groups = Vec::new();
@@ -114,9 +123,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     if flags.name.is_some() {
         groups = groups.into_iter().reduce(Group::merge).into_iter().collect();
-    }
-    if args.all {
-        groups.extend(state.unprotected().iter().map(|pvc| Group::of_pvc(pvc)));
     }
     let (mut plans, mut notes) = plan::for_groups(&state, args, &groups)?;
     if wait_for_earlier_backups(connection, &state, &plans, args).await? {

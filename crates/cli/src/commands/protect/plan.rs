@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::policy::CopyMethod;
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
+use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
 use kube::ResourceExt as _;
 use serde::Serialize;
 
@@ -16,7 +16,7 @@ use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
 use crate::client::patch::MergePatch;
 use crate::client::pvc_group::Group;
-use crate::client::runs;
+use crate::client::{inventory, runs};
 
 /// An object as it will be after the command.
 pub struct PlannedObject<K> {
@@ -68,6 +68,8 @@ pub struct PolicyPlan {
     pub pvcs: Vec<String>,
     /// The choices and their reasons.
     pub summary: String,
+    /// The warnings that end the summary of a new policy, one per line.
+    pub remarks: String,
     /// Whether the command asks for backups as root.
     pub requests_root: bool,
     /// Set if existing backups come under other retention rules.
@@ -124,6 +126,12 @@ pub fn for_groups(
             if let Some(policy) = covering.first() {
                 notes.push(format!("Policy {policy} already backs up PVC {name}."));
                 protected.push((name, covering));
+            } else if inventory::is_opted_out(pvc) {
+                notes.push(format!(
+                    "Skipped PVC {name}, which is labelled as unprotected. To remove the label:\n    kubectl label \
+                     pvc/{name} -n {namespace} {}-",
+                    names::UNPROTECTED_LABEL
+                ));
             } else if !unprotected.remove(name) {
                 notes.push(format!(
                     "Skipped PVC {name}, which is temporary, stores a repository or was named twice."
@@ -146,11 +154,8 @@ pub fn for_groups(
             }
         } else {
             let plan = create::plan(state, args, group, &pvcs)?;
-            match plan.check_readable(state) {
-                Ok(()) => plans.push(plan),
-                Err(error) if args.all => notes.push(format!("Skipped {}: {error}", group.name)),
-                Err(error) => return Err(error),
-            }
+            plan.check_readable(state)?;
+            plans.push(plan);
         }
     }
     for policy in policies

@@ -64,6 +64,10 @@ pub async fn settle(
         args.flags.say(&format!("Backups wait until you {annotate}.\n"))?;
         return Ok(Consent::Sufficient);
     }
+    if args.namespaces.allow_root.contains(namespace) {
+        allow_root(connection, false).await?;
+        return Ok(Consent::Sufficient);
+    }
     if prompt::is_possible() && !args.yes && allow_root(connection, true).await.is_ok() {
         args.flags.say(&format!("The {problem}. {ROOT_CONSEQUENCES}"))?;
         if prompt::ask(&format!("Allow root in namespace {namespace}?"))? {

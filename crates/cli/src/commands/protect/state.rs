@@ -170,14 +170,31 @@ impl NamespaceState {
         ))
     }
 
-    /// The namespace's only Repository or, if it has none, the only ClusterRepository that it may use.
+    /// Whether the namespace has a Repository, or is known to have access to a ClusterRepository.
+    pub fn has_repository(&self) -> bool {
+        !self.default_repositories().1.is_empty()
+    }
+
+    /// The namespace's Repositories or, if it has none, the ClusterRepositories that it may use. For a user who may not
+    /// list the latter, those are the ones that the namespace's policies use.
+    fn default_repositories(&self) -> (RepositoryKind, BTreeSet<String>) {
+        for kind in [RepositoryKind::Repository, RepositoryKind::ClusterRepository] {
+            let names: BTreeSet<_> = self.repositories(kind).map(|object| object.name_any()).collect();
+            if !names.is_empty() {
+                return (kind, names);
+            }
+        }
+        let kind = RepositoryKind::ClusterRepository;
+        let policies = self.inventory.iter::<SnapshotPolicy>();
+        let used = policies.flat_map(|policy| policy.spec.repository_refs());
+        let shared = used.filter(|reference| reference.kind == kind);
+        (kind, shared.map(|reference| reference.name.clone()).collect())
+    }
+
     fn only_repository(&self) -> Result<(RepositoryKind, String)> {
         let namespace = &self.namespace;
-        let kind = match self.repositories(RepositoryKind::Repository).next() {
-            Some(_) => RepositoryKind::Repository,
-            None => RepositoryKind::ClusterRepository,
-        };
-        let all: Vec<String> = self.repositories(kind).map(|object| object.name_any()).collect();
+        let (kind, all) = self.default_repositories();
+        let all: Vec<String> = all.into_iter().collect();
         match all.as_slice() {
             [only] => Ok((kind, only.clone())),
             [] => bail!(

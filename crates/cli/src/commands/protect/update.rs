@@ -75,6 +75,7 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
     let may_prune = changes_retention && !args.keep.is_empty() && state.has_backups(&name);
     Ok(PolicyPlan {
         summary,
+        remarks: String::new(),
         requests_root: args.privileged == Some(true),
         pruning_warning: may_prune.then(|| pruning_warning(state, &policy.object)),
         policy,

@@ -10,3 +10,4 @@ mod quota_concurrency;
 mod quota_outage;
 mod sigkill;
 mod uninstall;
+mod whole_cluster;

@@ -1,0 +1,360 @@
+//! `kubectl holdfast protect --all`: protects every unprotected PVC of one namespace or, with `-A`, of the cluster.
+//!
+//! The command keeps no state and changes no existing policy, so it can be repeated. A failure affects only its own
+//! policy or namespace (`docs/design/plugin.md#whole-cluster`).
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use anyhow::{Result, bail};
+use futures::StreamExt as _;
+use holdfast_api::schedule::ScheduleTimes;
+use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_core::units;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use super::restore_test::TestPlan;
+use super::state::NamespaceState;
+use super::{Args, NIGHTLY, choose, describe_schedule, manifests, root};
+use crate::client::connect::Connection;
+use crate::client::failure::{Code, failure};
+use crate::client::restore_user::{allow_root, allow_root_command};
+use crate::client::{inventory, objects, pvc_group};
+use crate::terminal::output::print;
+use crate::terminal::submit::Flags;
+use crate::terminal::{backup, namespaces, prompt, quota};
+use plan::NamespacePlan;
+
+/// Maximum number of namespaces that are read at once.
+const CONCURRENT_READS: usize = 8;
+
+/// Shows one plan, asks, writes the policies and their schedules, and takes the first backups.
+///
+/// # Errors
+/// Changes nothing if a flag is invalid or the user declines. Fails with [`Code::Partial`] if some PVCs were protected
+/// and others were not.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let flags = &args.flags;
+    let settings = describe_settings(args)?;
+    let mut problems = Vec::new();
+    let mut plans = if args.namespaces.all_namespaces {
+        read_cluster(connection, args, &mut problems).await?
+    } else {
+        vec![read(connection, args).await?]
+    };
+    for plan in &mut plans {
+        if let Err(error) = check(&connection.in_namespace(plan.namespace()), args, plan).await {
+            plan.policies.clear();
+            plan.problems.push(format!("{error:#}"));
+        }
+    }
+    let notes = by_message(plans.iter().map(|plan| (plan.namespace(), &plan.notes)));
+    if !notes.is_empty() {
+        flags.say(&format!("{notes}\n"))?;
+    }
+    let mut with_root = BTreeSet::new();
+    if count(&plans) > 0 {
+        flags.say(&format!("{}\n{settings}\n", plan::describe(&plans).trim_end()))?;
+        with_root = settle_root(args, &mut plans)?;
+    }
+    let mut output = String::new();
+    if flags.dry_run.is_some() {
+        output = preview(connection, &plans, flags).await?;
+    } else if count(&plans) > 0 {
+        confirm(args, &plans)?;
+        Box::pin(apply(connection, &mut plans, &with_root, flags)).await?;
+    }
+    let planned = plans.iter().map(|plan| (plan.namespace(), &plan.problems));
+    let problems = by_message(planned.chain(problems.iter().map(|(name, all)| (name.as_str(), all))));
+    match (count(&plans), problems.is_empty()) {
+        (0, true) => flags.say("There is nothing more to protect.").map(|()| output),
+        (_, true) => Ok(output),
+        (0, false) => bail!("no PVC was protected.\n{problems}"),
+        (_, false) => {
+            print(&output)?;
+            let message = format!("some PVCs have no backup. You can repeat the command.\n{problems}");
+            Err(failure(Code::Partial, message))
+        }
+    }
+}
+
+/// The number of planned policies.
+fn count(plans: &[NamespacePlan]) -> usize {
+    plans.iter().map(|plan| plan.policies.len()).sum()
+}
+
+/// The settings that all new policies share. Fails if a flag is invalid, so that no namespace has to report that.
+fn describe_settings(args: &Args) -> Result<String> {
+    let (schedule, zone) = (args.schedule.as_deref(), args.timezone.as_deref());
+    choose::set_times(&mut ScheduleTimes::default(), schedule, zone)?;
+    let cron = schedule.unwrap_or(NIGHTLY);
+    Ok(format!(
+        "New policies get these settings:\n  Schedule: {} ({})\n  Keeps: {}\n  Verifies: weekly",
+        describe_schedule(cron),
+        zone.unwrap_or("UTC, unless the repository sets a time zone"),
+        choose::describe_retention(&choose::retention(&args.keep, cron, None)?),
+    ))
+}
+
+/// One line for each distinct message, which starts with the namespaces that have it.
+fn by_message<'a>(all: impl Iterator<Item = (&'a str, &'a Vec<String>)>) -> String {
+    let mut messages = BTreeMap::<&str, BTreeSet<String>>::new();
+    for (namespace, own) in all {
+        for message in own {
+            messages.entry(message).or_default().insert(namespace.to_owned());
+        }
+    }
+    let lines = messages
+        .iter()
+        .map(|(message, names)| format!("Namespace {}: {message}", namespaces::list(names)));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+async fn read(connection: &Connection, args: &Args) -> Result<NamespacePlan> {
+    let state = NamespaceState::read(connection).await?;
+    let workloads = pvc_group::of_workloads(connection, &state.inventory.pvcs).await?;
+    Ok(NamespacePlan::new(state, workloads, args))
+}
+
+/// Plans each namespace that has something to protect, without the system namespaces that the user leaves out. Adds
+/// the namespaces that cannot be read to `problems`.
+async fn read_cluster(
+    connection: &Connection,
+    args: &Args,
+    problems: &mut Vec<(String, Vec<String>)>,
+) -> Result<Vec<NamespacePlan>> {
+    let pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, None, None).await?;
+    let wanted = pvcs.iter().filter(|pvc| inventory::needs_backups(pvc));
+    let names: BTreeSet<String> = wanted.filter_map(|pvc| pvc.namespace()).collect();
+    let reads = names.into_iter().map(|name| async move {
+        let plan = read(&connection.in_namespace(&name), args).await;
+        (name, plan)
+    });
+    let mut reads = futures::stream::iter(reads).buffered(CONCURRENT_READS);
+    let mut plans = Vec::new();
+    let mut has_repository = false;
+    while let Some((name, plan)) = reads.next().await {
+        has_repository |= plan
+            .as_ref()
+            .is_ok_and(|plan| plan.missing_repository(args).is_none());
+        match plan {
+            Ok(plan) if plan.policies.is_empty() && plan.notes.is_empty() && plan.problems.is_empty() => {}
+            Ok(plan) => plans.push(plan),
+            Err(error) => problems.push((name, vec![format!("{error:#}")])),
+        }
+    }
+    if !has_repository && let Some(name) = plans.first().and_then(|plan| plan.missing_repository(args)) {
+        bail!(
+            "no namespace with PVCs can use repository {name}. Write a ClusterRepository as clusterrepository/NAME"
+        );
+    }
+    let affected = plans
+        .iter()
+        .filter(|plan| !plan.policies.is_empty() || !plan.problems.is_empty());
+    let affected = affected.map(NamespacePlan::namespace);
+    let affected = affected.chain(problems.iter().map(|(name, _)| name.as_str()));
+    let excluded = args
+        .namespaces
+        .excluded_system_namespaces(affected, "Protect", args.yes, &args.flags)?;
+    plans.retain(|plan| !excluded.contains(plan.namespace()));
+    problems.retain(|(name, _)| !excluded.contains(name));
+    Ok(plans)
+}
+
+/// Completes the plan with the backups that a scan is about to list, and leaves out what admission would reject.
+async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -> Result<()> {
+    if super::wait_for_earlier_backups(connection, &plan.state, &plan.policies, args).await? {
+        plan.state = NamespaceState::read(connection).await?;
+        plan.plan(args);
+    }
+    if args.flags.dry_run.as_deref() == Some("client") {
+        return Ok(());
+    }
+    let mut admitted = Vec::new();
+    for policy in std::mem::take(&mut plan.policies) {
+        match policy.write(connection, true).await {
+            Ok(object) => {
+                admitted.push(object);
+                plan.policies.push(policy);
+            }
+            Err(error) => plan.problems.push(format!("{error:#}")),
+        }
+    }
+    quota::warn_before_backups(connection, &admitted).await;
+    Ok(())
+}
+
+/// Asks once about root, and adapts the plans to the answer. Returns the namespaces in which to allow root.
+fn settle_root(args: &Args, plans: &mut [NamespacePlan]) -> Result<BTreeSet<String>> {
+    let needing = plans.iter().filter(|plan| plan.needs_root());
+    let mut consent =
+        args.namespaces
+            .root_consent(needing.map(NamespacePlan::namespace), args.yes, &args.flags)?;
+    if args.flags.dry_run.is_some() {
+        consent.undecided.append(&mut consent.allowed);
+        if !consent.undecided.is_empty() {
+            args.flags.say(&format!(
+                "Backups as root wait until namespace {} has the annotation {}: \"true\". If one user other than \
+                 root owns all files, add --privileged=false instead.\n",
+                namespaces::list(&consent.undecided),
+                names::PRIVILEGED_MOVERS
+            ))?;
+        }
+        return Ok(BTreeSet::new());
+    }
+    let mut without_root = args.clone();
+    without_root.privileged.get_or_insert(false);
+    for plan in plans.iter_mut() {
+        if consent.declined.contains(plan.namespace()) {
+            plan.plan(&without_root);
+        }
+    }
+    let is_open = |plan: &NamespacePlan| plan.needs_root() && !consent.allowed.contains(plan.namespace());
+    let open: Vec<_> = plans
+        .iter()
+        .filter(|plan| is_open(plan))
+        .map(NamespacePlan::namespace)
+        .collect();
+    let problem = format!(
+        "the policies that run as root are left out, because root is not allowed. To allow it, add --allow-root={}. \
+         If one user other than root owns all files, as with PostgreSQL, add --privileged=false instead.",
+        open.join(",")
+    );
+    for plan in plans.iter_mut().filter(|plan| is_open(plan)) {
+        plan.drop_root_policies(problem.clone());
+    }
+    Ok(consent.allowed)
+}
+
+/// Asks before changing several namespaces, and before existing backups come under new retention rules.
+fn confirm(args: &Args, plans: &[NamespacePlan]) -> Result<()> {
+    let mut policies = plans.iter().flat_map(|plan| &plan.policies);
+    let may_prune = policies.any(|policy| policy.pruning_warning.is_some());
+    if args.yes || !(may_prune || args.namespaces.all_namespaces) {
+        return Ok(());
+    }
+    let problems = by_message(plans.iter().map(|plan| (plan.namespace(), &plan.problems)));
+    if !problems.is_empty() {
+        args.flags.say(&format!("{problems}\n"))?;
+    }
+    let pvcs = plans
+        .iter()
+        .flat_map(|plan| &plan.policies)
+        .flat_map(|policy| &policy.pvcs);
+    let pruning = if may_prune {
+        ", and apply the retention rules to the earlier backups"
+    } else {
+        ""
+    };
+    let question = format!("Protect {}{pruning}?", units::count(pvcs.count(), "PVC"));
+    prompt::confirm(&question, false)
+}
+
+/// The output of `--dry-run`.
+async fn preview(connection: &Connection, plans: &[NamespacePlan], flags: &Flags) -> Result<String> {
+    if !flags.output.is_structured() {
+        return Ok(manifests::NOTHING_CHANGED.to_owned());
+    }
+    let mut text = String::new();
+    for plan in plans.iter().filter(|plan| !plan.policies.is_empty()) {
+        let connection = connection.in_namespace(plan.namespace());
+        let tests = TestPlan::default();
+        text += &manifests::render(&connection, &plan.state, &plan.policies, &tests, flags).await?;
+    }
+    Ok(text)
+}
+
+/// Writes every policy and starts its backup before it waits for any, so that an interruption leaves nothing undone.
+async fn apply(
+    connection: &Connection,
+    plans: &mut [NamespacePlan],
+    with_root: &BTreeSet<String>,
+    flags: &Flags,
+) -> Result<()> {
+    let deadline = flags.deadline();
+    let mut started = Vec::new();
+    for plan in plans.iter_mut() {
+        let connection = connection.in_namespace(plan.namespace());
+        if with_root.contains(plan.namespace())
+            && let Err(error) = allow_root(&connection, false).await
+        {
+            let command = allow_root_command(plan.namespace());
+            plan.drop_root_policies(format!(
+                "cannot allow root: {error:#}. Have an administrator run:\n    {command}"
+            ));
+        }
+        started.push(start(&connection, plan, flags).await);
+    }
+    for (plan, started) in plans.iter_mut().zip(started) {
+        if started.is_empty() {
+            continue;
+        }
+        flags.say(&format!("Namespace {}:", plan.namespace()))?;
+        finish(
+            &connection.in_namespace(plan.namespace()),
+            plan,
+            started,
+            deadline,
+            flags,
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Writes the namespace's policies and schedules, and returns each policy with its new Snapshot.
+async fn start(
+    connection: &Connection,
+    plan: &mut NamespacePlan,
+    flags: &Flags,
+) -> Vec<(SnapshotPolicy, Snapshot)> {
+    let mut started = Vec::new();
+    for planned in &plan.policies {
+        let result = async {
+            let policy = planned.write(connection, false).await?;
+            let snapshot = backup::start(connection, &policy, flags).await?;
+            anyhow::Ok((policy, snapshot))
+        };
+        match result.await {
+            Ok(both) => started.push(both),
+            Err(error) => plan.problems.push(format!("{error:#}")),
+        }
+    }
+    started
+}
+
+/// Waits for the namespace's backups and reports them. Fails only if it cannot print.
+async fn finish(
+    connection: &Connection,
+    plan: &mut NamespacePlan,
+    started: Vec<(SnapshotPolicy, Snapshot)>,
+    deadline: Option<Instant>,
+    flags: &Flags,
+) -> Result<()> {
+    let (policies, snapshots): (Vec<_>, Vec<_>) = started.into_iter().unzip();
+    if !flags.wait {
+        return print(&flags.report(&snapshots)?);
+    }
+    for snapshot in snapshots {
+        let finished = backup::wait_for_run(connection, snapshot, deadline).await;
+        match finished.and_then(|run| flags.report(&run)) {
+            Ok(report) => print(&report)?,
+            Err(error) => plan.problems.push(format!("{error:#}")),
+        }
+    }
+    // The results of the backups matter more than an error from looking for a remedy.
+    let Ok(state) = NamespaceState::read(connection).await else {
+        return Ok(());
+    };
+    if let Some(remedy) = root::remedy_for_unreadable_files(&state, &policies)
+        && let Some(last) = plan.problems.last_mut()
+    {
+        last.push_str(&format!("\n{remedy}"));
+    }
+    root::restore_warning(&state, &policies).map_or(Ok(()), |warning| flags.say(&warning))
+}

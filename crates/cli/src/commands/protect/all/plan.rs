@@ -1,0 +1,260 @@
+//! Decides which policies `protect --all` creates in a namespace, and describes them. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use holdfast_api::mover::CacheMode;
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
+use holdfast_core::command::Command;
+use kube::ResourceExt as _;
+
+use crate::client::diagnosis::checks;
+use crate::client::patch::MergePatch;
+use crate::client::pvc_group::Group;
+use crate::client::runs::{self, Run as _};
+use crate::client::snapshots;
+use crate::client::text::printable;
+use crate::commands::protect::plan::{self, PlannedObject, PolicyPlan};
+use crate::commands::protect::state::NamespaceState;
+use crate::commands::protect::{Args, create, update};
+use crate::terminal::output::{cell, table};
+
+/// What the command does in one namespace.
+pub struct NamespacePlan {
+    pub state: NamespaceState,
+    /// The PVCs of each workload, whether they are protected or not.
+    workloads: Vec<Group>,
+    pub policies: Vec<PolicyPlan>,
+    /// What is skipped and needs no action.
+    pub notes: Vec<String>,
+    /// Why some PVCs stay unprotected.
+    pub problems: Vec<String>,
+}
+
+impl NamespacePlan {
+    pub fn new(state: NamespaceState, workloads: Vec<Group>, args: &Args) -> Self {
+        let mut this = Self {
+            state,
+            workloads,
+            policies: Vec::new(),
+            notes: Vec::new(),
+            problems: Vec::new(),
+        };
+        this.plan(args);
+        this
+    }
+
+    pub fn namespace(&self) -> &str {
+        &self.state.namespace
+    }
+
+    /// Replaces the plan. A group of PVCs that cannot be protected does not affect the others.
+    pub fn plan(&mut self, args: &Args) {
+        let state = &self.state;
+        (self.policies, self.notes, self.problems) = Default::default();
+        let groups = groups(state, &self.workloads);
+        if let Some(name) = self.missing_repository(args) {
+            if !groups.is_empty() {
+                self.notes.push(format!(
+                    "Skipped, because repository {name} is not available there."
+                ));
+            }
+            return;
+        }
+        for group in groups {
+            let planned =
+                check_repository(state, args).and_then(|()| plan::for_groups(state, args, &[group]));
+            match planned {
+                Ok((policies, notes)) => {
+                    self.policies.extend(policies);
+                    self.notes.extend(notes);
+                }
+                Err(error) => self.problems.push(format!("{error:#}")),
+            }
+        }
+        for policy in state
+            .inventory
+            .iter()
+            .filter(|policy| lacks_first_backup(state, policy))
+        {
+            let name = policy.name_any();
+            let is_running =
+                |run: &Snapshot| snapshots::policy(run) == Some(name.as_str()) && run.outcome().is_none();
+            if state.inventory.iter().any(is_running) {
+                self.notes
+                    .push(format!("The first backup of policy {name} has not finished yet."));
+                continue;
+            }
+            match resume(state, args, policy) {
+                Ok(planned) => self.policies.push(planned),
+                Err(error) => self.problems.push(format!("{error:#}")),
+            }
+        }
+    }
+
+    /// The value of `--repository`, if `-A` skips the namespace because it lacks that repository or may not use it.
+    pub fn missing_repository<'a>(&self, args: &'a Args) -> Option<&'a str> {
+        let name = args.repository.as_deref()?;
+        let is_missing = matches!(self.state.repository(Some(name)), Ok((_, None)));
+        (args.namespaces.all_namespaces && is_missing).then_some(name)
+    }
+
+    /// Whether a planned policy runs as root, and the namespace does not allow that yet.
+    pub fn needs_root(&self) -> bool {
+        !self.state.allows_root && self.policies.iter().any(|policy| policy.requests_root)
+    }
+
+    /// Leaves out the policies that run as root, for this reason.
+    pub fn drop_root_policies(&mut self, problem: String) {
+        self.policies.retain(|policy| !policy.requests_root);
+        self.problems.push(problem);
+    }
+}
+
+/// Fails if the backups would only wait for their repository. A dry run may be for one that is applied later.
+fn check_repository(state: &NamespaceState, args: &Args) -> Result<()> {
+    if args.namespaces.all_namespaces && args.repository.is_none() && !state.has_repository() {
+        bail!(
+            "there is no repository. To create one for every namespace:\n    {}",
+            Command::new("init s3://BUCKET/PREFIX --cluster")
+        );
+    }
+    let (reference, repository) = state.repository(args.repository.as_deref())?;
+    match repository.and_then(|repository| runs::obstacle(repository.conditions())) {
+        Some(ready) if args.flags.dry_run.is_none() => bail!(
+            "repository {} is not ready: {}",
+            reference.name,
+            printable(&ready.message)
+        ),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The unprotected PVCs: a group for each workload, and one for each PVC that no workload or several workloads use. Each
+/// group has a name that no policy or schedule has.
+fn groups(state: &NamespaceState, workloads: &[Group]) -> Vec<Group> {
+    let mut unprotected = state.unprotected();
+    // The status of a new policy does not report the selected PVCs yet.
+    unprotected.retain(|name| {
+        let selects = |policy: &SnapshotPolicy| {
+            let selector = state
+                .pvc(name)
+                .and_then(|pvc| policy.spec.selector_of(pvc.labels()));
+            selector.is_some()
+        };
+        !state.inventory.iter().any(selects)
+    });
+    let mut users = BTreeMap::<&String, BTreeSet<usize>>::new();
+    for (index, workload) in workloads.iter().enumerate() {
+        for pvc in &workload.pvcs {
+            users.entry(pvc).or_default().insert(index);
+        }
+    }
+    let mut groups = workloads.to_vec();
+    for group in &mut groups {
+        group
+            .pvcs
+            .retain(|pvc| users[pvc].len() == 1 && unprotected.remove(pvc));
+    }
+    groups.retain(|group| !group.pvcs.is_empty());
+    groups.extend(unprotected.iter().map(|pvc| Group::of_pvc(pvc)));
+    let mut names = BTreeSet::new();
+    for group in &mut groups {
+        let base = group.name.clone();
+        let mut number = 1;
+        while state.has::<SnapshotPolicy>(&group.name)
+            || state.has::<SnapshotSchedule>(&group.name)
+            || !names.insert(group.name.clone())
+        {
+            number += 1;
+            group.name = format!("{base}-{number}");
+        }
+    }
+    groups
+}
+
+/// Whether the policy is in the state that an interrupted or failed `protect` leaves behind.
+fn lacks_first_backup(state: &NamespaceState, policy: &SnapshotPolicy) -> bool {
+    !state.has_backups(&policy.name_any())
+        && !policy.spec.suspend
+        && policy.metadata.deletion_timestamp.is_none()
+        && update::manager(policy).is_none()
+        && policy.reported_pvcs().iter().any(|pvc| state.pvc(pvc).is_some())
+}
+
+/// Plans the first backup of an existing policy, and its schedule if it has none. The policy does not change.
+fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Result<PolicyPlan> {
+    let name = policy.name_any();
+    let mut schedules = state.inventory.iter();
+    let schedule = if schedules.any(|schedule| checks::schedules(schedule, policy)) {
+        None
+    } else {
+        Some(create::schedule(state, args, &name)?)
+    };
+    Ok(PolicyPlan {
+        policy: PlannedObject {
+            object: policy.clone(),
+            patch: Some(MergePatch::between(policy, policy)),
+        },
+        schedule,
+        pvcs: policy.reported_pvcs().into_iter().map(str::to_owned).collect(),
+        summary: format!("Policy {name} has no backup yet."),
+        remarks: String::new(),
+        requests_root: update::is_privileged(policy),
+        pruning_warning: None,
+    })
+}
+
+/// A table of the policies of all namespaces, followed by each remark once.
+pub fn describe(namespaces: &[NamespacePlan]) -> String {
+    let mut rows = Vec::new();
+    let mut remarks = BTreeMap::<&str, Vec<String>>::new();
+    for plan in namespaces {
+        for policy in &plan.policies {
+            rows.push(row(plan.namespace(), policy));
+            for remark in policy.remarks.lines().chain(policy.pruning_warning.as_deref()) {
+                let policies = remarks.entry(remark).or_default();
+                policies.push(format!("{}/{}", plan.namespace(), policy.name()));
+            }
+        }
+    }
+    let headings = [
+        "NAMESPACE",
+        "POLICY",
+        "ACTION",
+        "PVCS",
+        "REPOSITORY",
+        "COPY METHOD",
+        "USER",
+        "CACHE",
+    ];
+    let mut text = table(headings.map(|heading| (heading, true)), rows);
+    for (remark, policies) in remarks {
+        text.push_str(&format!("\nPolicy {}: {remark}", policies.join(", ")));
+    }
+    text
+}
+
+fn row(namespace: &str, plan: &PolicyPlan) -> [String; 8] {
+    let spec = &plan.policy.object.spec;
+    let repositories: Vec<_> = spec.repository_refs().map(|one| one.name.as_str()).collect();
+    let cache = spec
+        .mover
+        .as_ref()
+        .and_then(|mover| mover.own.cache.as_ref()?.mode);
+    let action = match (&plan.policy.patch, &plan.schedule) {
+        (None, _) => "create",
+        (Some(_), Some(_)) => "schedule and back up",
+        (Some(_), None) => "back up",
+    };
+    [
+        namespace.to_owned(),
+        plan.name().to_owned(),
+        action.to_owned(),
+        plan.pvcs.join(","),
+        repositories.join(","),
+        format!("{:?}", spec.copy_method),
+        if plan.requests_root { "root" } else { "not root" }.to_owned(),
+        cell((cache == Some(CacheMode::Persistent)).then_some("one more PVC each")),
+    ]
+}
