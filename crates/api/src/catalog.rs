@@ -96,6 +96,10 @@ pub struct CatalogStatus {
     pub over_limit_count: Option<i64>,
     /// Snapshots that have no object because their namespace is missing or may not use the repository.
     pub without_namespace_count: Option<i64>,
+    /// PVCs whose backups have no Snapshot objects for this repository, at most the 500 with the newest backups. For a
+    /// ClusterRepository, their namespace does not exist. For a Repository, another namespace has the objects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unplaced: Vec<UnplacedPvc>,
     /// IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
     /// `replaces-clusters` annotation lists the ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -114,6 +118,30 @@ pub struct CatalogStatus {
     pub journal_config_maps: Vec<String>,
     /// Progress of the running scan.
     pub progress: Option<ScanProgress>,
+}
+
+/// The newest backup of a PVC that has no Snapshot objects.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UnplacedPvc {
+    /// Namespace that the backup belongs to.
+    pub namespace: String,
+    /// Name of the PVC.
+    pub pvc: String,
+    /// SnapshotPolicy that manages the backup in that namespace.
+    pub policy: Option<String>,
+    /// Start of the backup.
+    pub start_time: Timestamp,
+    /// Start of the backup before it.
+    pub previous_start_time: Option<Timestamp>,
+    /// Logical size in bytes.
+    pub size_bytes: Option<i64>,
+    /// The backup ran as root, or only root can restore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_root: bool,
+    /// Settings of the policy that took the backup, as JSON, without the commands of hooks and tests.
+    pub protection: Option<String>,
 }
 
 fn is_zero(n: &u32) -> bool {

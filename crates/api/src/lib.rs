@@ -28,6 +28,7 @@ pub mod mover;
 pub mod names;
 pub mod one_time;
 pub mod policy;
+pub mod protection;
 pub mod reference;
 pub mod replication;
 pub mod repository;

@@ -207,6 +207,11 @@ pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
 /// Label on the CronJob, Restore, NetworkPolicy, Jobs and pods of a restore test: the name that the first three share.
 pub const RESTORE_TEST_LABEL: &str = "kopiur.home-operations.com/restore-test";
+/// Annotation on a SnapshotPolicy: its restore test as JSON, which each backup records for a recovery.
+pub const RESTORE_TEST_SETTINGS: &str = "kopiur.home-operations.com/restore-test-settings";
+/// Annotation on a SnapshotPolicy: `"true"` if `restore --all` created it. A repeated command may add the PVCs and the
+/// recorded settings that were left out.
+pub const RECOVERED: &str = "kopiur.home-operations.com/recovered";
 /// Annotation on a PVC that names a volume populator: the PVC whose backup it receives, if that has another name.
 pub const SOURCE_PVC: &str = "kopiur.home-operations.com/source-pvc";
 /// Name suffix of a restore test's temporary PVCs. Their volumes are deleted even if the StorageClass retains volumes.

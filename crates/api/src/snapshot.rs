@@ -178,6 +178,8 @@ pub struct Discovered {
     pub capacity: Option<String>,
     /// StorageClass of the PVC that was backed up.
     pub storage_class_name: Option<String>,
+    /// Settings of the policy that took the backup, as JSON. Only the newest backups of a source show them.
+    pub protection: Option<String>,
     /// A pod restarted between the hooks, so the backup is restored only by name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,

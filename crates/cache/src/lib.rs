@@ -214,6 +214,21 @@ impl Cache {
         self.read().schedules.get(key).cloned()
     }
 
+    /// The schedules that name or select a policy and are not terminating.
+    #[must_use]
+    pub fn schedules_of(&self, policy: &SnapshotPolicy) -> Vec<Arc<SnapshotSchedule>> {
+        let state = self.read();
+        let labels = policy.metadata.labels.clone().unwrap_or_default();
+        let keys = state.schedule_keys_of(&ObjectKey::of(policy));
+        let schedules = keys.filter_map(|key| state.schedules.get(key));
+        let running = schedules.filter(|schedule| {
+            let selector = schedule.spec.policy_selector.as_ref();
+            schedule.metadata.deletion_timestamp.is_none()
+                && selector.is_none_or(|selector| selector.selects(&labels))
+        });
+        running.cloned().collect()
+    }
+
     #[must_use]
     pub fn snapshot(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
         self.read().snapshots.get(key)

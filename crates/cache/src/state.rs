@@ -700,11 +700,17 @@ impl State {
     }
 
     /// The schedules that name a policy, and those that may select it.
-    fn schedules_of<'a>(&'a self, policy: &ObjectKey) -> impl Iterator<Item = Dirty> + 'a {
+    pub(super) fn schedule_keys_of<'a>(
+        &'a self,
+        policy: &ObjectKey,
+    ) -> impl Iterator<Item = &'a ObjectKey> + use<'a> {
         let naming = self.schedules_by_policy.get(policy).into_iter().flatten();
         let selecting = self.selecting_schedules.get(&policy.namespace);
-        let all = naming.chain(selecting.into_iter().flatten());
-        all.cloned().map(Dirty::Schedule)
+        naming.chain(selecting.into_iter().flatten())
+    }
+
+    fn schedules_of<'a>(&'a self, policy: &ObjectKey) -> impl Iterator<Item = Dirty> + 'a {
+        self.schedule_keys_of(policy).cloned().map(Dirty::Schedule)
     }
 
     fn schedule_policy(key: &ObjectKey, schedule: &SnapshotSchedule) -> Option<ObjectKey> {

@@ -177,7 +177,7 @@ fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
 }
 
 /// Whether a restore that names no user would wait for root movers to be allowed.
-fn restore_needs_root(tag: BackupMetadata) -> bool {
+pub(crate) fn restore_needs_root(tag: BackupMetadata) -> bool {
     let users = Users {
         owners: tag
             .owners

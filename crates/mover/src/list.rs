@@ -3,19 +3,45 @@
 //!
 //! An unreadable snapshot fails the operation, because omitting it would make it look deleted.
 
+use crate::backup::restore_needs_root;
 use crate::post::ResultsClient;
 use crate::run::{Failed, failure, log};
 use crate::settings::Settings;
 use holdfast_engine::{Repository, SnapshotInfo};
-use holdfast_protocol::chunks::{self, ListedSnapshot};
-use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::chunks::{self, ListedMetadata, ListedSnapshot};
+use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::work::{MeasureBy, ResultsEndpoint};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// A third of the Job's deadline, so that a slow measurement does not fail the scan.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
+
+/// How many snapshots of a source are listed with their policy's settings. The newest may be in the recycle bin.
+const WITH_PROTECTION: usize = 5;
+/// Maximum bytes of the settings of one snapshot, which is the limit of `holdfast_api::protection`.
+const PROTECTION_LIMIT: usize = 16 * 1024;
+
+/// The IDs of the snapshots that are listed with their policy's settings. Large settings are left out first, so that no
+/// tenant can make the listing exceed its limit.
+fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
+    let mut candidates = Vec::new();
+    for group in groups(snapshots, MeasureBy::Source) {
+        for (rank, snapshot) in group.into_iter().take(WITH_PROTECTION).enumerate() {
+            let size = snapshot.tags.get(PROTECTION_TAG).map(String::len);
+            let size = size.filter(|size| *size <= PROTECTION_LIMIT);
+            candidates.extend(size.map(|size| (rank, size, &snapshot.id)));
+        }
+    }
+    candidates.sort_unstable();
+    let mut total = 0;
+    let fitting = candidates.into_iter().take_while(|(_, size, _)| {
+        total += size;
+        total <= chunks::SCAN_LIMIT / 8
+    });
+    fitting.map(|(_, _, id)| id.clone()).collect()
+}
 
 /// The snapshots of each group, newest first. The groups are in random order, so that measurements that run out of
 /// time do not always omit the same ones.
@@ -61,7 +87,11 @@ pub(crate) fn run(
             listing.snapshots.len()
         ));
     }
-    let row = |snapshot: SnapshotInfo| {
+    let with_protection = with_protection(&listing.snapshots);
+    let row = |mut snapshot: SnapshotInfo| {
+        if !with_protection.contains(&snapshot.id) {
+            snapshot.tags.remove(PROTECTION_TAG);
+        }
         row(
             stored.as_ref().and_then(|all| all.get(&snapshot.id).copied()),
             snapshot,
@@ -89,7 +119,13 @@ pub(crate) fn run(
     })
 }
 
-fn row(stored_bytes: Option<u64>, snapshot: SnapshotInfo) -> ListedSnapshot {
+fn row(stored_bytes: Option<u64>, mut snapshot: SnapshotInfo) -> ListedSnapshot {
+    let tag = BackupMetadata::from_tags(&snapshot.tags);
+    let metadata = ListedMetadata {
+        restore_needs_root: tag.clone().is_some_and(restore_needs_root),
+        protection: snapshot.tags.remove(PROTECTION_TAG),
+        ..tag.map(Into::into).unwrap_or_default()
+    };
     ListedSnapshot {
         snapshot_id: snapshot.id,
         source: snapshot.source,
@@ -101,8 +137,6 @@ fn row(stored_bytes: Option<u64>, snapshot: SnapshotInfo) -> ListedSnapshot {
         pinned: snapshot.pinned,
         pin_is_ours: snapshot.pin_is_ours,
         partial: snapshot.sizes.is_some_and(|s| s.files_failed > 0),
-        metadata: BackupMetadata::from_tags(&snapshot.tags)
-            .map(Into::into)
-            .unwrap_or_default(),
+        metadata,
     }
 }

@@ -73,6 +73,11 @@ pub struct ListedMetadata {
     /// The application restarted between the hooks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+    /// Only root can restore the files so that the application keeps its access to them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restore_needs_root: bool,
+    /// The value of [`crate::metadata::PROTECTION_TAG`]. Only for the newest snapshots of each source.
+    pub protection: Option<String>,
 }
 
 impl From<BackupMetadata> for ListedMetadata {
@@ -87,6 +92,8 @@ impl From<BackupMetadata> for ListedMetadata {
             safety: tag.safety,
             incomplete: tag.incomplete,
             inconsistent: tag.inconsistent,
+            restore_needs_root: false,
+            protection: None,
         }
     }
 }

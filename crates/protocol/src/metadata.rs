@@ -8,6 +8,8 @@ use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 const TAG: &str = "kopiur-meta";
+/// The tag with the settings of the backup's policy. Only the operator and the kubectl plugin read its value.
+pub const PROTECTION_TAG: &str = "kopiur-protection";
 const SCHEMA: u32 = 1;
 /// Maximum size of a [`SourceVolume`] in bytes of JSON, so that a Job's result fits in the pod's termination message.
 const VOLUME_LIMIT: usize = 1_300;

@@ -2,7 +2,7 @@
 
 use super::decide::BackupStep;
 use super::observe::BackupInputs;
-use super::{hooks, progress};
+use super::{hooks, progress, protection};
 use crate::cache::keys;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
@@ -25,6 +25,7 @@ use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, Sn
 use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
 use holdfast_api::{names, source_options};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::metadata::PROTECTION_TAG;
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
@@ -323,11 +324,13 @@ async fn start(
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
+    let protection = protection::record(&ctx.cache, inputs).encode();
+    let own_tags = [metadata.tag(), (PROTECTION_TAG.to_owned(), protection)];
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
         source,
-        tags: spec.tags.clone().into_iter().chain([metadata.tag()]).collect(),
+        tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),
         options: match metadata.safety {
             true => without_exclusions(backup_options(policy)),

@@ -9,6 +9,7 @@ pub mod exec;
 pub mod hooks;
 mod observe;
 mod progress;
+mod protection;
 mod quota;
 mod split;
 #[cfg(test)]

@@ -171,8 +171,12 @@ pub fn ready_patch(
         other_cluster: None,
         capacity: listed.metadata.capacity.clone(),
         storage_class_name: listed.metadata.class.clone(),
+        protection: listed.metadata.protection.clone(),
         inconsistent: listed.metadata.inconsistent,
     });
+    if listed.metadata.restore_needs_root {
+        patch["stats"]["restoreNeedsRoot"] = json!(true);
+    }
     if listed.metadata.incomplete {
         patch["stats"]["incomplete"] = json!(true);
     }

@@ -21,6 +21,7 @@ mod policy_status;
 mod reappeared;
 #[cfg(test)]
 mod tests;
+mod unplaced;
 mod vanished;
 mod write;
 
@@ -37,6 +38,7 @@ use crate::repository_state::journal::Journal;
 use crate::repository_state::scan::{self, ScanRequest, ScanSummary};
 use crate::repository_state::{binned, status, usage};
 use holdfast_api::catalog::ForeignSnapshots;
+use holdfast_api::reference::is_name;
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
@@ -135,6 +137,7 @@ async fn synchronize(
         warn_unplaced(ctx, view, plan.without_namespace).await;
     }
     let other_clusters = other_clusters::report(ctx, view, listing).await;
+    let unplaced = unplaced::report(&scan, |listed| missing_namespace(ctx, view, listed));
     let all_recorded_at = summary.is_all_recorded().then_some(started);
     if let Err(error) = usage::listed(ctx, view, started, listing, |listed| {
         namespace_for(ctx, view, listed)
@@ -153,6 +156,7 @@ async fn synchronize(
         }
         let catalog = status.catalog.get_or_insert_default();
         catalog.other_clusters.clone_from(&other_clusters);
+        catalog.unplaced.clone_from(&unplaced);
         catalog.last_scan_started_at = Some(started);
         journal.report(status, all_recorded_at, now);
     })
@@ -214,9 +218,8 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
     if count > 0 && before != i64::try_from(count).ok() && view.allowed.is_some() {
         let note = format!(
             "{count} snapshots have no Snapshot object because the namespace named by their hostname does \
-             not exist or may not use this repository. Their data is kept. Create the namespace or add it \
-             to spec.allowedNamespaces, then request a scan by changing the repository's \
-             catalog-scan-requested-at annotation."
+             not exist or may not use this repository. Their data is kept. To recover missing namespaces, run \
+             `kubectl holdfast restore --all -A`. If spec.allowedNamespaces excludes a namespace, add it first."
         );
         ctx.events
             .warn(view, Reason::DiscoveredSnapshotUnplaced, &note, "PlaceSnapshot")
@@ -241,6 +244,27 @@ fn is_ignored(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> 
 /// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname,
 /// or else `fallbackNamespace`.
 fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
+    let name = original_namespace(ctx, view, listed)?;
+    let catalog = view.spec.catalog.as_ref();
+    let fallback = catalog.and_then(|catalog| catalog.fallback_namespace.clone());
+    let mut candidates = std::iter::once(name).chain(fallback);
+    candidates.find(|name| may_use(ctx, view, name))
+}
+
+/// The namespace that would get the snapshot's object if a user created it.
+fn missing_namespace(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
+    let name = original_namespace(ctx, view, listed)?;
+    let labels = [("kubernetes.io/metadata.name".to_owned(), name.clone())].into();
+    let is_missing = is_name(&name)
+        && name.len() <= 63
+        && !name.contains('.')
+        && allows(view.allowed.as_ref()?, &name, &labels)
+        && namespace_for(ctx, view, listed).is_none();
+    is_missing.then_some(name)
+}
+
+/// The namespace that the snapshot's identity names, which may not exist. `None` if the snapshot is ignored.
+fn original_namespace(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
     if is_ignored(ctx, view, listed) {
         return None;
     }
@@ -256,15 +280,7 @@ fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) 
     } else {
         identity::namespace_of(view, &listed.source.hostname)
     };
-    let fallback = view
-        .spec
-        .catalog
-        .as_ref()
-        .and_then(|c| c.fallback_namespace.as_deref());
-    let mut candidates = std::iter::once(name).chain(fallback);
-    candidates
-        .find(|name| may_use(ctx, view, name))
-        .map(str::to_owned)
+    Some(name.to_owned())
 }
 
 /// Whether the namespace is active and allowed to use the repository.

@@ -1,0 +1,219 @@
+//! The settings of a policy that each backup records, so that a recovery can protect the restored PVCs as before
+//! (`docs/design/plugin.md#recorded-protection`).
+//!
+//! Any client of the repository can forge a record. A setting that has no field here is never applied.
+
+use crate::hooks::Hooks;
+use crate::mover::MoverSpec;
+use crate::policy::{CopyMethod, Retention};
+use crate::shared::LabelSelector;
+use crate::source_options::Files;
+use k8s_openapi::api::core::v1::PodSpec;
+use kube::api::ObjectMeta;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+/// Maximum size of a record in bytes of JSON.
+pub const SIZE_LIMIT: usize = 16 * 1024;
+/// Maximum number of recorded schedules.
+pub const SCHEDULES_LIMIT: usize = 8;
+
+/// The labels and annotations with which deployment tools mark their objects.
+const MANAGER_KEYS: [(&str, Manager); 5] = [
+    ("kustomize.toolkit.fluxcd.io/name", Manager::Flux),
+    ("helm.toolkit.fluxcd.io/name", Manager::Flux),
+    ("argocd.argoproj.io/tracking-id", Manager::ArgoCd),
+    ("argocd.argoproj.io/instance", Manager::ArgoCd),
+    ("meta.helm.sh/release-name", Manager::Helm),
+];
+
+/// A deployment tool that creates objects from its own manifests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Manager {
+    /// A Kustomization or HelmRelease of Flux.
+    Flux,
+    /// An Application of Argo CD.
+    ArgoCd,
+    /// A Helm release.
+    Helm,
+}
+
+impl Manager {
+    /// The tool that manages the object, if any.
+    #[must_use]
+    pub fn of(metadata: &ObjectMeta) -> Option<Self> {
+        let maps = || metadata.labels.iter().chain(&metadata.annotations);
+        let mut keys = MANAGER_KEYS.into_iter();
+        keys.find(|(key, _)| maps().any(|map| map.contains_key(*key)))
+            .map(|(_, manager)| manager)
+    }
+
+    /// The name of the tool, for messages.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Flux => "Flux",
+            Self::ArgoCd => "Argo CD",
+            Self::Helm => "Helm",
+        }
+    }
+}
+
+/// The recorded settings of a SnapshotPolicy, its schedules and its restore test.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecordedProtection {
+    /// Name of the policy.
+    pub policy: String,
+    /// The tool that managed the policy.
+    pub managed_by: Option<Manager>,
+    /// The selector that matched the PVC, unless the policy named the PVC.
+    pub selector: Option<LabelSelector>,
+    /// At most [`SCHEDULES_LIMIT`] schedules that ran the policy.
+    pub schedules: Vec<RecordedSchedule>,
+    /// `spec.retention`.
+    pub retention: Option<Retention>,
+    /// `spec.files`.
+    pub files: Option<Files>,
+    /// `spec.copyMethod`.
+    pub copy_method: CopyMethod,
+    /// The part of `spec.mover` that [`MoverSpec::identity_only`] keeps.
+    pub user: Option<MoverSpec>,
+    /// `spec.hooks`.
+    pub hooks: Option<Hooks>,
+    /// The restore test.
+    pub test: Option<RecordedTest>,
+    /// Settings were removed to meet [`SIZE_LIMIT`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// The recorded settings of a SnapshotSchedule, including those that it inherited from the repository.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecordedSchedule {
+    /// `spec.schedule.cron`.
+    pub cron: String,
+    /// `spec.schedule.timezone`.
+    pub timezone: Option<String>,
+    /// `spec.schedule.jitter`.
+    pub jitter: Option<String>,
+    /// `spec.schedule.suspend`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub suspend: bool,
+    /// The tool that managed the schedule.
+    pub managed_by: Option<Manager>,
+}
+
+/// A policy's restore test, which is also the value of the annotation [`crate::names::RESTORE_TEST_SETTINGS`].
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecordedTest {
+    /// The shell script.
+    pub script: String,
+    /// Name of the application's container that runs the script.
+    pub container: String,
+    /// The pods of the test, with the application's PVCs instead of their copies. A recovery runs before the
+    /// application is deployed, so it has no other source for them. Empty if they do not fit in the record.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pods: Vec<PodSpec>,
+}
+
+impl RecordedProtection {
+    /// Returns JSON of at most [`SIZE_LIMIT`] bytes. The settings that can be large are removed until the rest fits.
+    #[must_use]
+    pub fn encode(mut self) -> String {
+        let reductions: [fn(&mut Self); 6] = [
+            |record| record.test.iter_mut().for_each(|test| test.pods.clear()),
+            |record| record.truncated |= record.test.take().is_some(),
+            |record| record.truncated |= record.selector.take().is_some(),
+            |record| record.truncated |= record.files.take().is_some(),
+            |record| record.truncated |= record.hooks.take().is_some(),
+            |record| record.truncated |= record.user.take().is_some(),
+        ];
+        let mut text = serde_json::to_string(&self).unwrap_or_default();
+        for reduce in reductions {
+            if text.len() <= SIZE_LIMIT {
+                break;
+            }
+            reduce(&mut self);
+            text = serde_json::to_string(&self).unwrap_or_default();
+        }
+        text
+    }
+
+    /// Reads a record. Returns `None` if it is malformed, exceeds a limit or has an invalid policy name.
+    #[must_use]
+    pub fn decode(text: &str) -> Option<Self> {
+        if text.len() > SIZE_LIMIT {
+            return None;
+        }
+        let mut record: Self = serde_json::from_str(text).ok()?;
+        record.user = record.user.map(|user| user.identity_only());
+        let is_valid = crate::reference::is_name(&record.policy)
+            && record.schedules.len() <= SCHEDULES_LIMIT
+            && record.copy_method != CopyMethod::Unknown;
+        is_valid.then_some(record)
+    }
+
+    /// The record with empty hooks and an empty test, because their commands can contain secrets.
+    #[must_use]
+    pub fn redacted(self) -> Self {
+        Self {
+            hooks: self.hooks.as_ref().map(|_| Hooks::default()),
+            test: self.test.as_ref().map(|_| RecordedTest::default()),
+            ..self
+        }
+    }
+
+    /// Whether the backups ran as root or with the group 0.
+    #[must_use]
+    pub fn needs_root(&self) -> bool {
+        self.user.as_ref().is_some_and(MoverSpec::needs_consent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn settings_outside_the_list_are_not_read() {
+        let forged = json!({
+            "policy": "db", "deletion": { "onPolicyDelete": "Delete" },
+            "schedules": [{ "cron": "@daily", "runOnCreate": true }],
+            "user": { "securityContext": { "runAsUser": 999, "privileged": true }, "podLabels": { "a": "b" } },
+        });
+        let read = RecordedProtection::decode(&forged.to_string()).unwrap();
+        assert_eq!(
+            json!(read),
+            json!({
+                "policy": "db", "schedules": [{ "cron": "@daily" }], "copyMethod": "Snapshot",
+                "user": { "securityContext": { "runAsUser": 999 } },
+            })
+        );
+        assert_eq!(RecordedProtection::decode(r#"{"policy":"$(reboot)"}"#), None);
+    }
+
+    #[test]
+    fn oversized_record_keeps_the_smaller_settings() {
+        let large = "x".repeat(SIZE_LIMIT);
+        for (test, keeps_test) in [
+            (
+                json!({ "script": "true", "pods": [{ "containers": [{ "name": large }] }] }),
+                true,
+            ),
+            (json!({ "script": large }), false),
+        ] {
+            let record =
+                json!({ "policy": "db", "retention": { "keepDaily": 30 }, "hooks": {}, "test": test });
+            let record: RecordedProtection = serde_json::from_value(record).unwrap();
+            let read = RecordedProtection::decode(&record.encode()).unwrap();
+            assert_eq!((read.test.is_some(), read.truncated), (keeps_test, !keeps_test));
+            assert!(read.retention.is_some() && read.hooks.is_some());
+        }
+    }
+}
