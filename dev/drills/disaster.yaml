@@ -1,4 +1,16 @@
-# The applications of the disaster drill. The new cluster gets only the Deployments.
+# The applications of the disaster drill. The new cluster gets all but the SnapshotPolicy, after the recovery.
+apiVersion: v1
+kind: Namespace
+metadata: {name: bank}
+---
+apiVersion: v1
+kind: Namespace
+metadata: {name: notes}
+---
+apiVersion: v1
+kind: Namespace
+metadata: {name: files}
+---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: postgres-data, namespace: bank}
@@ -36,7 +48,7 @@ spec:
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: sqlite, namespace: bank}
+metadata: {name: sqlite, namespace: notes}
 spec:
   accessModes: [ReadWriteOnce]
   storageClassName: holdfast-csi
@@ -44,13 +56,23 @@ spec:
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: sqlite, namespace: bank}
+metadata: {name: sqlite, namespace: notes}
 spec:
   selector: {matchLabels: {app: sqlite}}
   template:
     metadata: {labels: {app: sqlite}}
     spec:
       securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      initContainers:
+        - name: recover
+          image: localhost/holdfast-databases:dev
+          command:
+            - sh
+            - -ec
+            - |
+              cd /data
+              if [ ! -e app.db ] && [ -e app.db.backup ]; then cp app.db.backup app.db.new; mv app.db.new app.db; fi
+          volumeMounts: [{name: data, mountPath: /data}]
       containers:
         - name: sqlite
           image: localhost/holdfast-databases:dev
@@ -65,3 +87,48 @@ spec:
               } | sqlite3 -cmd '.timeout 5000' /data/app.db
           volumeMounts: [{name: data, mountPath: /data}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: sqlite}}]
+---
+# The recipe of docs/database.md.
+apiVersion: kopiur.home-operations.com/v1alpha1
+kind: SnapshotPolicy
+metadata: {name: sqlite, namespace: notes}
+spec:
+  repository: {kind: ClusterRepository, name: shared}
+  credentialProjection: {enabled: true}
+  copyMethod: Direct
+  sources: [{pvc: {name: sqlite}}]
+  files:
+    ignoreRules: [/lost+found, /app.db, /app.db-wal, /app.db-shm, /app.db-journal, /app.db.new]
+  hooks:
+    beforeSnapshot:
+      - workloadExec:
+          podSelector: {matchLabels: {app: sqlite}}
+          command:
+            - sh
+            - -ec
+            - |
+              cd /data; test -s app.db; rm -f app.db.new
+              sqlite3 -cmd '.timeout 10000' app.db "VACUUM INTO 'app.db.new'"
+              mv app.db.new app.db.backup
+  retention: {keepLatest: 3, keepDaily: 14}
+---
+# The files belong to several users, so only root can back them up and restore them.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: share, namespace: files}
+spec:
+  selector: {matchLabels: {app: share}}
+  template:
+    metadata: {labels: {app: share}}
+    spec:
+      containers:
+        - name: share
+          image: localhost/holdfast-databases:dev
+          command: [sleep, "86400"]
+          volumeMounts: [{name: data, mountPath: /data}]
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        storageClassName: holdfast-csi
+        resources: {requests: {storage: 100Mi}}

@@ -15,6 +15,7 @@ pub mod kinds;
 mod kubeconfig;
 pub mod manifest;
 pub mod mover_resources;
+pub mod new_policy;
 pub mod objects;
 pub mod operator;
 pub mod pages;

@@ -31,9 +31,22 @@ pub fn upgrade_command(namespace: &str, flags: &str, note: &str) -> String {
 }
 
 fn is_enabled(deployment: &Deployment, name: &str) -> bool {
+    value(deployment, name) == Some("true")
+}
+
+fn value<'a>(deployment: &'a Deployment, name: &str) -> Option<&'a str> {
     let pod = deployment.spec.as_ref().and_then(|s| s.template.spec.as_ref());
     pod.into_iter()
         .flat_map(|pod| &pod.containers)
         .flat_map(|container| container.env.iter().flatten())
-        .any(|variable| variable.name == name && variable.value.as_deref() == Some("true"))
+        .find(|variable| variable.name == name)?
+        .value
+        .as_deref()
+}
+
+/// Whether the operator's Deployment has the Helm values that allow hooks in `namespace`.
+pub fn runs_hooks(deployment: &Deployment, namespace: &str) -> bool {
+    let list = value(deployment, "HOLDFAST_HOOK_NAMESPACES").unwrap_or_default();
+    list.split(',')
+        .any(|allowed| allowed == "*" || allowed == namespace)
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use holdfast_api::policy::Retention;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::keys::ObjectKey;
 pub use holdfast_cache::retention::SAFETY_BACKUP_RETENTION;
@@ -22,6 +23,18 @@ pub struct RetentionOutcome {
     pub ended_at: Timestamp,
     /// The rules and exemptions that keep the Snapshot, such as `keepDaily`. Empty if it is pruned.
     pub kept_by: Vec<&'static str>,
+}
+
+/// The rules in words, such as `3 latest, 14 daily`.
+pub fn describe(retention: &Retention) -> String {
+    let rules = retention.counts().into_iter().filter_map(|(field, count)| {
+        Some(format!(
+            "{} {}",
+            count?,
+            field.trim_start_matches("keep").to_lowercase()
+        ))
+    });
+    rules.collect::<Vec<_>>().join(", ")
 }
 
 /// Applies `spec.retention` to those of `snapshots` that the policy's retention considers. The result is ordered by

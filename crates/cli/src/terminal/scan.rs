@@ -5,13 +5,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use holdfast_api::Repository;
 use holdfast_api::repository::CatalogStatus;
+use holdfast_api::{Repository, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
+use crate::client::patch::MergePatch;
 use crate::client::runs;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
@@ -72,7 +73,48 @@ pub async fn wait_for(
     }
 }
 
-fn catalog(repository: &AnyObject) -> CatalogStatus {
+/// Requests a scan and waits until it has ended or cannot start.
+///
+/// # Errors
+/// Fails if the user may not patch the repository, or if `deadline` passes.
+pub async fn request(
+    connection: &Connection,
+    repository: &AnyObject,
+    deadline: Option<Instant>,
+) -> Result<()> {
+    let kind = repository.kind;
+    let name = repository.name_any();
+    let patch = MergePatch::annotation(names::SCAN_REQUESTED_AT, Timestamp::now());
+    let namespace = repository.namespace();
+    let patched = kind
+        .patch(connection, namespace.as_deref(), &name, &patch)
+        .await?;
+    let mut current = AnyObject::decode(kind, patched);
+    let failures = catalog(&current).failures;
+    tell!("{}/{name}: Listing the backups.", kind.name.to_lowercase());
+    loop {
+        let catalog = catalog(&current);
+        // Another command may have replaced the request with a later one.
+        let requested = current.annotations().get(names::SCAN_REQUESTED_AT);
+        if catalog.scan_request_honored.as_ref() == requested
+            || catalog.failures > failures
+            || runs::obstacle(current.conditions()).is_some()
+            || current.is_suspended()
+        {
+            return wait_for(connection, current, deadline).await.map(drop);
+        }
+        ensure!(
+            deadline.is_none_or(|deadline| Instant::now() < deadline),
+            "timed out waiting for the list of backups in {} {name}: run the command again",
+            kind.name
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        current = kind.object(connection, &name).await?;
+    }
+}
+
+/// The value of the repository's `status.catalog`.
+pub fn catalog(repository: &AnyObject) -> CatalogStatus {
     let catalog = repository
         .repository_status()
         .and_then(|status| status.catalog.clone());

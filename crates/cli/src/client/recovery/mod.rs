@@ -1,7 +1,9 @@
 //! Chooses the backup from which each PVC of a namespace is recovered, using only the Snapshots, because the policies
 //! may be lost (`docs/design/plugin.md#recovery`). Performs no I/O.
 
+pub mod elsewhere;
 pub mod missing;
+pub mod protection;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +29,8 @@ pub struct Choice<'a> {
     pub pvc: &'a str,
     pub snapshot: &'a Snapshot,
     pub started: Timestamp,
+    /// The start of the PVC's backup before its newest one.
+    pub previous: Option<Timestamp>,
     /// A newer backup, whose run lacks other PVCs of the policy.
     newer: Option<&'a Snapshot>,
     /// The policy has other PVCs, and no recorded run covers them all.
@@ -175,6 +179,7 @@ fn of_policy<'a>(pvcs: &[History<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
             pvc: history.pvc,
             snapshot,
             started: started(snapshot),
+            previous: history.previous(),
             newer: chosen.newer.map(|newer| newer.item),
             lacks_common_run: is_current && common.is_none(),
             doubts: doubts.into_iter().flatten().collect(),
@@ -219,14 +224,23 @@ impl<'a> History<'a> {
         let missed: BTreeSet<_> = missed
             .flat_map(|run| run.backups.values().filter_map(|backup| backup.run))
             .collect();
-        let newest = started(self.newest);
-        let mut earlier = self.backups.iter().skip(1);
-        let previous = earlier.find(|s| snapshots::repository(s) == snapshots::repository(self.newest));
-        let interval = previous.map_or(SignedDuration::ZERO, |s| newest.duration_since(started(s)));
         snapshots::is_retired(self.newest)
             || missed.len() >= ENDED_AFTER_RUNS
-            || last.duration_since(newest) > ENDED_AFTER.max(interval * 2)
+            || lags(started(self.newest), self.previous(), last)
     }
+
+    /// The start of the backup before the newest one in the same repository.
+    fn previous(&self) -> Option<Timestamp> {
+        let mut earlier = self.backups.iter().skip(1);
+        let previous = earlier.find(|s| snapshots::repository(s) == snapshots::repository(self.newest));
+        previous.map(|s| started(s))
+    }
+}
+
+/// Whether backups that started at `newest` and, before that, at `previous` ended long before `last`.
+pub fn lags(newest: Timestamp, previous: Option<Timestamp>, last: Timestamp) -> bool {
+    let interval = previous.map_or(SignedDuration::ZERO, |previous| newest.duration_since(previous));
+    last.duration_since(newest) > ENDED_AFTER.max(interval * 2)
 }
 
 /// The username and the hostname, which by default are the names of the policy and the namespace.

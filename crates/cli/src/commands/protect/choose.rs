@@ -12,6 +12,7 @@ use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 
 use crate::client::application::Application;
+pub use crate::client::retention::describe as describe_retention;
 use crate::client::schedule::is_more_than_daily;
 
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
@@ -154,18 +155,6 @@ pub fn retention(keep: &[String], schedule: &str, latest: Option<u32>) -> Result
     }
     retention.keep_latest.get_or_insert(latest.unwrap_or(LATEST));
     Ok(retention)
-}
-
-/// The rules in words, such as `3 latest, 14 daily`.
-pub fn describe_retention(retention: &Retention) -> String {
-    let rules = retention.counts().into_iter().filter_map(|(field, count)| {
-        Some(format!(
-            "{} {}",
-            count?,
-            field.trim_start_matches("keep").to_lowercase()
-        ))
-    });
-    rules.collect::<Vec<_>>().join(", ")
 }
 
 /// A line that warns if the retention keeps only one backup a day of a more frequent schedule, and otherwise nothing.

@@ -1,10 +1,8 @@
 //! Plans a new SnapshotPolicy and its SnapshotSchedule.
 
 use anyhow::{Result, ensure};
-use holdfast_api::policy::{CopyMethod, PolicySource, PvcSelector};
-use holdfast_api::shared::{LocalRef, PeriodicSchedule, ProjectionUse};
-use holdfast_api::source_options::{Compression, Files};
-use holdfast_api::verification::{QuickVerification, Verification};
+use holdfast_api::policy::CopyMethod;
+use holdfast_api::shared::LabelSelector;
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -14,11 +12,9 @@ use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule};
 use crate::client::any_object::AnyObject;
+use crate::client::new_policy::{credential_projection, fixed_settings, sources};
 use crate::client::pvc_group::Group;
 use crate::client::{objects, persistent_cache, schedule};
-
-/// Weekly, after the default time of the backup.
-const VERIFICATION_SCHEDULE: &str = "H 5 * * 0";
 
 /// Plans the policy for the group's unprotected `pvcs`.
 pub fn plan(
@@ -58,9 +54,13 @@ pub fn plan(
             others.find(|other| repository.is_none() && other.spec.repository.as_ref() == Some(&reference));
         other?.spec.credential_projection.clone()
     };
+    let selector = group.labels.clone().map(|match_labels| LabelSelector {
+        match_labels,
+        ..LabelSelector::default()
+    });
     let mut spec = SnapshotPolicySpec {
         repository: Some(reference.clone()),
-        sources: sources(state, group, pvcs),
+        sources: sources(selector, pvcs, &state.inventory.pvcs),
         copy_method: method,
         retention: Some(retention),
         credential_projection: credential_projection(repository).or_else(like_others),
@@ -138,40 +138,6 @@ fn user(
     (requests_root, description)
 }
 
-/// The settings of a new policy that no flag changes.
-fn fixed_settings() -> SnapshotPolicySpec {
-    let quick = QuickVerification {
-        schedule: Some(PeriodicSchedule {
-            cron: VERIFICATION_SCHEDULE.to_owned(),
-            ..PeriodicSchedule::default()
-        }),
-        ..QuickVerification::default()
-    };
-    SnapshotPolicySpec {
-        compression: Some(Compression {
-            compressor: Some("zstd".to_owned()),
-            ..Compression::default()
-        }),
-        // Kopia would omit directories such as `.venv`, and a rollback would then empty them.
-        files: Some(Files {
-            ignore_cache_dirs: Some(false),
-            ..Files::default()
-        }),
-        verification: Some(Verification {
-            quick: Some(quick),
-            ..Verification::default()
-        }),
-        ..SnapshotPolicySpec::default()
-    }
-}
-
-/// A policy's `spec.credentialProjection`, which is enabled if its repository is known to allow that.
-pub fn credential_projection(repository: Option<&AnyObject>) -> Option<ProjectionUse> {
-    repository?
-        .allows_projection()
-        .then_some(ProjectionUse { enabled: true })
-}
-
 /// A new schedule with the name of its policy.
 pub fn schedule(
     state: &NamespaceState,
@@ -218,33 +184,4 @@ fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) -> Opt
             pvcs.join(", ")
         )
     })
-}
-
-/// Uses the group's labels, so that later replicas are backed up too, unless the labels also match other PVCs.
-fn sources(state: &NamespaceState, group: &Group, pvcs: &[&PersistentVolumeClaim]) -> Vec<PolicySource> {
-    let matches = |pvc: &PersistentVolumeClaim| {
-        let has = |(key, value): (&String, &String)| pvc.labels().get(key) == Some(value);
-        group.labels.as_ref().is_some_and(|labels| labels.iter().all(has))
-    };
-    let is_exact = state
-        .inventory
-        .pvcs
-        .iter()
-        .all(|pvc| !matches(pvc) || pvcs.contains(&pvc));
-    let named = pvcs.iter().filter(|pvc| !(is_exact && matches(pvc)));
-    let mut sources: Vec<PolicySource> = named
-        .map(|pvc| PolicySource {
-            pvc: Some(LocalRef { name: pvc.name_any() }),
-            ..PolicySource::default()
-        })
-        .collect();
-    if sources.len() < pvcs.len() {
-        let mut selector = PvcSelector::default();
-        selector.label_selector.match_labels = group.labels.clone().unwrap_or_default();
-        sources.push(PolicySource {
-            pvc_selector: Some(selector),
-            ..PolicySource::default()
-        });
-    }
-    sources
 }

@@ -1,8 +1,7 @@
 //! The output of `protect --dry-run`: manifests for Git, with which a re-created PVC gets its data back.
 
 use anyhow::Result;
-use holdfast_api::restore::{FromPolicy, Populator};
-use holdfast_api::{Restore, RestoreSpec, names, workload};
+use holdfast_api::{names, workload};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
@@ -12,7 +11,7 @@ use super::restore_test::TestPlan;
 use super::state::NamespaceState;
 use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
-use crate::client::{objects, runs};
+use crate::client::new_policy::populator;
 use crate::terminal::output::Output;
 use crate::terminal::submit::Flags;
 
@@ -56,7 +55,7 @@ pub async fn render(
         if let Some(schedule) = &plan.schedule {
             manifests.push(schedule.manifest(connection).await?);
         }
-        manifests.push(Manifest::of(&populator(state, plan)?)?);
+        manifests.push(Manifest::of(&populator(&plan.policy.object)?)?);
         instructions.extend(pvc_instructions(state, plan));
         let backup = Command::new("backup")
             .arg(plan.name())
@@ -73,28 +72,6 @@ pub async fn render(
         text.extend(instructions.trim_end().lines().map(|line| format!("# {line}\n")));
     }
     Ok(text)
-}
-
-/// The Restore that fills the policy's PVCs when they are created again.
-pub fn populator(state: &NamespaceState, plan: &PolicyPlan) -> Result<Restore> {
-    let policy = &plan.policy.object.spec;
-    let mut spec = RestoreSpec {
-        repository: policy.repositories.first().cloned(),
-        credential_projection: policy.credential_projection.clone(),
-        ..RestoreSpec::default()
-    };
-    spec.source.from_policy = Some(FromPolicy {
-        name: plan.name().to_owned(),
-        ..FromPolicy::default()
-    });
-    spec.target.populator = Some(Populator {});
-    let restore = Restore {
-        metadata: objects::metadata(&state.namespace, plan.name()),
-        spec,
-        status: None,
-    };
-    runs::validate(&restore)?;
-    Ok(restore)
 }
 
 /// Whether a copy of the PVC would wait for a volume populator. Provisioners without CSI, such as local-path, ignore

@@ -1,6 +1,7 @@
 //! Plans the changes that the flags of `protect` make to an existing policy and its schedule.
 
 use anyhow::{Result, bail, ensure};
+use holdfast_api::protection::Manager;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::units;
 use jiff::Timestamp;
@@ -11,16 +12,10 @@ use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create, describe_schedule};
 use crate::client::diagnosis::checks;
+use crate::client::new_policy;
 use crate::client::objects::Object;
 use crate::client::patch::MergePatch;
 use crate::client::retention;
-
-/// The labels and annotations with which Flux, Argo CD and Helm mark their objects.
-const MANAGED_BY: [(&str, &str); 3] = [
-    ("kustomize.toolkit.fluxcd.io/name", "Flux"),
-    ("argocd.argoproj.io/tracking-id", "Argo CD"),
-    ("meta.helm.sh/release-name", "Helm"),
-];
 
 /// Plans the update of an existing policy. Only the settings that the flags name are changed.
 pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Result<PolicyPlan> {
@@ -159,7 +154,7 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
     }
     if policy.spec.repository.is_some() && !state.has_backups(&name) {
         policy.spec.repository = Some(wanted);
-        policy.spec.credential_projection = create::credential_projection(repository);
+        policy.spec.credential_projection = new_policy::credential_projection(repository);
         return Ok(());
     }
     all.push(wanted);
@@ -222,7 +217,7 @@ fn updated<K: Object + Serialize>(args: &Args, current: &K, new: K) -> Result<Pl
     let patch = MergePatch::between(current, &new);
     if !patch.is_empty()
         && args.flags.dry_run.is_none()
-        && let Some(tool) = manager(current)
+        && let Some(tool) = Manager::of(current.meta()).map(Manager::name)
     {
         bail!(
             "{tool} manages {} {} and would undo the change. Nothing was changed. To print the manifests to \
@@ -235,13 +230,4 @@ fn updated<K: Object + Serialize>(args: &Args, current: &K, new: K) -> Result<Pl
         patch: Some(patch),
         ..PlannedObject::new(new)?
     })
-}
-
-/// The name of the deployment tool that manages the object, if any.
-pub fn manager(object: &impl kube::Resource) -> Option<&'static str> {
-    let has = |key: &str| object.labels().contains_key(key) || object.annotations().contains_key(key);
-    MANAGED_BY
-        .into_iter()
-        .find(|(key, _)| has(key))
-        .map(|(_, tool)| tool)
 }

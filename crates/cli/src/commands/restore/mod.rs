@@ -16,15 +16,18 @@ use kube::ResourceExt as _;
 
 use self::existing::{ExistingPvc, WriteMode};
 use crate::client::connect::Connection;
+use crate::client::recovery::protection::Setting;
 use crate::client::restore_user::RestoreUser;
 use crate::client::runs;
 use crate::client::source::{SelectedBackup, Selection};
 use crate::client::{objects, policy_runs};
+use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::restore_check;
 use crate::terminal::submit::{self, Flags, TimedOut};
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast restore --all                         # every missing PVC, such as after `init --existing`
+  kubectl holdfast restore --all -A                      # the same for every namespace, which is created if needed
   kubectl holdfast restore photos --to photos-copy       # the newest backup, into a new PVC
   kubectl holdfast restore photos --path 2025/cat.jpg    # one file, back into the original PVC
   kubectl holdfast restore photos --at 2026-03-01 --to old # the last backup by the end of that day
@@ -35,9 +38,24 @@ const EXAMPLES: &str = "Examples:
 pub struct Args {
     #[command(flatten)]
     backup: Selection,
-    /// Restore every PVC of the namespace that has backups but does not exist. Shows a plan first.
+    /// Restore every PVC that has backups but does not exist, and protect it as before. Shows a plan first.
     #[arg(long, conflicts_with_all = ["source", "pvc", "to", "path", "overwrite", "skip_existing", "delete_extra", "size", "name"])]
     all: bool,
+    #[command(flatten)]
+    namespaces: NamespaceFlags,
+    /// With --all, confirm that the original namespace or cluster is permanently gone. The restored PVCs then get the
+    /// policies and schedules that their backups record. By default, the command asks.
+    #[arg(long, requires = "all", conflicts_with = "source")]
+    original_gone: bool,
+    /// With --all, also apply these recorded settings. Review them in the plan first. By default, the command asks.
+    #[arg(
+        long,
+        value_name = "SETTING",
+        value_delimiter = ',',
+        requires = "all",
+        conflicts_with = "source"
+    )]
+    confirm: Vec<Setting>,
     /// The PVC to write to, which is created if it does not exist. Defaults to the PVC that was backed up.
     /// Another namespace needs the consent of the backup's namespace, and its own access to the repository.
     #[arg(long, value_name = "[NAMESPACE/]PVC")]
@@ -64,7 +82,7 @@ pub struct Args {
     storage_class: Option<String>,
     #[command(flatten)]
     user: RestoreUser,
-    /// Do not ask for confirmation. With --all, a PVC whose backup is in doubt is left out.
+    /// Do not ask for confirmation. With --all, whatever needs a separate question is left out.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -278,9 +296,8 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
     found.map(|other| other.name_any()).with_context(|| {
         format!(
             "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
-             same storage. Nothing was created. Print one with `{}`, add `mode: ReadOnly` to its spec, and apply \
-             it. To share a repository between namespaces, use a ClusterRepository instead",
-Command::new("init URL --existing --password-file FILE --dry-run -o yaml").namespace(to)
+             same storage. Nothing was created. To connect it:\n    {}",
+Command::new("init URL --existing --password-file FILE").namespace(to)
         )
     })
 }

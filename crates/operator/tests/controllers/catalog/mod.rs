@@ -2,5 +2,6 @@
 
 pub mod adoption;
 pub mod reappeared;
+mod recovery;
 pub mod scans;
 mod vanished;

@@ -1,21 +1,33 @@
-//! Rehearses `docs/disaster-recovery.md`: destroys a cluster that runs PostgreSQL and SQLite under load, and recovers
-//! both in a new cluster with only the bucket, the password and two commands.
+//! Rehearses `docs/disaster-recovery.md`: destroys a cluster that runs PostgreSQL, SQLite and a file share in three
+//! namespaces, and recovers their data and protection in a new cluster with only the bucket, the password and two commands.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_api::names;
+use serde_json::{Value, json};
 
 use super::s3::{CREDENTIALS, S3};
 use super::site::Site;
-use super::{Context, eventually, items, parse, text};
+use super::{Context, eventually, items, name, parse, text};
 use crate::progress::{ProgressStep, print_line};
 use crate::{deploy, image, sh};
 
-const NS: &str = "bank";
+const BANK: &str = "bank";
+const NOTES: &str = "notes";
+const FILES: &str = "files";
 const POSTGRES: &str = "deployment/postgres";
 const SQLITE: &str = "deployment/sqlite";
+const SHARE: &str = "share-0";
+
+const RESTORE_TEST: &str = r#"chmod 700 "$PGDATA"; rm -f "$PGDATA/postmaster.pid"
+pg_ctl start --timeout=600 -o "-k /tmp -c jit=off"
+psql -c 'SELECT count(*) FROM pgbench_history'"#;
+
+const WRITE_FILES: &str = "cd /data; for u in 1001 1002; do echo $u > $u; chown $u $u; chmod 600 $u; done";
+const LIST_FILES: &str = "cd /data; stat -c '%n %u %a' 100?; cat 100?";
 
 /// Each pgbench transaction adds the same amount to all four tables.
 const TOTALS: &str = "SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers), \
@@ -31,56 +43,98 @@ pub fn run(context: &Context) -> Result<()> {
     let start = |name| -> Result<Site<'_>> {
         let site = Site::start(context, name)?;
         image::load(&site.running, &databases)?;
-        site.install(deploy::NAMESPACE, &[])?;
+        site.install(deploy::NAMESPACE, &["--set=features.hooks.enabled=true"])?;
         storage.expose(&site)?;
-        site.kubectl(NS, &["create", "namespace", NS])?;
         Ok(site)
     };
     let mut objects = parse(&fs::read_to_string(
         context.workspace.join("dev/drills/disaster.yaml"),
     )?)?;
-    let init = format!("init s3://backups/bank --endpoint http://{}", storage.endpoint());
+    let init = format!(
+        "init s3://backups/all --cluster --endpoint http://{}",
+        storage.endpoint()
+    );
     let password = context.scratch.path().join("password");
 
     let original = start("drill-original")?;
+    holdfast(&plugin, &original, &init, &[])?;
     original.apply(&objects)?;
-    holdfast(&plugin, &original, &init)?;
     let template = "-o=go-template={{.data.KOPIA_PASSWORD | base64decode}}";
-    fs::write(
-        &password,
-        original.kubectl(NS, &["get", "secret/backups-password", template])?,
-    )?;
+    let secret = original.kubectl(deploy::NAMESPACE, &["get", "secret/shared-password", template])?;
+    fs::write(&password, secret)?;
     let committed = start_load(&original)?;
-    holdfast(&plugin, &original, &format!("protect {POSTGRES} {SQLITE}"))?;
-    original
-        .exec(NS, POSTGRES, "pidof pgbench")
-        .context("pgbench stopped during the backup")?;
+    eventually("the share has files", || original.exec(FILES, SHARE, WRITE_FILES))?;
+    let files = original.exec(FILES, SHARE, LIST_FILES)?;
+    protect(&plugin, &original)?;
+    let settings = read_settings(&original)?;
     drop(original);
 
     let rebuilt = start("drill-rebuilt")?;
-    // The pods are already waiting, so they would start on a PVC that is offered too early.
-    objects.retain(|object| object["kind"] == "Deployment");
-    rebuilt.apply(&objects)?;
+    let connect = format!("{init} --existing --password-file {}", password.display());
+    holdfast(&plugin, &rebuilt, &connect, &[])?;
+    let confirmations = "--yes --original-gone --confirm hooks,tests,pruning --allow-root files";
     holdfast(
         &plugin,
         &rebuilt,
-        &format!("{init} --existing --password-file {}", password.display()),
+        &format!("restore --all -A {confirmations}"),
+        &[],
     )?;
-    let advice = holdfast(&plugin, &rebuilt, "restore --all --yes")?;
+    objects.retain(|object| object["kind"] != "SnapshotPolicy");
+    rebuilt.apply(&objects)?;
+
     check_databases(&rebuilt, &committed)?;
-    protect_again(&plugin, &rebuilt, &advice)
+    let restored = eventually("the share runs", || rebuilt.exec(FILES, SHARE, LIST_FILES))?;
+    ensure!(restored == files, "the files were {files}, and are {restored}");
+    let recovered = read_settings(&rebuilt)?;
+    ensure!(
+        recovered == settings,
+        "the settings were {settings:#}, and are {recovered:#}"
+    );
+    check_protection(&plugin, &rebuilt)
 }
 
-/// Runs a command of the plugin, and prints and returns its output.
-fn holdfast(plugin: &Path, site: &Site<'_>, line: &str) -> Result<String> {
+/// Runs a command of the plugin, and prints its output. `more` are arguments that may contain spaces.
+fn holdfast(plugin: &Path, site: &Site<'_>, line: &str, more: &[&str]) -> Result<()> {
     let mut command = sh::cmd(plugin, line.split(' '));
     command
-        .args(["--timeout=7m", "-n", NS])
+        .args(more)
+        .args((!line.starts_with("doctor")).then_some("--timeout=10m"))
         .env("KUBECONFIG", site.running.kubeconfig())
         .envs(CREDENTIALS);
     let output = sh::run("run the plugin", &mut command)?;
     print_line(format!("$ kubectl holdfast {line}\n{output}"));
-    Ok(output)
+    Ok(())
+}
+
+/// Protects each application with other settings than the default ones.
+fn protect(plugin: &Path, site: &Site<'_>) -> Result<()> {
+    let postgres = format!("protect {POSTGRES} -n {BANK} --schedule @hourly --keep hourly=48,daily=30");
+    holdfast(plugin, site, &postgres, &["--test", RESTORE_TEST])?;
+    site.exec(BANK, POSTGRES, "pidof pgbench")
+        .context("pgbench stopped during the backup")?;
+    let sqlite = format!("protect sqlite -n {NOTES} --timezone Europe/Berlin");
+    holdfast(plugin, site, &sqlite, &["--schedule", "30 3 * * *"])?;
+    let allow_root = format!("{}=true", names::PRIVILEGED_MOVERS);
+    site.kubectl(FILES, &["annotate", "namespace", FILES, &allow_root])?;
+    let share = format!("protect statefulset/share -n {FILES} --schedule @weekly --keep weekly=10");
+    holdfast(plugin, site, &share, &[])
+}
+
+/// The settings that a recovery must bring back, by object.
+fn read_settings(site: &Site<'_>) -> Result<Value> {
+    let mut settings = json!({});
+    for namespace in [BANK, NOTES, FILES] {
+        for object in items(&site.get(namespace, "kopiasp,kopiasched,cronjob")?["items"]) {
+            let mut spec = object["spec"].clone();
+            if let Some(fields) = spec.as_object_mut() {
+                // A recovered policy has the defaults of `protect` for these.
+                fields.remove("compression");
+                fields.remove("verification");
+            }
+            settings[format!("{} {namespace}/{}", text(&object["kind"]), name(object))] = spec;
+        }
+    }
+    Ok(settings)
 }
 
 /// The number of transactions in each database.
@@ -93,7 +147,7 @@ struct Transactions {
 
 /// Counts the transactions, after checking that both databases are consistent.
 fn transactions(site: &Site<'_>) -> Result<Transactions> {
-    let row = site.exec(NS, POSTGRES, &format!("psql -Atc '{TOTALS}'"))?;
+    let row = site.exec(BANK, POSTGRES, &format!("psql -Atc '{TOTALS}'"))?;
     let (sums, count) = row.rsplit_once('|').context("psql returned no row")?;
     ensure!(
         sums.split('|').collect::<BTreeSet<_>>().len() == 1,
@@ -113,7 +167,7 @@ fn transactions(site: &Site<'_>) -> Result<Transactions> {
 
 fn sqlite(site: &Site<'_>, query: &str) -> Result<String> {
     site.exec(
-        NS,
+        NOTES,
         SQLITE,
         &format!("sqlite3 -cmd '.timeout 5000' /data/app.db '{query}'"),
     )
@@ -127,14 +181,14 @@ fn wait_for_databases(site: &Site<'_>, writers: u32) -> Result<()> {
             found == writers,
             "the SQLite database has the rows of {found} pods"
         );
-        site.exec(NS, POSTGRES, "psql -c 'SELECT 1'").map(drop)
+        site.exec(BANK, POSTGRES, "psql -c 'SELECT 1'").map(drop)
     })
 }
 
 fn start_load(site: &Site<'_>) -> Result<Transactions> {
     wait_for_databases(site, 1)?;
     site.exec(
-        NS,
+        BANK,
         POSTGRES,
         "pgbench -iq; pgbench -t 200; pgbench -n -c 4 -R 50 -T 3600 >/dev/null 2>&1 &",
     )?;
@@ -151,38 +205,44 @@ fn check_databases(site: &Site<'_>, committed: &Transactions) -> Result<()> {
         restored.postgres >= committed.postgres && restored.sqlite >= committed.sqlite,
         "committed transactions were lost"
     );
-    site.exec(NS, POSTGRES, "pgbench -n -t 10").map(drop)
+    site.exec(BANK, POSTGRES, "pgbench -n -t 10").map(drop)
 }
 
-/// Runs the commands that `restore --all` printed, after which the new policies manage the old backups too.
-fn protect_again(plugin: &Path, site: &Site<'_>, advice: &str) -> Result<()> {
-    for line in advice
-        .lines()
-        .filter_map(|line| line.strip_prefix("    kubectl "))
-    {
-        let line = line.replace(&format!(" -n {NS}"), "");
-        match line.strip_prefix("holdfast ") {
-            Some(arguments) => holdfast(plugin, site, arguments)?,
-            None => site.kubectl(NS, &line.split(' ').collect::<Vec<_>>())?,
-        };
-    }
-    let methods = site.kubectl(NS, &["get", "kopiasp", "-o=jsonpath={.items[*].spec.copyMethod}"])?;
+/// Checks that the recovered policies work, and that the new cluster manages the old backups.
+fn check_protection(plugin: &Path, site: &Site<'_>) -> Result<()> {
+    let level = |namespace: &str| -> Result<Value> {
+        let mut object = site.get(namespace, &format!("namespace/{namespace}"))?;
+        Ok(object["metadata"]["labels"]["pod-security.kubernetes.io/enforce"].take())
+    };
     ensure!(
-        !methods.contains("Direct"),
-        "a restored PVC is no longer backed up from a VolumeSnapshot"
+        level(FILES)? == "baseline" && level(BANK)?.is_null(),
+        "only the namespace that allows root must enforce the baseline level"
     );
-    eventually("each policy has its old and its new backup", || {
-        let list = site.get(NS, "kopiasnap")?;
-        let phases: Vec<_> = items(&list["items"])
-            .iter()
-            .map(|s| text(&s["status"]["phase"]))
-            .collect();
-        ensure!(phases == ["Succeeded"; 4], "the phases are {phases:?}");
+    eventually("the policies have adopted the old backups", || {
+        let phases = site.kubectl(
+            BANK,
+            &["get", "kopiasnap", "-A", "-o=jsonpath={.items[*].status.phase}"],
+        )?;
+        ensure!(!phases.contains("Discovered"), "the phases are {phases}");
         Ok(())
     })?;
+    holdfast(plugin, site, &format!("verify postgres -n {BANK}"), &[])?;
+    let test = site.get(BANK, "kopiarestore/postgres-restore-test")?;
+    ensure!(
+        test["status"]["test"]["lastPassed"].is_object(),
+        "the restore test has not passed: {test}"
+    );
+    holdfast(plugin, site, &format!("backup sqlite -n {NOTES}"), &[])?;
+    let copy = "sqlite3 /data/app.db.backup 'SELECT count(DISTINCT pod) FROM visits'";
+    ensure!(
+        site.exec(NOTES, SQLITE, copy)? == "2",
+        "the hook has not copied the database"
+    );
+    holdfast(plugin, site, &format!("backup share -n {FILES}"), &[])?;
     let maintenance = site.kubectl(
-        NS,
+        deploy::NAMESPACE,
         &["get", "kopiamaint", "-o=jsonpath={.items[0].metadata.name}"],
     )?;
-    site.maintain(NS, &maintenance)
+    site.maintain(deploy::NAMESPACE, &maintenance)?;
+    holdfast(plugin, site, "doctor -A", &[])
 }

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(420);
 /// The drill to run.
 #[derive(Debug, clap::Subcommand)]
 pub enum Drill {
-    /// Destroy a cluster that runs PostgreSQL and SQLite, and recover both in a new cluster.
+    /// Destroy a cluster with three applications, and recover their data and protection in a new cluster.
     Disaster,
     /// Take over a repository and objects as Kopiur leaves them.
     Migration,

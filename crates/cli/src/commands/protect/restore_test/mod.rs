@@ -1,30 +1,27 @@
 //! Plans and writes the restore tests of `protect --test` (`docs/design/backups.md#restore-tests`).
 
-mod manifests;
-mod pod;
 mod subject;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_api::{Restore, SnapshotPolicy, names};
+use anyhow::{Context as _, Result, bail};
+use holdfast_api::protection::{Manager, RecordedTest, SIZE_LIMIT};
+use holdfast_api::{Restore, SnapshotPolicy};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::api::{Patch, PatchParams};
-use kube::{Resource as _, ResourceExt as _};
-use serde::Serialize;
+use kube::ResourceExt as _;
 
+use super::Args;
 use super::plan::PolicyPlan;
 use super::state::NamespaceState;
-use super::{Args, update};
-use crate::client::MANAGER;
-use crate::client::connect::{Connection, scoped};
+use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
-use crate::client::objects::{self, Object};
-use manifests::PlannedTest;
+use crate::client::objects;
+use crate::client::restore_test::manifests::{self, PlannedTest};
+use crate::client::restore_test::{self, pod};
 
 /// The flags of `protect` that concern restore tests.
 #[derive(Debug, Clone, clap::Args)]
@@ -47,6 +44,8 @@ pub struct TestPlan {
     tests: Vec<PlannedTest>,
     /// The names of the tests to remove.
     obsolete: Vec<String>,
+    /// What the backups of each changed policy record about its test. `None` if the test is removed.
+    notes: BTreeMap<String, Option<RecordedTest>>,
 }
 
 impl TestPlan {
@@ -98,7 +97,12 @@ impl TestPlan {
         if test.is_none() && !no_test && !prints_existing {
             return Ok(());
         }
-        if !is_dry_run && let Some(tool) = existing.iter().find_map(|test| update::manager(&test.restore)) {
+        if !is_dry_run
+            && let Some(tool) = existing
+                .iter()
+                .find_map(|test| Manager::of(&test.restore.metadata))
+        {
+            let tool = tool.name();
             bail!(
                 "{tool} manages the restore test of policy {policy} and would undo the change. Nothing was changed. To \
                  print the manifests to commit, add --dry-run -o yaml"
@@ -106,6 +110,7 @@ impl TestPlan {
         }
         self.obsolete.extend(existing.iter().map(|test| test.name()));
         if *no_test {
+            self.notes.insert(policy.to_owned(), None);
             return Ok(());
         }
         let previous = existing.iter().find_map(|test| test.container());
@@ -116,6 +121,10 @@ impl TestPlan {
         let command = command
             .or_else(|| previous?.command.clone())
             .with_context(|| format!("policy {policy} has no restore test yet: give --test a command"))?;
+        let mut note = RecordedTest {
+            script: pod::script(&command),
+            ..RecordedTest::default()
+        };
         for (index, mut subject) in subject::find(state, &args.targets, plan)?.into_iter().enumerate() {
             let name = manifests::name(policy, index);
             let current = existing.iter().copied().find(|test| test.name() == name);
@@ -126,9 +135,17 @@ impl TestPlan {
             subject.inherit_pull_secrets(accounts);
             let pod = pod::build(&subject, &name, &command, current);
             self.tests
-                .push(PlannedTest::new(state, plan, &name, &pod, current)?);
+                .push(PlannedTest::new(&plan.policy.object, &name, &pod, current)?);
             self.obsolete.retain(|other| *other != name);
+            if let Some(container) = pod.containers.first() {
+                note.container.clone_from(&container.name);
+            }
+            note.pods.push(pod::to_record(pod));
         }
+        if serde_json::to_string(&note)?.len() > SIZE_LIMIT {
+            note.pods.clear();
+        }
+        self.notes.insert(policy.to_owned(), Some(note));
         Ok(())
     }
 
@@ -166,9 +183,7 @@ impl TestPlan {
     ) -> Result<()> {
         for test in &self.tests {
             let owner = policies.iter().find(|policy| policy.name_any() == test.policy);
-            apply(connection, &test.network_policy, owner, dry_run).await?;
-            apply(connection, &test.restore, owner, dry_run).await?;
-            apply(connection, &test.cron_job, owner, dry_run).await?;
+            test.write(connection, owner, dry_run).await?;
         }
         if dry_run {
             return Ok(());
@@ -178,40 +193,11 @@ impl TestPlan {
             objects::delete::<NetworkPolicy>(connection, name).await?;
             objects::delete::<Restore>(connection, name).await?;
         }
+        for policy in policies {
+            if let Some(note) = self.notes.get(&policy.name_any()) {
+                restore_test::note(connection, policy, note.as_ref()).await?;
+            }
+        }
         Ok(())
     }
-}
-
-/// Applies a restore test's CronJob, Restore or NetworkPolicy server-side. Fails if an unrelated object has its name.
-async fn apply<K: Object + Serialize>(
-    connection: &Connection,
-    object: &K,
-    owner: Option<&SnapshotPolicy>,
-    dry_run: bool,
-) -> Result<()> {
-    let name = &object.name_any();
-    let current = objects::find::<K>(connection, name).await?;
-    ensure!(
-        current.is_none_or(|current| current.labels().contains_key(names::RESTORE_TEST_LABEL)),
-        "{} {name} exists and does not belong to a restore test: rename or delete it",
-        K::kind(&())
-    );
-    let mut owned = object.clone();
-    owned.meta_mut().owner_references = Some(
-        owner
-            .and_then(|policy| policy.owner_ref(&()))
-            .into_iter()
-            .collect(),
-    );
-    let params = PatchParams {
-        dry_run,
-        ..PatchParams::apply(MANAGER).force()
-    };
-    let namespace = Some(connection.namespace.as_str());
-    let applied = scoped::<K>(connection, namespace)
-        .patch(name, &params, &Patch::Apply(Manifest::of(&owned)?))
-        .await;
-    applied
-        .map(drop)
-        .map_err(|error| objects::failed("patch", &K::plural(&()), namespace, error))
 }

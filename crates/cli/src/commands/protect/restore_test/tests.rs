@@ -1,6 +1,7 @@
 //! Tests the objects that `protect --test` plans, and what `status` and `doctor` report about them.
 
 use clap::Parser as _;
+use holdfast_api::names;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use serde_json::{Value, from_value, json};
 

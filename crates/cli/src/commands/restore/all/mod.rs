@@ -1,234 +1,373 @@
-//! `kubectl holdfast restore --all`: brings back every PVC of the namespace that has backups but does not exist.
+//! `kubectl holdfast restore --all`: brings back the missing PVCs and their protection in one namespace or, with `-A`, in
+//! the cluster (`docs/design/plugin.md#recovery`).
 //!
-//! The command keeps no state. It only creates PVCs, and a Restore that fails leaves none, so it can be repeated.
-//! Two commands that run at once give a PVC's Restore the same name, so the second waits for that of the first.
+//! The command keeps no state. It only creates what is missing, and a Restore that fails leaves no PVC, so it can be
+//! repeated. A failure affects only its own namespace.
 
-mod next_steps;
+mod namespace;
 pub mod plan;
+mod protect;
+mod questions;
+mod read;
+mod restores;
+mod takeover;
+#[cfg(test)]
+mod tests;
 
-use std::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, ensure};
-use holdfast_api::{Repository, Restore, Snapshot, names};
-use holdfast_protocol::browse::digest;
-use kube::ResourceExt as _;
+use anyhow::Result;
+use holdfast_api::Snapshot;
+use holdfast_core::command::Command;
 
-use self::plan::{Action, RecoveryPlan, RecoveryStep};
+use self::namespace::NamespaceRecovery;
+use self::plan::Action;
+use self::questions::Consent;
+use self::read::Backups;
 use super::Args;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::objects;
-use crate::client::recovery::{self, Choice};
-use crate::client::restore_user::allows_root;
-use crate::client::runs::{self, Run as _};
-use crate::client::source::SelectedBackup;
-use crate::terminal::transcript::tell;
-use crate::terminal::{output, prompt, restore_check, scan, submit, transcript};
+use crate::client::recovery::protection::NamespaceObjects;
+use crate::client::restore_user::{allow_root, allow_root_command};
+use crate::terminal::{namespaces, output};
 
-/// Shows the plan, asks, creates the Restores and waits for them.
+/// Shows the plan, asks, creates the namespaces, restores the PVCs and protects them.
 ///
 /// # Errors
-/// Creates no PVC if there is no backup or the user declines. Fails with [`Code::Partial`] if a PVC stays missing,
-/// unless the user chose to leave it out.
+/// Creates nothing if there is no backup or the user declines. Fails with [`Code::Partial`] if a PVC stays missing,
+/// unless the user chose to leave it out, or if a confirmed policy cannot be created.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let flags = &args.flags;
-    let namespace = connection.namespace.as_str();
-    let snapshots = read_backups(connection, args).await?;
-    // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
-    let earlier = objects::list(connection, Some(namespace), None).await?;
-    let pvcs = objects::list(connection, Some(namespace), None).await?;
-    let mut plan = RecoveryPlan::new(&snapshots, args.backup.at, &pvcs, &earlier);
-    let allows_root = allows_root(connection).await;
-    flags.say(&plan.describe(namespace, allows_root, args.storage_class.as_deref()))?;
-    if flags.dry_run.is_some() {
-        let mut manifests = Vec::new();
-        for step in plan.steps.iter().filter(|step| step.action == Action::Restore) {
-            manifests.push(manifest(connection, args, &step.choice).await?);
+    let is_cluster = args.namespaces.all_namespaces;
+    let mut problems = Problems::new(args);
+    let mut backups = Backups::read(connection, args).await?;
+    let mut snapshots = std::mem::take(&mut backups.snapshots);
+    for name in backups.unplaced.keys() {
+        snapshots.entry(name.clone()).or_default();
+    }
+    let existing = read_namespaces(connection, snapshots, &mut problems).await?;
+    let recoveries = existing.iter().map(|objects| {
+        let unplaced = backups.unplaced.get(&objects.namespace);
+        NamespaceRecovery::new(objects, unplaced.map_or(&[], Vec::as_slice), args.backup.at)
+    });
+    let mut recoveries: Vec<_> = recoveries.collect();
+    let last = questions::last_backup(&recoveries, args);
+    if is_cluster {
+        recoveries.retain(|recovery| recovery.has_work() || recovery.plan.has_no_choice());
+    }
+    if recoveries.is_empty() {
+        args.flags.say("Every PVC that has backups exists.")?;
+        return problems.into_result();
+    }
+    args.flags.say(&namespace::describe(&recoveries, args))?;
+    if args.flags.dry_run.is_some() {
+        return preview(connection, args, &recoveries).await;
+    }
+    if is_cluster {
+        questions::choose_namespaces(&mut recoveries, last, &backups, args, &mut problems)?;
+    }
+    let mut consent = ask(connection, args, &backups, &mut recoveries, &mut problems).await?;
+
+    let created = create_namespaces(connection, args, &backups, &recoveries, &consent, &mut problems).await?;
+    recoveries.retain(|recovery| recovery.unplaced.is_empty());
+    recoveries.extend(plan_created(&created, args, &mut problems)?);
+    if consent.is_original_gone {
+        consent.settings = questions::confirm_settings(&recoveries, args)?;
+    }
+    Box::pin(restore(
+        connection,
+        args,
+        &recoveries,
+        &mut consent,
+        &mut problems,
+    ))
+    .await?;
+
+    let mut takeovers = String::new();
+    for takeover in takeover::plan(&recoveries, &backups.repositories) {
+        let is_confirmed = consent.is_original_gone && takeover.follows_from_answer(is_cluster, &existing);
+        if !(is_confirmed && takeover.apply(connection).await) {
+            takeovers.push_str(&format!("\n    {}", takeover.command()));
         }
-        return flags.preview(connection, &manifests).await;
     }
-    if !args.yes {
-        check(connection, args, &plan).await?;
+    let mut report = protect::Report::default();
+    for recovery in &recoveries {
+        let connection = connection.in_namespace(recovery.name());
+        let result = Box::pin(protect::run(
+            &connection,
+            args,
+            recovery,
+            &consent,
+            &mut report,
+            &mut problems,
+        ))
+        .await;
+        problems.tolerate(recovery.name(), result)?;
     }
-    confirm(&mut plan.steps, args.yes)?;
-    let mut problems = plan.left_out(namespace);
-    let restores = restore(connection, args, &plan.steps, &earlier, &mut problems).await?;
-    if !restores.is_empty() || flags.output.is_structured() {
-        output::print(&flags.report(&restores)?)?;
+    let mut paragraphs = report.describe(connection, args).await;
+    if !takeovers.is_empty() && (consent.is_original_gone || !report.is_waiting()) {
+        paragraphs.push(format!(
+            "Another cluster took these backups. If it is permanently gone, let this cluster prune them and maintain \
+             the repository:{takeovers}"
+        ));
     }
-    for step in plan.steps.iter().filter(|step| step.action == Action::Declined) {
-        flags.say(&format!(
-            "\nPVC {} was left out. To restore it:{}",
-            step.choice.pvc,
-            step.choice.commands(namespace)
-        ))?;
+    for paragraph in paragraphs {
+        args.flags.say(&format!("\n{paragraph}"))?;
     }
-    if !problems.is_empty() {
-        let message = format!(
-            "some PVCs are still missing. No existing PVC was changed, and you can repeat the command.\n{}",
-            problems.join("\n")
-        );
-        return Err(failure(Code::Partial, message));
-    }
-    let policies = objects::list(connection, Some(namespace), None).await?;
-    let kept = plan.steps.iter().filter(|step| step.action != Action::Declined);
-    let kept: Vec<_> = kept.map(|step| &step.choice).collect();
-    for paragraph in next_steps::describe(&kept, &policies, namespace) {
-        flags.say(&format!("\n{paragraph}"))?;
-    }
-    Ok(String::new())
+    problems.into_result()
 }
 
-/// Lists the Snapshots once the scans have ended, because a part of the list could lack the newest run.
-async fn read_backups(connection: &Connection, args: &Args) -> Result<Vec<Snapshot>> {
-    let namespace = connection.namespace.as_str();
-    for repository in objects::list::<Repository>(connection, Some(namespace), None).await? {
-        scan::wait(connection, repository, args.flags.deadline()).await?;
+/// The command with the flags that choose the backups and the restored volumes, but without its namespace.
+fn repeat(args: &Args) -> Command {
+    Command::new("restore --all")
+        .options("--at", args.backup.at)
+        .options("--repository", args.backup.repository.as_ref())
+        .options("--storage-class", args.storage_class.as_ref())
+}
+
+async fn read_namespaces(
+    connection: &Connection,
+    snapshots: BTreeMap<String, Vec<Snapshot>>,
+    problems: &mut Problems,
+) -> Result<Vec<NamespaceObjects>> {
+    let mut all = Vec::new();
+    for (name, snapshots) in snapshots {
+        let objects = read::objects(&connection.in_namespace(&name), snapshots).await;
+        all.extend(problems.tolerate(&name, objects)?);
     }
-    let mut all = objects::list::<Snapshot>(connection, Some(namespace), None).await?;
-    all.retain(|snapshot| args.backup.matches(snapshot));
-    ensure!(
-        !all.is_empty(),
-        "found no backup in namespace {namespace}. To connect to a repository, run `kubectl holdfast init URL \
-         --existing --password-file FILE`. If a ClusterRepository has the backups, request a scan with `kubectl \
-         annotate kopiacrepo/NAME {}=$(date +%s) --overwrite`",
-        names::SCAN_REQUESTED_AT
-    );
     Ok(all)
 }
 
-/// Runs each Restore as a dry run, and prints why it would be refused or how its files would differ from the originals.
-async fn check(connection: &Connection, args: &Args, plan: &RecoveryPlan<'_>) -> Result<()> {
+/// The Restores of `--dry-run`. A namespace that does not exist has none yet.
+async fn preview(
+    connection: &Connection,
+    args: &Args,
+    recoveries: &[NamespaceRecovery<'_>],
+) -> Result<String> {
     let mut manifests = Vec::new();
-    for step in plan.candidates() {
-        let restore = manifest(connection, args, &step.choice).await?;
-        manifests.push(restore_check::dry_run_of(connection, &restore));
+    for recovery in recoveries {
+        let connection = connection.in_namespace(recovery.name());
+        for step in recovery
+            .plan
+            .steps
+            .iter()
+            .filter(|step| step.action == Action::Restore)
+        {
+            manifests.push(restores::manifest(&connection, args, &step.choice).await?);
+        }
     }
-    let checks = restore_check::run(connection, manifests, args.flags.deadline()).await?;
-    for (step, check) in plan.candidates().zip(&checks) {
-        match restore_check::refusal(check, step.choice.pvc) {
-            Some(refusal) => transcript::warn(&refusal),
-            None => warn_about_differences(check, step.choice.pvc),
+    args.flags.preview(connection, &manifests).await
+}
+
+/// Asks the questions that come before the first change.
+async fn ask(
+    connection: &Connection,
+    args: &Args,
+    backups: &Backups,
+    recoveries: &mut Vec<NamespaceRecovery<'_>>,
+    problems: &mut Problems,
+) -> Result<Consent> {
+    let is_original_gone = questions::is_original_gone(recoveries, backups, args)?;
+    let root = questions::allow_root(recoveries, is_original_gone, args, problems)?;
+    for recovery in recoveries.iter() {
+        let name = recovery.name();
+        // A check would still run without the root access that the user has just allowed.
+        if !args.yes && (recovery.objects.allows_root || !root.contains(name)) {
+            let checked = restores::check(&connection.in_namespace(name), args, &recovery.plan).await;
+            problems.tolerate(name, checked)?;
+        }
+    }
+    questions::resolve_doubts(recoveries, args)?;
+    questions::confirm_plan(recoveries, args)?;
+    Ok(Consent {
+        is_original_gone,
+        settings: BTreeSet::new(),
+        root,
+    })
+}
+
+/// Creates the missing namespaces, and reads them once their backups have Snapshots.
+async fn create_namespaces(
+    connection: &Connection,
+    args: &Args,
+    backups: &Backups,
+    recoveries: &[NamespaceRecovery<'_>],
+    consent: &Consent,
+    problems: &mut Problems,
+) -> Result<Vec<NamespaceObjects>> {
+    let mut names = BTreeSet::new();
+    for recovery in recoveries.iter().filter(|recovery| !recovery.unplaced.is_empty()) {
+        let name = recovery.name();
+        let allows_root = consent.root.contains(name);
+        let created = read::create_namespace(&connection.in_namespace(name), allows_root).await;
+        if let Some(is_new) = problems.tolerate(name, created)? {
+            if is_new {
+                args.flags.say(&format!("namespace/{name} created"))?;
+            }
+            names.insert(name.to_owned());
+        }
+    }
+    backups.place(connection, args, &names).await?;
+    let mut snapshots = BTreeMap::new();
+    for name in names {
+        let listed = objects::list::<Snapshot>(connection, Some(&name), None).await;
+        if let Some(mut listed) = problems.tolerate(&name, listed)? {
+            listed.retain(|snapshot| args.backup.matches(snapshot));
+            snapshots.insert(name, listed);
+        }
+    }
+    read_namespaces(connection, snapshots, problems).await
+}
+
+/// Plans the new namespaces. The plan showed only their newest backups, so the history can raise new doubts.
+fn plan_created<'a>(
+    created: &'a [NamespaceObjects],
+    args: &Args,
+    problems: &mut Problems,
+) -> Result<Vec<NamespaceRecovery<'a>>> {
+    let mut recoveries = Vec::new();
+    for objects in created {
+        let recovery = NamespaceRecovery::new(objects, &[], args.backup.at);
+        let remarks = recovery.plan.remarks(recovery.name(), true);
+        if objects.snapshots.is_empty() {
+            let doctor = Command::new("doctor").all_namespaces();
+            let message =
+                format!("The repository has not listed the backups. To find out why:\n    {doctor}");
+            problems.add(recovery.name(), message);
+        } else if !remarks.is_empty() {
+            args.flags
+                .say(&format!("Namespace {}: {}", recovery.name(), remarks.trim_end()))?;
+        }
+        recoveries.push(recovery);
+    }
+    questions::resolve_doubts(&mut recoveries, args)?;
+    Ok(recoveries)
+}
+
+/// Starts the Restores of all namespaces before it waits for any.
+async fn restore(
+    connection: &Connection,
+    args: &Args,
+    recoveries: &[NamespaceRecovery<'_>],
+    consent: &mut Consent,
+    problems: &mut Problems,
+) -> Result<()> {
+    let mut started = Vec::new();
+    for recovery in recoveries {
+        let name = recovery.name();
+        let connection = connection.in_namespace(name);
+        if consent.root.contains(name)
+            && !recovery.objects.allows_root
+            && let Err(error) = allow_root(&connection, false).await
+        {
+            // The user wants the owners of the files, which a repeated command could not correct.
+            let command = allow_root_command(name);
+            problems.add(
+                name,
+                format!("Cannot allow root: {error:#}. Have an administrator run:\n    {command}"),
+            );
+            consent.root.remove(name);
+            continue;
+        }
+        for problem in recovery.plan.left_out(name) {
+            problems.add(name, problem);
+        }
+        let created = restores::start(
+            &connection,
+            args,
+            &recovery.plan.steps,
+            &recovery.objects.restores,
+        )
+        .await;
+        started.extend(
+            problems
+                .tolerate(name, created)?
+                .map(|created| (connection, created)),
+        );
+    }
+    let deadline = args.flags.deadline();
+    let mut all = Vec::new();
+    for (connection, created) in started {
+        let mut failed = Vec::new();
+        let finished = restores::finish(&connection, args, created, deadline, &mut failed).await;
+        all.extend(
+            problems
+                .tolerate(&connection.namespace, finished)?
+                .unwrap_or_default(),
+        );
+        for problem in failed {
+            problems.add(&connection.namespace, problem);
+        }
+    }
+    if !all.is_empty() || args.flags.output.is_structured() {
+        output::print(&args.flags.report(&all)?)?;
+    }
+    for recovery in recoveries {
+        for step in recovery
+            .plan
+            .steps
+            .iter()
+            .filter(|step| step.action == Action::Declined)
+        {
+            let commands = step.choice.commands(recovery.name());
+            args.flags.say(&format!(
+                "\nPVC {} was left out. To restore it:{commands}",
+                step.choice.pvc
+            ))?;
         }
     }
     Ok(())
 }
 
-fn warn_about_differences(restore: &Restore, pvc: &str) {
-    let sentences = [
-        restore_check::omissions(restore),
-        restore_check::owner_change(restore),
-    ];
-    for sentence in sentences.into_iter().flatten() {
-        transcript::warn(&format!("PVC {pvc}: {sentence}"));
-    }
+/// What the command could not recover.
+struct Problems {
+    /// Whether the command covers all namespaces.
+    is_cluster: bool,
+    /// The namespaces that have each message.
+    messages: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// Asks about each doubtful PVC, and then about the whole plan. `--yes` answers only the last question.
-fn confirm(steps: &mut [RecoveryStep<'_>], yes: bool) -> Result<()> {
-    for step in steps.iter_mut() {
-        if step.action == Action::Ask && !yes && prompt::is_possible() {
-            let backup = recovery::describe(step.choice.snapshot);
-            step.action =
-                match prompt::ask(&format!("Restore PVC {} from {backup} anyway?", step.choice.pvc))? {
-                    true => Action::Restore,
-                    false => Action::Declined,
-                };
+impl Problems {
+    fn new(args: &Args) -> Self {
+        Self {
+            is_cluster: args.namespaces.all_namespaces,
+            messages: BTreeMap::new(),
         }
     }
-    let new = steps.iter().filter(|step| step.action == Action::Restore);
-    let new: Vec<_> = new.map(|step| step.choice.pvc).collect();
-    prompt::confirm(&format!("Create PVC {}?", new.join(", ")), yes || new.is_empty())
-}
 
-async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> Result<Restore> {
-    let mut spec = SelectedBackup::read(connection, choice.snapshot).await?.spec;
-    args.user.apply(&mut spec);
-    spec.target.pvc = Some(super::new_pvc(connection, args, choice.pvc, None).await?);
-    Ok(Restore {
-        metadata: args.flags.metadata(&connection.namespace, choice.pvc),
-        spec,
-        status: None,
-    })
-}
+    fn add(&mut self, namespace: &str, message: String) {
+        self.messages
+            .entry(message)
+            .or_default()
+            .insert(namespace.to_owned());
+    }
 
-/// Runs all Restores at once. Returns those that have not failed, and adds the others to `problems`.
-async fn restore(
-    connection: &Connection,
-    args: &Args,
-    steps: &[RecoveryStep<'_>],
-    earlier: &[Restore],
-    problems: &mut Vec<String>,
-) -> Result<Vec<Restore>> {
-    let mut started = Vec::new();
-    for step in steps {
-        let restore = match step.action {
-            Action::Restore => {
-                let mut restore = manifest(connection, args, &step.choice).await?;
-                restore.metadata =
-                    objects::metadata(&connection.namespace, &restore_name(step.choice.pvc, earlier));
-                create_or_join(connection, &restore).await?
+    /// Records the error of one namespace, so that the others continue. Without `-A`, returns the error.
+    fn tolerate<T>(&mut self, namespace: &str, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if self.is_cluster => {
+                self.add(namespace, format!("{error:#}"));
+                Ok(None)
             }
-            Action::Wait(running) => running.clone(),
-            Action::Ask | Action::Declined | Action::Exists | Action::Terminating => continue,
-        };
-        started.push((step.choice.pvc, restore));
-    }
-    let deadline = args.flags.deadline();
-    let mut restores = Vec::new();
-    for (pvc, mut restore) in started {
-        if args.flags.wait {
-            restore = wait(connection, restore, deadline).await?;
-            if let Some(refusal) = restore_check::refusal(&restore, pvc) {
-                problems.push(refusal);
-                continue;
-            }
-            warn_about_differences(&restore, pvc);
+            result => result.map(Some),
         }
-        restores.push(restore);
     }
-    Ok(restores)
-}
 
-/// The first of a fixed sequence of names for the PVC's Restore that none of the `earlier` Restores has.
-fn restore_name(pvc: &str, earlier: &[Restore]) -> String {
-    let base: String = pvc.chars().take(40).collect();
-    let mut number = 0;
-    loop {
-        let hash = digest(format!("{pvc} {number}").as_bytes());
-        let name = format!("{}-{}", base.trim_end_matches(['-', '.']), &hash[..8]);
-        if earlier.iter().all(|restore| restore.name_any() != name) {
-            return name;
+    fn into_result(self) -> Result<String> {
+        if self.messages.is_empty() {
+            return Ok(String::new());
         }
-        number += 1;
+        let lines = self
+            .messages
+            .iter()
+            .map(|(message, names)| match self.is_cluster {
+                true => format!("\nNamespace {}: {message}", namespaces::list(names)),
+                false => format!("\n{message}"),
+            });
+        let message = format!(
+            "the recovery is incomplete. No existing PVC was changed, and you can repeat the command.{}",
+            lines.collect::<String>()
+        );
+        Err(failure(Code::Partial, message))
     }
-}
-
-/// Creates the Restore, or returns the one that another command has created for the same PVC since the plan was made.
-async fn create_or_join(connection: &Connection, restore: &Restore) -> Result<Restore> {
-    let error = match runs::create(connection, restore, false).await {
-        Ok(created) => return Ok(created),
-        Err(error) => error,
-    };
-    let pvc = |restore: &Restore| restore.spec.target.pvc.as_ref().map(|pvc| pvc.name.clone());
-    match objects::find::<Restore>(connection, &restore.name_any()).await {
-        Ok(Some(other)) if pvc(&other) == pvc(restore) => {
-            tell!(
-                "Waiting for {}, which another command has started.",
-                runs::title(&other)
-            );
-            Ok(other)
-        }
-        Ok(_) | Err(_) => Err(error),
-    }
-}
-
-/// Waits until the Restore ends. Deletes one that needs another user, so that a repeated command can name one.
-async fn wait(connection: &Connection, restore: Restore, deadline: Option<Instant>) -> Result<Restore> {
-    let waited = submit::wait_unless(connection, restore, deadline, true, restore_check::needs_user).await;
-    let restore = waited.context("the Restores continue, and repeating the command waits for them")?;
-    if restore.outcome().is_none() {
-        objects::delete::<Restore>(connection, &restore.name_any()).await?;
-    }
-    Ok(restore)
 }

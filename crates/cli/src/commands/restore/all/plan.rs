@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_api::catalog::UnplacedPvc;
 use holdfast_api::{Restore, Snapshot};
 use holdfast_core::command::Command;
 use jiff::Timestamp;
@@ -17,7 +18,8 @@ use crate::terminal::output::{cell, table};
 use crate::terminal::style::bytes;
 
 /// The headings of the plan's table.
-const COLUMNS: [&str; 7] = [
+const COLUMNS: [&str; 8] = [
+    "NAMESPACE",
     "PVC",
     "ACTION",
     "BACKUP",
@@ -99,12 +101,6 @@ impl<'a> RecoveryPlan<'a> {
             .filter(|step| matches!(step.action, Action::Restore | Action::Ask))
     }
 
-    /// A table of the steps, and the remarks on them. `class` replaces the recorded StorageClasses.
-    pub fn describe(&self, namespace: &str, allows_root: bool, class: Option<&str>) -> String {
-        let rows = self.steps.iter().map(|step| step.row(class));
-        table(COLUMNS.map(|heading| (heading, true)), rows) + &self.remarks(namespace, allows_root)
-    }
-
     /// What the user should know about the steps before confirming, one remark per line.
     pub fn remarks(&self, namespace: &str, allows_root: bool) -> String {
         let mut text = String::new();
@@ -137,9 +133,14 @@ impl<'a> RecoveryPlan<'a> {
         text
     }
 
+    /// Whether PVCs are missing, and no backup of any PVC can be chosen.
+    pub fn has_no_choice(&self) -> bool {
+        self.steps.is_empty() && !self.without_choice.is_empty()
+    }
+
     /// Returns an error message with a remedy for each PVC that is skipped, unless the user chose to skip it.
     pub fn left_out(&self, namespace: &str) -> Vec<String> {
-        if self.steps.is_empty() && !self.without_choice.is_empty() {
+        if self.has_no_choice() {
             return vec![
                 "No backup can be chosen. To list the backups, run `kubectl holdfast snapshots`.".to_owned(),
             ];
@@ -187,6 +188,41 @@ impl RecoveryStep<'_> {
             cell(backup.and(class).or(recorded_class)),
         ]
     }
+}
+
+/// The cells of a PVC whose namespace does not exist yet, as in [`RecoveryStep::row`].
+pub fn unplaced_row(unplaced: &UnplacedPvc) -> [String; 7] {
+    [
+        unplaced.pvc.clone(),
+        "create namespace, restore".to_owned(),
+        "-".to_owned(),
+        format!("{:.0}", unplaced.start_time),
+        cell(unplaced.size_bytes.map(bytes)),
+        "-".to_owned(),
+        "-".to_owned(),
+    ]
+}
+
+/// The table of the plan, from the namespace and the cells of each PVC.
+pub fn describe<'a>(rows: impl Iterator<Item = (&'a str, [String; 7])>, shows_namespace: bool) -> String {
+    let rows = rows.map(
+        |(namespace, [pvc, action, backup, started, size, capacity, class])| {
+            [
+                namespace.to_owned(),
+                pvc,
+                action,
+                backup,
+                started,
+                size,
+                capacity,
+                class,
+            ]
+        },
+    );
+    table(
+        COLUMNS.map(|heading| (heading, shows_namespace || heading != COLUMNS[0])),
+        rows,
+    )
 }
 
 /// The capacity and the StorageClass of the PVC that was backed up, as the backup or a scan recorded them.
@@ -241,7 +277,7 @@ mod tests {
                 Action::Restore
             ]
         );
-        let text = plan.describe("a", false, None);
+        let text = plan.remarks("a", false);
         assert!(text.contains(&allow_root_command("a")), "{text}");
         assert!(!plan.remarks("a", true).contains("root"));
         assert!(

@@ -135,9 +135,10 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     .await?;
     assert_eq!(kubectl(&scenario, "get pvc -o name").await?, "");
 
-    let protect = "protect index pages --name wiki --yes";
+    let protect = "restore --all --original-gone";
     user.expect("restore --all --yes --timeout 5m", 0, protect)
         .await?;
+    assert_eq!(kubectl(&scenario, "get kopiasp,kopiasched -o name").await?, "");
     user.expect("restore --all", 0, "none (exists)").await?;
     start_application(&scenario).await?;
     let restored = kubectl(
@@ -146,8 +147,10 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     )
     .await?;
     assert_eq!(restored.trim(), "good\ngood");
-    user.expect(&format!("{protect} --timeout 5m"), 0, "succeeded")
-        .await?;
+    user.expect(protect, 0, "backs up PVC index, pages again").await?;
+    let cron = kubectl(&scenario, "get kopiasched/wiki -o jsonpath={.spec.schedule.cron}").await?;
+    assert_eq!(cron.trim(), "@yearly");
+    user.expect("backup wiki --timeout 5m", 0, "succeeded").await?;
     let lab = scenario.lab.clone();
     scenario.end().await?;
     remove_namespace(&lab, &store).await

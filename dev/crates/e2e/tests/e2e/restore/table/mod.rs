@@ -239,7 +239,8 @@ async fn recover_namespace(app: &Application) -> Result<()> {
     app.wait_until_running().await?;
     let protect = commands(&output)
         .into_iter()
-        .find(|line| line.contains(" protect "));
-    app.protect(protect.with_context(|| format!("no protect command in: {output}"))?)
+        .find(|line| line.contains("--original-gone"));
+    app.run(protect.with_context(|| format!("no command protects the PVC again: {output}"))?)
         .await
+        .map(drop)
 }

@@ -1,10 +1,10 @@
-//! Builds the CronJob, Restore and NetworkPolicy of a restore test.
+//! Builds and writes the CronJob, Restore and NetworkPolicy of a restore test.
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_api::restore::OnMissingSnapshot;
-use holdfast_api::{Restore, names};
+use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_core::jobs::short_hash;
 use holdfast_core::schedule::cron;
 use k8s_openapi::api::batch::v1::{
@@ -14,13 +14,16 @@ use k8s_openapi::api::batch::v1::{
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec, Volume};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use kube::api::{Patch, PatchParams};
+use kube::{Resource as _, ResourceExt as _};
+use serde::Serialize;
 
+use super::RestoreTest;
 use super::pod::describe_command;
-use crate::client::objects;
-use crate::client::restore_test::RestoreTest;
-use crate::commands::protect::manifests::populator;
-use crate::commands::protect::plan::PolicyPlan;
-use crate::commands::protect::state::NamespaceState;
+use crate::client::connect::{Connection, scoped};
+use crate::client::manifest::Manifest;
+use crate::client::objects::{self, Object};
+use crate::client::{MANAGER, new_policy};
 
 /// The default schedule of a restore test: weekly, after the default times of the backup and the verification.
 const SCHEDULE: &str = "H 6 * * 0";
@@ -61,26 +64,26 @@ pub fn name(policy: &str, index: usize) -> String {
 impl PlannedTest {
     /// Plans the test that runs `pod`. It keeps the schedule of the `current` test, which a user may have edited.
     pub fn new(
-        state: &NamespaceState,
-        plan: &PolicyPlan,
+        policy: &SnapshotPolicy,
         name: &str,
         pod: &PodSpec,
         current: Option<&RestoreTest>,
     ) -> Result<Self> {
+        let namespace = policy.namespace().unwrap_or_default();
         let labels = BTreeMap::from([(names::RESTORE_TEST_LABEL.to_owned(), name.to_owned())]);
         let metadata = ObjectMeta {
             labels: Some(labels.clone()),
-            ..objects::metadata(&state.namespace, name)
+            ..objects::metadata(&namespace, name)
         };
-        let mut restore = populator(state, plan)?;
+        let mut restore = new_policy::populator(policy)?;
         restore.metadata = metadata.clone();
         restore.spec.policy.get_or_insert_default().on_missing_snapshot = Some(OnMissingSnapshot::Fail);
         let schedule = match current.and_then(|test| test.cron_job.as_ref()?.spec.as_ref()) {
             Some(spec) => spec.schedule.clone(),
-            None => cron::substitute(SCHEDULE, &format!("{}/{name}", state.namespace))?,
+            None => cron::substitute(SCHEDULE, &format!("{namespace}/{name}"))?,
         };
         Ok(Self {
-            policy: plan.name().to_owned(),
+            policy: policy.name_any(),
             network_policy: NetworkPolicy {
                 metadata: metadata.clone(),
                 spec: Some(deny_all_traffic(&labels)),
@@ -99,6 +102,52 @@ impl PlannedTest {
             },
         })
     }
+
+    /// Creates or updates the objects. They are deleted with their `owner`.
+    pub async fn write(
+        &self,
+        connection: &Connection,
+        owner: Option<&SnapshotPolicy>,
+        dry_run: bool,
+    ) -> Result<()> {
+        apply(connection, &self.network_policy, owner, dry_run).await?;
+        apply(connection, &self.restore, owner, dry_run).await?;
+        apply(connection, &self.cron_job, owner, dry_run).await
+    }
+}
+
+/// Applies a restore test's CronJob, Restore or NetworkPolicy server-side. Fails if an unrelated object has its name.
+async fn apply<K: Object + Serialize>(
+    connection: &Connection,
+    object: &K,
+    owner: Option<&SnapshotPolicy>,
+    dry_run: bool,
+) -> Result<()> {
+    let name = &object.name_any();
+    let current = objects::find::<K>(connection, name).await?;
+    ensure!(
+        current.is_none_or(|current| current.labels().contains_key(names::RESTORE_TEST_LABEL)),
+        "{} {name} exists and does not belong to a restore test: rename or delete it",
+        K::kind(&())
+    );
+    let mut owned = object.clone();
+    owned.meta_mut().owner_references = Some(
+        owner
+            .and_then(|policy| policy.owner_ref(&()))
+            .into_iter()
+            .collect(),
+    );
+    let params = PatchParams {
+        dry_run,
+        ..PatchParams::apply(MANAGER).force()
+    };
+    let namespace = Some(connection.namespace.as_str());
+    let applied = scoped::<K>(connection, namespace)
+        .patch(name, &params, &Patch::Apply(Manifest::of(&owned)?))
+        .await;
+    applied
+        .map(drop)
+        .map_err(|error| objects::failed("patch", &K::plural(&()), namespace, error))
 }
 
 fn deny_all_traffic(labels: &BTreeMap<String, String>) -> NetworkPolicySpec {

@@ -3,10 +3,11 @@
 //! Only the fields named here are copied, so that the test gets no access to Secrets, the API, the node or live data.
 
 use holdfast_api::names;
+use holdfast_core::command::quote;
 use k8s_openapi::api::core::v1::{
     Affinity, Container, EnvVar, EphemeralVolumeSource, PersistentVolumeClaim, PersistentVolumeClaimSpec,
-    PersistentVolumeClaimTemplate, PodSpec, ResourceRequirements, SecurityContext, TypedObjectReference,
-    Volume, VolumeMount, VolumeResourceRequirements,
+    PersistentVolumeClaimTemplate, PersistentVolumeClaimVolumeSource, PodSpec, ResourceRequirements,
+    SecurityContext, TypedObjectReference, Volume, VolumeMount, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt as _;
@@ -39,16 +40,42 @@ pub fn shell_command(script: &str) -> Vec<String> {
     vec!["sh".into(), "-ec".into(), script.replace("$$", "$$$$")]
 }
 
+/// The inverse of [`shell_command`]. A command that a user has replaced becomes a script that runs it.
+pub fn script(command: &[String]) -> String {
+    let script = match command {
+        [shell, flags, script] if shell == "sh" && flags == "-ec" => script.clone(),
+        words => words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "),
+    };
+    script.replace("$$$$", "$$")
+}
+
 /// The first line of the script in a [`shell_command`].
 pub fn describe_command(command: &[String]) -> String {
-    let script = command
-        .last()
-        .map_or("", |script| script.trim())
-        .replace("$$$$", "$$");
-    match script.split_once('\n') {
+    let script = script(command);
+    match script.trim().split_once('\n') {
         Some((first, _)) => format!("{} …", printable(first)),
-        None => printable(&script),
+        None => printable(script.trim()),
     }
+}
+
+/// The pod of a test without its command, and with the application's PVCs instead of their copies. [`build`] turns it
+/// back into the same test.
+pub fn to_record(mut pod: PodSpec) -> PodSpec {
+    for container in &mut pod.containers {
+        container.command = None;
+    }
+    for volume in pod.volumes.iter_mut().flatten() {
+        let template = volume
+            .ephemeral
+            .take()
+            .and_then(|copy| copy.volume_claim_template);
+        let source = template.and_then(|template| template.metadata?.annotations?.remove(names::SOURCE_PVC));
+        volume.persistent_volume_claim = source.map(|claim_name| PersistentVolumeClaimVolumeSource {
+            claim_name,
+            read_only: None,
+        });
+    }
+    pod
 }
 
 /// The pod of the test named `test`. The copies keep the StorageClasses that they have in the `current` test.

@@ -1,10 +1,15 @@
-//! Finds and starts restore tests. A test is a CronJob with a Restore of the same name, whose status has the results
+//! Builds, finds and starts restore tests. A test is a CronJob with a Restore of the same name, whose status has the results
 //! (`docs/design/backups.md#restore-tests`).
+
+pub mod manifests;
+pub mod pod;
+pub mod subject;
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use holdfast_api::{Restore, names};
+use holdfast_api::protection::RecordedTest;
+use holdfast_api::{Restore, SnapshotPolicy, names};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaimTemplate, PodSpec};
 use kube::api::ListParams;
@@ -14,6 +19,7 @@ use kube::{Resource as _, ResourceExt as _};
 use crate::client::budget::Budget;
 use crate::client::connect::{Connection, scoped};
 use crate::client::pages::Pages;
+use crate::client::patch::MergePatch;
 use crate::client::{objects, runs};
 
 /// The restore test of one pod of an application.
@@ -102,6 +108,27 @@ impl RestoreTest {
         });
         copies.collect()
     }
+}
+
+/// Stores or removes the annotation from which the policy's backups record its test.
+pub async fn note(
+    connection: &Connection,
+    policy: &SnapshotPolicy,
+    test: Option<&RecordedTest>,
+) -> Result<()> {
+    let key = names::RESTORE_TEST_SETTINGS;
+    let mut new = policy.clone();
+    match test {
+        Some(test) => new
+            .annotations_mut()
+            .insert(key.to_owned(), serde_json::to_string(test)?),
+        None => new.annotations_mut().remove(key),
+    };
+    let patch = MergePatch::between(policy, &new);
+    if !patch.is_empty() {
+        objects::patch::<SnapshotPolicy>(connection, &policy.name_any(), &patch, false).await?;
+    }
+    Ok(())
 }
 
 /// Creates a Job from the CronJob's template, as `kubectl create job --from` does.

@@ -1,0 +1,71 @@
+//! Explains how to restore the backups of a Repository whose Snapshots are in another namespace.
+
+use std::collections::BTreeMap;
+
+use holdfast_api::catalog::UnplacedPvc;
+use holdfast_api::names;
+use holdfast_core::command::{Command, quote};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::{Api, ResourceExt as _};
+
+use crate::client::MANAGER;
+use crate::client::connect::Connection;
+
+/// Names the namespaces that own the backups, with the commands that copy them into the connection's namespace.
+/// `unplaced` is from the status of a Repository. Returns `None` if it is empty.
+pub async fn describe(connection: &Connection, unplaced: &[UnplacedPvc]) -> Option<String> {
+    let to = &connection.namespace;
+    let mut by_owner = BTreeMap::<&str, Vec<&UnplacedPvc>>::new();
+    for pvc in unplaced {
+        by_owner.entry(&pvc.namespace).or_default().push(pvc);
+    }
+    let mut paragraphs = Vec::new();
+    for (owner, pvcs) in by_owner {
+        let restores = pvcs.iter().filter_map(|UnplacedPvc { pvc, policy, .. }| {
+            let restore = Command::new("restore").arg(format!("policy/{}", policy.as_ref()?));
+            let restore = restore.option("--pvc", pvc).option("--to", format!("{to}/{pvc}"));
+            Some(restore.namespace(owner).to_string())
+        });
+        let mut commands: Vec<String> = restores.collect();
+        // Another namespace reaches the backups in a Repository only through their policy.
+        let remedy = if commands.is_empty() {
+            commands.push(Command::new("restore --all").namespace(owner).to_string());
+            "To restore them there".to_owned()
+        } else {
+            commands.splice(0..0, consent(connection, owner).await);
+            format!("To copy the data into namespace {to}")
+        };
+        paragraphs.push(format!(
+            "The backups belong to namespace {owner}, which still exists. {remedy}:\n    {}",
+            commands.join("\n    ")
+        ));
+    }
+    (!paragraphs.is_empty()).then(|| paragraphs.join("\n"))
+}
+
+/// The command that lets the connection's namespace restore the backups of `owner`, unless it already may.
+async fn consent(connection: &Connection, owner: &str) -> Option<String> {
+    let namespace = Api::<Namespace>::all(connection.client.clone())
+        .get(owner)
+        .await
+        .ok();
+    let current = namespace
+        .as_ref()
+        .and_then(|own| own.annotations().get(names::ALLOW_RESTORES_TO));
+    let mut allowed: Vec<_> = current
+        .iter()
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
+        .collect();
+    if allowed.contains(&connection.namespace.as_str()) {
+        return None;
+    }
+    allowed.push(&connection.namespace);
+    // Without the current value, overwriting could withdraw the access of other namespaces.
+    let overwrite = if current.is_some() { " --overwrite" } else { "" };
+    Some(format!(
+        "kubectl annotate namespace {owner} {}={}{overwrite} --field-manager={MANAGER}",
+        names::ALLOW_RESTORES_TO,
+        quote(&allowed.join(","))
+    ))
+}

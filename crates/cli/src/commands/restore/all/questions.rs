@@ -1,0 +1,279 @@
+//! The separate questions of `restore --all`. `--yes` answers none of them, so that a script never acts on a forged
+//! backup or takes over from a cluster that still runs (`docs/design/plugin.md#recorded-protection`).
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use holdfast_core::command::Command;
+use holdfast_core::units;
+use jiff::Timestamp;
+
+use super::namespace::{NamespaceRecovery, title};
+use super::plan::Action;
+use super::read::Backups;
+use super::{Problems, repeat};
+use crate::client::recovery;
+use crate::client::recovery::protection::{self, Setting};
+use crate::commands::restore::Args;
+use crate::terminal::{namespaces, prompt, scan, transcript};
+
+/// What the user has confirmed.
+#[derive(Debug, Default)]
+pub struct Consent {
+    pub is_original_gone: bool,
+    /// Without [`Setting::Root`].
+    pub settings: BTreeSet<Setting>,
+    /// The namespaces whose Jobs may run as root.
+    pub root: BTreeSet<String>,
+}
+
+impl Consent {
+    /// The confirmed settings of the namespace's policies.
+    pub fn settings_in(&self, namespace: &str) -> BTreeSet<Setting> {
+        let root = self.root.contains(namespace).then_some(Setting::Root);
+        self.settings.iter().copied().chain(root).collect()
+    }
+}
+
+fn can_ask(args: &Args) -> bool {
+    !args.yes && prompt::is_possible()
+}
+
+/// The start of the newest backup of all namespaces. A forged time in the future must not make the others look retired.
+pub fn last_backup(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Timestamp {
+    let last = recoveries.iter().filter_map(NamespaceRecovery::last_backup).max();
+    last.unwrap_or_default()
+        .min(args.backup.at.unwrap_or_else(Timestamp::now))
+}
+
+/// Removes the system namespaces and those that may have been retired, unless the user includes them.
+pub fn choose_namespaces(
+    recoveries: &mut Vec<NamespaceRecovery<'_>>,
+    last: Timestamp,
+    backups: &Backups,
+    args: &Args,
+    problems: &mut Problems,
+) -> Result<()> {
+    let names = recoveries.iter().map(NamespaceRecovery::name);
+    let flags = &args.namespaces;
+    let mut excluded = flags.excluded_system_namespaces(names, "Restore", args.yes, &args.flags)?;
+    if !can_ask(args) && flags.system_namespaces.is_none() {
+        for name in &excluded {
+            problems.add(name, left_out("It is a system namespace", args, name));
+        }
+    }
+    let specs = backups
+        .repositories
+        .iter()
+        .filter_map(|own| own.repository_spec());
+    let fallbacks: Vec<_> = specs
+        .filter_map(|spec| spec.catalog.as_ref()?.fallback_namespace.as_deref())
+        .collect();
+    for recovery in recoveries.iter() {
+        let name = recovery.name();
+        let doubt = match recovery.last_backup() {
+            _ if excluded.contains(name) => continue,
+            _ if fallbacks.contains(&name) => "It also shows the backups of missing namespaces".to_owned(),
+            Some(own) if recovery.has_ended(last) => {
+                format!("It may have been retired: its backups ended at {own:.0}, and others at {last:.0}")
+            }
+            Some(_) | None => continue,
+        };
+        if !can_ask(args) {
+            problems.add(name, left_out(&doubt, args, name));
+        } else if prompt::ask(&format!("Namespace {name}: {doubt}. Restore it anyway?"))? {
+            continue;
+        }
+        excluded.insert(name.to_owned());
+    }
+    recoveries.retain(|recovery| !excluded.contains(recovery.name()));
+    Ok(())
+}
+
+fn left_out(reason: &str, args: &Args, namespace: &str) -> String {
+    let command = repeat(args).flag_if("--yes", args.yes).namespace(namespace);
+    let command = command.flag_if("--original-gone", args.original_gone);
+    format!("{reason}, so it was left out. To restore it:\n    {command}")
+}
+
+/// Asks whether the original is gone, if that decides anything.
+pub fn is_original_gone(
+    recoveries: &[NamespaceRecovery<'_>],
+    backups: &Backups,
+    args: &Args,
+) -> Result<bool> {
+    if args.original_gone || !can_ask(args) || !recoveries.iter().any(NamespaceRecovery::lacks_protection) {
+        return Ok(args.original_gone);
+    }
+    let repositories = backups.repositories.iter();
+    let clusters: BTreeSet<_> = repositories
+        .flat_map(|own| scan::catalog(own).other_clusters)
+        .collect();
+    let mut text =
+        "If the original is permanently gone, the restored PVCs get these settings, and their schedules \
+                    start. In a rehearsal or for a copy, answer no."
+            .to_owned();
+    if !clusters.is_empty() {
+        text.push_str(&format!(
+            " Cluster {} took backups, which this cluster would then manage.",
+            namespaces::list(&clusters)
+        ));
+    }
+    args.flags.say(&text)?;
+    prompt::ask("Is the original permanently gone?")
+}
+
+/// Asks one question about all namespaces that need root, and returns those in which it is allowed.
+///
+/// Without an answer, a namespace that does not exist is removed, because a repeated command could not correct the
+/// owners of its files.
+pub fn allow_root(
+    recoveries: &mut Vec<NamespaceRecovery<'_>>,
+    is_original_gone: bool,
+    args: &Args,
+    problems: &mut Problems,
+) -> Result<BTreeSet<String>> {
+    let needing = recoveries.iter().filter(|recovery| {
+        let mut lost = recovery.lost_policies().into_iter();
+        (!recovery.objects.allows_root && recovery.has_files_of_root())
+            || (is_original_gone && lost.any(|policy| policy.needs.contains(&Setting::Root)))
+    });
+    let needing = needing.map(NamespaceRecovery::name);
+    let consent = args.namespaces.root_consent(needing, args.yes, &args.flags)?;
+    let is_left_out =
+        |own: &NamespaceRecovery<'_>| !own.unplaced.is_empty() && consent.undecided.contains(own.name());
+    let left_out: Vec<_> = recoveries
+        .iter()
+        .filter(|own| is_left_out(own))
+        .map(|own| own.name())
+        .collect();
+    if let Some(first) = left_out.first() {
+        let mut allowed = args.namespaces.allow_root.clone();
+        allowed.extend(left_out.iter().map(|name| (*name).to_owned()));
+        let command = with_answers(repeat(args), args).option("--allow-root", allowed.join(","));
+        let message = format!(
+            "The backups need root, so nothing was restored. {} To allow root:\n    {}\nTo restore without root, \
+             create the namespace, and repeat the command.",
+            namespaces::ROOT_CONSEQUENCES,
+            command.scope((!args.namespaces.all_namespaces).then_some(first)),
+        );
+        for name in &left_out {
+            problems.add(name, message.clone());
+        }
+    }
+    recoveries.retain(|own| !is_left_out(own));
+    let mut without = consent.undecided.clone();
+    without.retain(|name| {
+        recoveries
+            .iter()
+            .any(|own| own.name() == name && !own.objects.allows_root)
+    });
+    if args.namespaces.all_namespaces && !without.is_empty() {
+        transcript::warn(&format!(
+            "namespace {} does not allow root, so the files of a PVC get one owner, or its restore is refused.",
+            namespaces::list(&without)
+        ));
+    }
+    Ok(consent
+        .allowed
+        .into_iter()
+        .chain(args.namespaces.allow_root.iter().cloned())
+        .collect())
+}
+
+/// Adds the flags with which the user has answered questions other than that about root.
+fn with_answers(command: Command, args: &Args) -> Command {
+    let settings = args.confirm.iter().map(|setting| setting.name());
+    let system = args.namespaces.system_namespaces;
+    command
+        .flag_if("--yes", args.yes)
+        .flag_if("--original-gone", args.original_gone)
+        .flag_if("--system-namespaces", system == Some(true))
+        .flag_if("--system-namespaces=false", system == Some(false))
+        .options("--confirm", settings)
+}
+
+/// Asks about each PVC whose backup is in doubt.
+pub fn resolve_doubts(recoveries: &mut [NamespaceRecovery<'_>], args: &Args) -> Result<()> {
+    if !can_ask(args) {
+        return Ok(());
+    }
+    for recovery in recoveries {
+        let namespace = recovery.name();
+        for step in recovery
+            .plan
+            .steps
+            .iter_mut()
+            .filter(|step| step.action == Action::Ask)
+        {
+            let pvc = title(args, namespace, step.choice.pvc);
+            let backup = recovery::describe(step.choice.snapshot);
+            step.action = match prompt::ask(&format!("Restore PVC {pvc} from {backup} anyway?"))? {
+                true => Action::Restore,
+                false => Action::Declined,
+            };
+        }
+    }
+    Ok(())
+}
+
+/// Asks for the confirmation of the whole plan, which is the only question that `--yes` answers.
+pub fn confirm_plan(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Result<()> {
+    let mut new = Vec::new();
+    for recovery in recoveries {
+        let steps = recovery
+            .plan
+            .steps
+            .iter()
+            .filter(|step| step.action == Action::Restore);
+        new.extend(steps.map(|step| step.choice.pvc));
+        new.extend(recovery.unplaced.iter().map(|pvc| pvc.pvc.as_str()));
+    }
+    let question = if args.namespaces.all_namespaces {
+        let namespaces = units::count(recoveries.len(), "namespace");
+        format!("Create {} in {namespaces}?", units::count(new.len(), "PVC"))
+    } else {
+        format!("Create PVC {}?", new.join(", "))
+    };
+    prompt::confirm(&question, args.yes || new.is_empty())
+}
+
+/// Shows the recorded hooks, restore tests and pruning retention in full, and asks about each kind once. Returns the
+/// confirmed kinds.
+pub fn confirm_settings(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Result<BTreeSet<Setting>> {
+    let questions = [
+        (Setting::Hooks, "Run these hooks in your pods?"),
+        (Setting::Tests, "Run these restore tests?"),
+        (
+            Setting::Pruning,
+            "Apply these retention rules? Otherwise, the policies keep every backup.",
+        ),
+    ];
+    let lost: Vec<_> = recoveries
+        .iter()
+        .map(|own| (own.name(), own.lost_policies()))
+        .collect();
+    let mut confirmed: BTreeSet<_> = args.confirm.iter().copied().collect();
+    for (setting, question) in questions {
+        let mut text = String::new();
+        for (namespace, policies) in &lost {
+            for policy in policies.iter().filter(|policy| policy.needs.contains(&setting)) {
+                let heading = format!("Policy {}:", title(args, namespace, &policy.record.policy));
+                text.push_str(&protection::paragraph(
+                    &heading,
+                    &policy.describe_setting(setting),
+                ));
+            }
+        }
+        if text.is_empty() {
+            continue;
+        }
+        if can_ask(args) && !confirmed.contains(&setting) {
+            args.flags.say(&format!(
+                "\n{text}Anyone who has the repository's keys could have written this."
+            ))?;
+            confirmed.extend(prompt::ask(question)?.then_some(setting));
+        }
+    }
+    Ok(confirmed)
+}
