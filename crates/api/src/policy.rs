@@ -93,6 +93,8 @@ pub struct SnapshotPolicySpec {
     pub hooks: Option<Hooks>,
     /// Pod settings for backup Jobs. Each field overrides the repository's `moverDefaults`.
     pub mover: Option<MoverSpec>,
+    /// Retry limit and deadlines of backup Jobs. `progressDeadlineSeconds` also applies to verification.
+    pub failure_policy: Option<crate::snapshot::FailurePolicy>,
     /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them.
     pub credential_projection: Option<ProjectionUse>,
     /// Not supported yet.
@@ -296,8 +298,8 @@ pub struct NamespaceSelector {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Staging {
-    /// Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. Defaults to
-    /// 10m; "0" is unlimited.
+    /// Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. "0" is
+    /// unlimited. Defaults to 10m, and to 24h for a VolumeSnapshot that the driver has already cut.
     #[schemars(length(max = 16), regex(pattern = r"^(0|([0-9]{1,6}(s|m|h))+)$"))]
     pub timeout: Option<String>,
     /// StorageClass, which must use the source's CSI driver. Defaults to the class of the source PVC.

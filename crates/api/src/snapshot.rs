@@ -43,7 +43,7 @@ pub struct SnapshotSpec {
     /// Tags to write into the repository: at most 10.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
-    /// Retry limit and deadline of the Job.
+    /// Retry limit and deadlines of the Job. Each field overrides the policy's `failurePolicy`.
     pub failure_policy: Option<FailurePolicy>,
     /// Effect of deleting this object on its data. Defaults to the policy's `defaultDeletionPolicy`.
     pub deletion_policy: Option<DeletionPolicy>,
@@ -64,7 +64,7 @@ pub struct SnapshotSpec {
     pub pvc: Option<LocalRef>,
 }
 
-/// Retry limit and deadline of the Job.
+/// Retry limit and deadlines of the Job.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -72,13 +72,37 @@ pub struct FailurePolicy {
     /// Number of retries before the Job fails. Defaults to 2.
     #[schemars(range(min = 0, max = 20))]
     pub backoff_limit: Option<i32>,
-    /// Seconds after which the Job is terminated. Defaults to 48 hours.
+    /// Seconds after which the Job is terminated and fails. Backups and restores have no limit by default, except 48 hours
+    /// for a backup that keeps its application paused. Maintenance defaults to 1 hour for a quick run and 6 for a full run.
     #[schemars(range(min = 1, max = 2_147_483_647))]
     pub active_deadline_seconds: Option<i64>,
+    /// Seconds without progress after which the Job's pod fails and is retried. Transferring data, scanning files and
+    /// waiting for a lock are progress. Defaults to 1800.
+    #[schemars(range(min = 1, max = 2_147_483_647))]
+    pub progress_deadline_seconds: Option<i64>,
     /// Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
     /// no limit for restores.
     #[schemars(range(min = 1, max = 2_147_483_647))]
     pub pod_startup_deadline_seconds: Option<i64>,
+}
+
+impl SnapshotSpec {
+    /// The Snapshot's `failurePolicy`, with unset fields taken from its policy's.
+    #[must_use]
+    pub fn effective_failure_policy(&self, policy: &crate::SnapshotPolicySpec) -> FailurePolicy {
+        let own = self.failure_policy.clone().unwrap_or_default();
+        let default = policy.failure_policy.clone().unwrap_or_default();
+        FailurePolicy {
+            backoff_limit: own.backoff_limit.or(default.backoff_limit),
+            active_deadline_seconds: own.active_deadline_seconds.or(default.active_deadline_seconds),
+            progress_deadline_seconds: own
+                .progress_deadline_seconds
+                .or(default.progress_deadline_seconds),
+            pod_startup_deadline_seconds: own
+                .pod_startup_deadline_seconds
+                .or(default.pod_startup_deadline_seconds),
+        }
+    }
 }
 
 /// Observed state of a backup.

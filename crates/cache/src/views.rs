@@ -605,6 +605,8 @@ pub struct JobView {
 pub struct JobSpecView {
     /// Tells the Job controller to stop the pods.
     pub suspend: Option<bool>,
+    /// The Job's time limit, if it has one.
+    pub active_deadline_seconds: Option<i64>,
     /// Set when a backup Job's result has been recorded.
     pub ttl_seconds_after_finished: Option<i32>,
 }

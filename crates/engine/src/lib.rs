@@ -9,6 +9,7 @@
 //!
 //! Calls block and may use every CPU ([`init_thread_pool`]), so keep them off async executors.
 
+pub mod activity;
 mod backend;
 pub mod block;
 mod diagnosis;

@@ -9,6 +9,7 @@ use holdfast_core::units;
 use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
 use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem};
 use std::io;
 use std::path::Path;
@@ -87,16 +88,19 @@ pub(crate) fn restore(
             skipped: Vec::new(),
         }),
         Err(error) if !meter.has_started_writing() => Err(error.into()),
-        // Another attempt would find the target not empty.
-        Err(error) if existing == Existing::Reject && !item.exclusive => {
-            Err(incomplete(failure_of(&error).map(|why| {
-                format!("{why}. {PARTLY_WRITTEN}: create a new Restore with spec.options.overwriteFiles")
-            })))
-        }
-        Err(error) => Err(failure_of(&error)
-            .map(|why| format!("{why}. {PARTLY_WRITTEN}"))
-            .into()),
+        Err(error) => Err(while_writing(failure_of(&error), item)),
     }
+}
+
+/// Classifies a failure after the first write.
+pub(crate) fn while_writing(failure: Failure, item: &RestoreItem) -> Failed {
+    // Another attempt would find the target not empty.
+    if item.options.existing == Existing::Reject && !item.exclusive {
+        return incomplete(failure.map(|why| {
+            format!("{why}. {PARTLY_WRITTEN}: create a new Restore with spec.options.overwriteFiles")
+        }));
+    }
+    failure.map(|why| format!("{why}. {PARTLY_WRITTEN}")).into()
 }
 
 const PARTLY_WRITTEN: &str = "The block volume is partly written and unusable until a restore completes";

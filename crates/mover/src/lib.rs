@@ -31,6 +31,7 @@ mod settings;
 mod test_support;
 mod unreadable;
 mod verify;
+mod watchdog;
 
 use holdfast_engine::Repository;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
@@ -39,7 +40,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const HELP: &str = "\
 holdfast-mover: runs one operation on a backup repository inside a Holdfast Job.
@@ -48,6 +49,7 @@ Reads the operation from the job spec and writes the result to the termination m
 Exits with 0 if the Job needs no retry, and with 1 otherwise.
 
   --help       Print this help
+  --probe      Exit with 1 if the container's main process does not respond
   --version    Print the mover and protocol versions
 
 Environment (defaults in parentheses):
@@ -58,6 +60,8 @@ Environment (defaults in parentheses):
   HOLDFAST_TOKEN_PATH                 Token for posting to the operator (/var/run/secrets/holdfast/token)
   HOLDFAST_TERMINATION_PATH           Termination message (/dev/termination-log)
   HOLDFAST_RESULTS_PATIENCE_SECONDS   How long to retry posting a chunk of a snapshot list (60)
+  HOLDFAST_PROGRESS_DEADLINE_SECONDS  How long the operation may make no progress (1800)
+  HOLDFAST_HEARTBEAT_PATH             File whose age --probe checks (/tmp/holdfast-heartbeat)
   KOPIA_BIN                           kopia binary (found in PATH)
 ";
 
@@ -67,6 +71,13 @@ pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => work(),
+        [holdfast_protocol::PROBE_ARGUMENT] => {
+            if watchdog::is_responding(&Settings::from_environment()) {
+                return ExitCode::SUCCESS;
+            }
+            eprintln!("the Job's process does not respond");
+            ExitCode::FAILURE
+        }
         ["--help" | "-h"] => {
             print!("{HELP}");
             ExitCode::SUCCESS
@@ -112,6 +123,7 @@ fn work() -> ExitCode {
     rustix::process::umask(rustix::fs::Mode::WOTH);
     let settings = Settings::from_environment();
     let switched = privileged::switch_user(&settings);
+    watchdog::start(&settings);
     holdfast_engine::init_thread_pool();
     let outcome = catch_unwind(|| match switched {
         Ok(()) => run::perform(&settings),
@@ -129,11 +141,16 @@ fn work() -> ExitCode {
         }),
         result: OperationResult::None,
     });
-    finish(&settings, &outcome)
+    finish(&settings, &outcome).into()
 }
 
-/// Writes the outcome and turns it into an exit code.
-fn finish(settings: &Settings, outcome: &Outcome) -> ExitCode {
+/// Writes the outcome and turns it into an exit code. If the operation and the watchdog both call this, the second call
+/// blocks until the first caller has ended the process.
+fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
+    static IS_FINISHED: AtomicBool = AtomicBool::new(false);
+    while IS_FINISHED.swap(true, Ordering::Relaxed) {
+        std::thread::park();
+    }
     if let Some(failure) = &outcome.error {
         eprintln!("failed ({:?}): {}", failure.class, failure.message);
     }
@@ -142,11 +159,7 @@ fn finish(settings: &Settings, outcome: &Outcome) -> ExitCode {
             "cannot write the termination message to {}: {cause}",
             settings.termination.display()
         );
-        return ExitCode::FAILURE;
+        return 1;
     }
-    if run::confirmed(outcome) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    u8::from(!run::confirmed(outcome))
 }

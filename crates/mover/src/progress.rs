@@ -4,6 +4,7 @@ use crate::post::ResultsClient;
 use crate::run::log;
 use holdfast_core::units;
 use holdfast_engine::ProgressCounter;
+use holdfast_engine::activity::Idle;
 use holdfast_protocol::progress::{Progress, REPORT_INTERVAL};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 
@@ -21,6 +22,7 @@ pub(crate) fn with_progress<T>(
     let (_running, finished) = channel::<()>();
     // The thread is not joined, because a post that a NetworkPolicy drops would delay the Job's result.
     std::thread::spawn(move || {
+        let _idle = Idle::current_thread();
         let mut reports = 0_u64;
         let mut is_first_error = true;
         while finished.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {

@@ -18,7 +18,7 @@ use crate::run::{Failed, failure, failure_of, log};
 use crate::settings::Settings;
 use holdfast_core::units;
 use holdfast_engine::{
-    Attempt, Attribute, EngineError, ErrorClass, Listing, Milestone, Mismatch, ProgressCounter, Repository,
+    Attempt, Attribute, ErrorClass, Listing, Milestone, Mismatch, ProgressCounter, Repository,
     RestoreOptions, Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
@@ -62,6 +62,7 @@ pub(crate) fn run(
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
     if block::applies(&snapshot, item)? {
         let meter = ProgressCounter::default();
+        classify_stalls(&meter, item, block::while_writing);
         let restored = with_progress(&meter, client, || {
             block::restore(repository, &snapshot, item, &meter)
         })?;
@@ -115,6 +116,9 @@ fn restore_files(
             Milestone::Resumable => resumable.create(),
         })
     };
+    classify_stalls(&meter, item, move |stall, item| {
+        while_writing(stall, item, renames)
+    });
     let restored = match with_progress(&meter, client, || {
         repository.restore_listed(snapshot, to, &options, &meter)
     }) {
@@ -132,7 +136,13 @@ fn restore_files(
             return Err(refuse(advice.unwrap_or_else(|| error.into())));
         }
         Err(_) if item.dry_run => return Ok(OperationResult::Restore(RestoreResult::Checked)),
-        Err(error) => return Err(while_writing(error, item, renames || marker.has_stored_missing())),
+        Err(error) => {
+            return Err(while_writing(
+                failure_of(&error),
+                item,
+                renames || marker.has_stored_missing(),
+            ));
+        }
     };
     // A file that `ignoreErrors` skipped may have incomplete contents from an earlier attempt, so the marker then stays.
     let is_complete = restored.skipped.is_empty();
@@ -198,12 +208,29 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
     failed
 }
 
+/// Treats a stall after the first write like any other failure at that point, so that it is retried only if that is safe.
+fn classify_stalls(
+    meter: &ProgressCounter,
+    item: &RestoreItem,
+    after_write: impl Fn(Failure, &RestoreItem) -> Failed + Send + Sync + 'static,
+) {
+    let (meter, item) = (meter.clone(), item.clone());
+    crate::watchdog::on_stall(move |stall| {
+        if meter.has_started_writing() && !item.dry_run {
+            after_write(stall, &item)
+        } else {
+            stall.into()
+        }
+    });
+}
+
 /// Classifies a failure after the first write. `knows_own_files` means that another attempt would not keep an incomplete
 /// file of this one.
-fn while_writing(error: EngineError, item: &RestoreItem, knows_own_files: bool) -> Failed {
+fn while_writing(failure: Failure, item: &RestoreItem, knows_own_files: bool) -> Failed {
     if item.exclusive {
-        let failure = failure_of(&error).map(|why| format!("{why}. The target is partly restored"));
-        return failure.into();
+        return failure
+            .map(|why| format!("{why}. The target is partly restored"))
+            .into();
     }
     // Overwriting again could destroy what the application has written in the meantime.
     let can_resume = match item.options.existing {
@@ -212,10 +239,10 @@ fn while_writing(error: EngineError, item: &RestoreItem, knows_own_files: bool) 
         Existing::Replace => false,
     };
     if can_resume && item.paths.is_empty() {
-        return error.into();
+        return failure.into();
     }
     incomplete(
-        failure_of(&error)
+        failure
             .map(|why| format!("{why}. The target may be partly overwritten, so the restore is not retried")),
     )
 }

@@ -19,6 +19,10 @@ pub(crate) struct Settings {
     pub(crate) termination: PathBuf,
     /// How long to retry posting one chunk.
     pub(crate) timeout: Duration,
+    /// The file that the watchdog rewrites for as long as it runs.
+    pub(crate) heartbeat: PathBuf,
+    /// How long the operation may make no progress, if the user has set it.
+    pub(crate) progress_deadline: Option<Duration>,
     /// Delay before connecting, to simulate a slow repository in tests.
     pub(crate) connect_delay: Duration,
 }
@@ -27,10 +31,7 @@ impl Settings {
     pub(crate) fn from_environment() -> Self {
         let path =
             |name: &str, default: &str| std::env::var_os(name).map_or_else(|| default.into(), PathBuf::from);
-        let seconds = |name: &str, default: u64| {
-            let value = std::env::var(name).ok();
-            Duration::from_secs(value.and_then(|s| s.parse().ok()).unwrap_or(default))
-        };
+        let seconds = |name: &str| std::env::var(name).ok()?.parse().ok().map(Duration::from_secs);
         Self {
             work: path("HOLDFAST_WORK_PATH", holdfast_protocol::WORK_PATH),
             secrets: path("HOLDFAST_SECRET_DIR", holdfast_protocol::SECRET_DIR),
@@ -38,8 +39,10 @@ impl Settings {
             cache: path("HOLDFAST_CACHE_DIR", holdfast_protocol::CACHE_DIR),
             token: path("HOLDFAST_TOKEN_PATH", holdfast_protocol::TOKEN_PATH),
             termination: path("HOLDFAST_TERMINATION_PATH", "/dev/termination-log"),
-            timeout: seconds("HOLDFAST_RESULTS_PATIENCE_SECONDS", 60),
-            connect_delay: seconds(holdfast_protocol::TEST_CONNECT_DELAY, 0),
+            timeout: seconds("HOLDFAST_RESULTS_PATIENCE_SECONDS").unwrap_or(Duration::from_secs(60)),
+            heartbeat: path("HOLDFAST_HEARTBEAT_PATH", "/tmp/holdfast-heartbeat"),
+            progress_deadline: seconds(holdfast_protocol::PROGRESS_DEADLINE),
+            connect_delay: seconds(holdfast_protocol::TEST_CONNECT_DELAY).unwrap_or_default(),
         }
     }
 }

@@ -2,7 +2,9 @@
 //! a scratch volume.
 
 use crate::run::{Failed, failure, log};
-use holdfast_engine::{Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions};
+use holdfast_engine::{
+    Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions, SnapshotInfo,
+};
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{SourceId, VerifyTuning};
 use std::cmp::Reverse;
@@ -46,6 +48,20 @@ pub(crate) fn run(
                 }
             }
         }
+    }
+    if !damage.is_empty()
+        && let Ok(now) = repository.list()
+    {
+        // A long run can outlast a prune and the maintenance that frees its data. A pin changes only the ID.
+        let exists = |old: &SnapshotInfo| {
+            now.contains(&old.id)
+                || now
+                    .snapshots
+                    .iter()
+                    .any(|new| new.source == old.source && new.start == old.start)
+        };
+        let pruned: Vec<_> = snapshots.iter().filter(|old| !exists(old)).collect();
+        damage.retain(|found| pruned.iter().all(|old| old.id != found.id));
     }
     if !damage.is_empty() {
         return Err(report(result, &damage));

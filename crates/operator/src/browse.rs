@@ -114,7 +114,7 @@ async fn start(
             .is_none(),
     };
     let mut mover = restore::mover(ctx, facts, repository, Operation::Browse { wanted, session });
-    mover.active_deadline_seconds = LIFETIME_SECONDS;
+    mover.active_deadline_seconds = Some(LIFETIME_SECONDS);
     mover.run_once();
     let message = format!("Job {} runs the browse session.", mover.key());
     restore::start_lookup_job(ctx, facts, mover, &message, now).await

@@ -29,6 +29,12 @@ pub const JOB_SPEC_ANNOTATION: &str = "kopiur.home-operations.com/job-spec";
 /// Test-only environment variable: seconds that the mover waits before connecting.
 pub const TEST_CONNECT_DELAY: &str = "HOLDFAST_TEST_CONNECT_DELAY_SECONDS";
 
+/// Environment variable with `failurePolicy.progressDeadlineSeconds`.
+pub const PROGRESS_DEADLINE: &str = "HOLDFAST_PROGRESS_DEADLINE_SECONDS";
+
+/// The mover's argument for its readiness probe, which exits with 1 if the container's main process does not respond.
+pub const PROBE_ARGUMENT: &str = "--probe";
+
 /// Path of the job spec in the container (downward API volume).
 pub const WORK_PATH: &str = "/etc/holdfast/work/work.json";
 

@@ -64,6 +64,8 @@ pub enum FailureClass {
     CredentialsRefused,
     /// The backend cannot be read or written (missing directory, permissions, I/O).
     BackendUnreachable,
+    /// The run made no progress for too long, and the mover ended it. Another attempt may succeed.
+    Stalled,
     /// The repository's storage has no space left.
     RepositoryFull,
     /// The source of a backup cannot be read.

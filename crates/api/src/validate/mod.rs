@@ -60,6 +60,7 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::policy()));
     let mut violations = Violations(SCHEMA.check(spec));
     let SnapshotPolicySpec {
+        failure_policy: _, // Checked by the schema.
         sources,
         identity,
         mover,

@@ -66,7 +66,7 @@ pub async fn wait_for_safety_backup(
     let mut blocked = BlockedTime::default();
     let gives_up = |snapshot: &Snapshot| {
         let is_blocked = runs::obstacle(snapshot.conditions()).is_some()
-            && !runs::has_reason(snapshot, &[Reason::BackendUnreachable]);
+            && !runs::has_reason(snapshot, &[Reason::BackendUnreachable, Reason::JobStalled]);
         blocked.is_exceeded(is_blocked) || runs::has_reason(snapshot, &NEEDS_USER)
     };
     submit::wait_unless(connection, snapshot, deadline, true, gives_up).await

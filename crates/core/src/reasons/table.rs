@@ -111,7 +111,10 @@ reasons! {
         RepositoryBusy: Normal, NoCommand, "The operation waits for a backup, deletion, pin, scan or maintenance run in the same repository.";
         ConcurrencyLimitReached: Normal, NoCommand, "`maxConcurrentJobs` or `maxConcurrentDeleteJobs` is reached. The Job starts when another one finishes.";
         PodNotStarted: Transient, CHECK_EVENTS, "The pod has not started, or did not start before its deadline. The message gives the cause.";
-        JobInterrupted: Transient, CHECK_EVENTS, "The Job's pod was evicted, deleted or killed, or reached its deadline. Another Job continues its work.";
+        JobInterrupted: Transient, CHECK_EVENTS, "The Job's pod was evicted, deleted or killed. Another Job continues its work.";
+        JobStalled: Error, ReadLogs, "The Job [made no progress](limits.md#stalls) and ended itself, usually because the storage, the network or a volume stopped responding. The operator retries.";
+        JobNotResponding: Error, CHECK_EVENTS, "The Job's process is frozen, or cannot exit because a volume hangs. Check the node and the storage of its volumes, then delete the pod that the message names.";
+        DeadlineExceeded: Error, Edit(JobSettings, "raise spec.failurePolicy.activeDeadlineSeconds"), "The Job was stopped at its [time limit](limits.md), which the message names.";
         OperationFailed: Error, ReadLogs, "A backup, restore, deletion, verification, replication, maintenance run or bucket listing failed. See the message and the log. A failed restore may have written part of the files.";
         JobResultMissing: Error, Edit(JobSettings, "raise spec.mover.resources if the pod ran out of memory"),
             "The pod exited without a result, for example because it ran out of memory or lost its node. Any data that it wrote remains in the repository.";
@@ -184,7 +187,7 @@ reasons! {
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
         ConsistencyNotGuaranteed: Warning, NoCommand, "A hook was skipped because it selects no running replica that mounts the PVC, or the PVC was captured later than others that share its hooks.";
         HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
-        WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
+        WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot, which can take hours for a large cloud volume.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
         StagingFailed: Error, ReadLiveVolume,
             "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";

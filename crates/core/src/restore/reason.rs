@@ -60,6 +60,7 @@ crate::causes! {
         TargetDenied => RestoreNeedsRoot,
         RepositoryReplaced => RepositoryReplaced,
         MetadataNotRestored => MetadataNotRestored,
+        DeadlineExceeded => DeadlineExceeded,
         RestoreFailed => OperationFailed,
         PopulateHijacked => PopulateHijacked,
         ..
@@ -108,6 +109,7 @@ impl RestoreReason {
             | Self::TargetDenied
             | Self::RepositoryReplaced
             | Self::MetadataNotRestored
+            | Self::DeadlineExceeded
             | Self::RestoreFailed
             | Self::PopulateHijacked => ReasonClass::Failed,
         }

@@ -39,8 +39,8 @@ pub struct S3Credentials {
     pub session: Option<Password>,
 }
 
-/// Per request, long enough for a pack over a slow link.
-const TIMEOUT: Duration = Duration::from_secs(300);
+/// The age of a failed request up to which it is sent again. A retry reuses the signature, which expires after 15 minutes.
+const RETRY_PERIOD: Duration = Duration::from_secs(10 * 60);
 
 impl Bucket {
     pub(super) fn load(access: &BucketAccess, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
@@ -154,7 +154,7 @@ impl Bucket {
             .with_client_options(options)
             .with_retry(RetryConfig {
                 max_retries: 5,
-                retry_timeout: Duration::from_secs(120),
+                retry_timeout: RETRY_PERIOD,
                 ..RetryConfig::default()
             });
         builder.build().map_err(|cause| cause.to_string())
@@ -187,7 +187,8 @@ impl Bucket {
         let options = ClientOptions::new()
             .with_allow_http(self.access.disable_tls)
             .with_allow_invalid_certificates(self.access.insecure_skip_verify)
-            .with_timeout(TIMEOUT)
+            // The mover ends a run that stalls. A read timeout would also limit the time of an upload.
+            .with_timeout_disabled()
             .with_connect_timeout(Duration::from_secs(15));
         let Some(pem) = &self.ca_bundle else {
             return Ok(options);

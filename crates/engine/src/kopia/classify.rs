@@ -56,7 +56,7 @@ const WRITING: [&str; 3] = [
 const SOURCE: [&str; 2] = ["unable to get local filesystem entry", "unsupported source"];
 
 /// Messages that place a restore error in reading the snapshot rather than in writing the target.
-const SNAPSHOT_READ: [&str; 5] = [
+pub(super) const SNAPSHOT_READ: [&str; 5] = [
     ": unable to open snapshot file",
     ": error reading directory",
     ": error reading link target",

@@ -9,6 +9,7 @@
 
 use super::classify::{self, CommandPhase};
 use super::{progress, sandbox};
+use crate::activity::{self, Idle};
 use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
 use holdfast_protocol::work::Throttle;
@@ -29,10 +30,6 @@ use tempfile::TempDir;
 
 /// Environment variable with the path of the kopia binary. Default: `kopia` in `PATH`.
 pub const BINARY_VARIABLE: &str = "KOPIA_BIN";
-
-/// Default timeout per command. The first connection to a large repository reads every index and can take
-/// minutes.
-const TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// How often the timeout and the cancellation of a command are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -119,7 +116,7 @@ pub(super) struct Session {
     pub(super) cache: PathBuf,
     /// Its secrets include the repository password.
     pub(super) storage: KopiaStorage,
-    /// Applies to the calls without a timeout, which are those that move data.
+    /// Applies to the calls that are [`Call::throttled`].
     pub(super) throttle: Throttle,
 }
 
@@ -143,8 +140,9 @@ pub(super) struct Call<'a> {
     pub(super) access: Access,
     /// Arguments after the global flags.
     pub(super) arguments: Vec<OsString>,
-    /// `None` leaves only the Job's deadline.
+    /// Only for optional work and probes. Any other command runs for as long as it makes progress.
     pub(super) timeout: Option<Duration>,
+    is_throttled: bool,
     /// Setting this flag ends the command like a timeout.
     pub(super) cancel: Option<&'a AtomicBool>,
     /// Standard input, for [`Session::run`].
@@ -169,7 +167,8 @@ impl<'a> Call<'a> {
             context,
             access,
             arguments: arguments.into_iter().map(Into::into).collect(),
-            timeout: Some(TIMEOUT),
+            timeout: None,
+            is_throttled: false,
             cancel: None,
             stdin: None,
             stderr_limit: STDERR_LIMIT,
@@ -191,8 +190,9 @@ impl<'a> Call<'a> {
         self
     }
 
-    pub(super) fn without_timeout(mut self) -> Self {
-        self.timeout = None;
+    /// Applies the bandwidth limits, for a command that moves data.
+    pub(super) fn throttled(mut self) -> Self {
+        self.is_throttled = true;
         self
     }
 
@@ -318,9 +318,10 @@ impl Session {
 
     fn spawn(&self, call: &Call<'_>) -> Result<KillOnDrop, EngineError> {
         let run_error = |cause| self.run_error(call, &cause);
-        let config = match call.timeout {
-            Some(_) => self.home.path().join(call.access.config()),
-            None => self.throttled_config(call.context, call.access)?,
+        let config = if call.is_throttled {
+            self.throttled_config(call.context, call.access)?
+        } else {
+            self.home.path().join(call.access.config())
         };
         let mut command = self.command(call);
         command.args(&call.arguments);
@@ -368,6 +369,7 @@ impl Session {
         let run_error = |cause| self.run_error(call, &cause);
         let started = Instant::now();
         let mut child = self.spawn(call)?;
+        let _tracked = activity::Child::track(&child.0);
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();
         let (done, finished) = channel::<()>();
@@ -388,6 +390,7 @@ impl Session {
                 let _ = also_done.send(());
                 read
             });
+            let _idle = Idle::current_thread();
             let in_time = (0..2).all(|_| {
                 loop {
                     match finished.recv_timeout(POLL_INTERVAL) {
@@ -437,13 +440,14 @@ impl Session {
         })
     }
 
-    /// Runs a command, and passes its output to `consume` while it runs. Only the Job's deadline limits the time.
+    /// Runs a command, and passes its output to `consume` while it runs. Ignores [`Call::timeout`].
     pub(super) fn stream(
         &self,
         call: &Call<'_>,
         consume: impl FnOnce(std::process::ChildStdout) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         let mut child = self.spawn(call)?;
+        let _tracked = activity::Child::track(&child.0);
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();
         let (consumed, stderr) = thread::scope(|scope| {
@@ -607,6 +611,8 @@ fn read_tail(
             Err(cause) if cause.kind() == io::ErrorKind::Interrupted => continue,
             Err(cause) => return Err(cause),
         };
+        // kopia prints updates after events, such as finding a file unchanged, and never from a timer.
+        activity::record();
         if let Some(on_progress) = on_progress
             && let Some(bytes) = progress::bytes_done(&String::from_utf8_lossy(&buffer[..length]))
         {

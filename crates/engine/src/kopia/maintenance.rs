@@ -165,7 +165,7 @@ impl Connection {
             run.push("--force");
         }
         self.session
-            .run_checked(&Call::new(CONTEXT, Access::ReadWrite, run).without_timeout())?;
+            .run_checked(&Call::new(CONTEXT, Access::ReadWrite, run).throttled())?;
         let marked_bytes = match effort {
             Effort::Quick => 0,
             Effort::Full => {

@@ -205,7 +205,7 @@ impl Connection {
             ));
         }
         let mut mismatches = Vec::new();
-        self.walk(root, |path, entry| {
+        self.walk_within(root, Some((MAX_CALLS, TIMEOUT)), |path, entry| {
             let found = fs::symlink_metadata(to.join(path))
                 .map_err(|cause| failed(&format!("{}: {cause}", path.display())))?;
             let differences = entry.differences(&found, options).into_iter();
@@ -224,11 +224,11 @@ impl Connection {
         root: Option<&str>,
         visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
     ) -> Result<(), EngineError> {
-        self.walk_within(root, Some((MAX_CALLS, TIMEOUT)), visit)
+        self.walk_within(root, None, visit)
     }
 
     /// Like [`Self::walk`], with optional limits on the number of kopia invocations and their total time.
-    pub(super) fn walk_within(
+    fn walk_within(
         &self,
         root: Option<&str>,
         limits: Option<(usize, Duration)>,
@@ -244,7 +244,7 @@ impl Connection {
         }]);
         for _ in 0..limits.map_or(usize::MAX, |(calls, _)| calls) {
             let batch = next_batch(&mut pending);
-            let timeout = limits.map_or(TIMEOUT, |(_, total)| total.saturating_sub(started.elapsed()));
+            let timeout = limits.map(|(_, total)| total.saturating_sub(started.elapsed()));
             let records = self.records(&batch, timeout)?;
             for (directory, record) in batch.iter().zip(records) {
                 for entry in record.entries.into_iter().flatten() {
@@ -270,7 +270,7 @@ impl Connection {
     fn records(
         &self,
         directories: &[PendingDirectory],
-        timeout: Duration,
+        timeout: Option<Duration>,
     ) -> Result<Vec<Directory>, EngineError> {
         const CONTEXT: &str = "cannot read the snapshot's directories";
         let command: &[&str] = match directories {
@@ -282,7 +282,7 @@ impl Connection {
             .map(|directory| directory.id.as_str())
             .collect();
         let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().chain(&ids));
-        call.timeout = Some(timeout);
+        call.timeout = timeout;
         let displayed = self
             .directories
             .get_or_read(ids.join(" "), || Ok(self.session.run_checked(&call)?.stdout))?;

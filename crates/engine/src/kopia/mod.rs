@@ -459,7 +459,7 @@ impl Connection {
         let counter = self.backup_progress.clone().unwrap_or_default();
         let earlier = counter.done();
         let on_progress = |done: u64| counter.add(done.saturating_sub(counter.done() - earlier));
-        let mut call = Call::new(context, Access::ReadWrite, arguments).without_timeout();
+        let mut call = Call::new(context, Access::ReadWrite, arguments).throttled();
         match input {
             BackupInput::Directory(source) => {
                 let directories = self.at.directory().into_iter().chain([source]);

@@ -84,7 +84,7 @@ impl Reader for Objects<'_> {
 
     fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
         for batch in batches(files) {
-            self.0.stream(&show(batch)?.without_timeout(), |mut output| {
+            self.0.stream(&show(batch)?.throttled(), |mut output| {
                 let copied = io::copy(&mut output, &mut *to);
                 copied.map(drop).map_err(|cause| failed(&cause.to_string()))
             })?;

@@ -170,7 +170,7 @@ impl<'a> Replica<'a> {
         ]);
         self.copier
             .session
-            .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
+            .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).throttled())?;
         if self.existing.is_empty() {
             self.repository
                 .open(CONTEXT, Access::ReadOnly, CommandPhase::Working)?;

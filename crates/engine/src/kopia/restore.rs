@@ -2,7 +2,7 @@
 //!
 //! Only an id from a listing is restored, because kopia treats any other string as an object id.
 
-use super::classify::{CommandPhase, DAMAGE};
+use super::classify::{CommandPhase, DAMAGE, SNAPSHOT_READ};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::metadata_diff::Entry;
 use super::prefetch::Prefetcher;
@@ -28,6 +28,9 @@ const CONTEXT: &str = "cannot restore the snapshot";
 
 /// Bounds the memory used for skipped entries whose messages were lost.
 const MAX_UNNAMED: usize = 100_000;
+
+/// How many skipped entries of each kind are read again, each by its own process, to tell an outage from damage.
+const MAX_REREADS: usize = 10;
 
 /// Flags of `snapshot restore`.
 fn flags(options: &RestoreOptions) -> Vec<&'static str> {
@@ -277,14 +280,14 @@ impl Connection {
         extra.delete()
     }
 
-    /// Walks a snapshot of any size. An unreadable directory is reported as an outage or as damage.
+    /// Like [`Self::walk`], but an unreadable directory is reported as an outage or as damage.
     pub(super) fn walk_entries(
         &self,
         root: Option<&str>,
         mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
     ) -> Result<(), EngineError> {
         let mut is_rejected = false;
-        let walked = self.walk_within(root, None, |path, entry| {
+        let walked = self.walk(root, |path, entry| {
             visit(path, entry).inspect_err(|_| is_rejected = true)
         });
         match walked {
@@ -400,8 +403,7 @@ impl Connection {
         let mismatches = if skipped.is_empty() {
             root.and_then(|_| self.metadata_mismatches(root, to, options))
         } else {
-            // An outage must not be reported as lost files.
-            self.check_reachable()?;
+            self.confirm_lost(root, &skipped)?;
             self.finish_directories(root, to, &skipped, options);
             None
         };
@@ -411,6 +413,32 @@ impl Connection {
             mismatches,
             skipped,
         })
+    }
+
+    /// Fails if an outage, which may be over by now, is the cause of `skipped` entries of the directory `root`.
+    fn confirm_lost(&self, root: Option<&str>, skipped: &[Skipped]) -> Result<(), EngineError> {
+        self.check_reachable()?;
+        let Some(root) = root else { return Ok(()) };
+        let mentions =
+            |entry: &Skipped, patterns: &[&str]| patterns.iter().any(|text| entry.reason.contains(text));
+        // Blobs also appear to be missing while the whole repository is unmounted.
+        let (damaged, others): (Vec<_>, Vec<_>) = skipped.iter().partition(|entry| mentions(entry, &DAMAGE));
+        let unread = others.into_iter().filter(|entry| mentions(entry, &SNAPSHOT_READ));
+        for entries in [unread.collect(), damaged] {
+            for entry in entries.iter().step_by(entries.len() / MAX_REREADS + 1) {
+                let name = Path::new(root).join(&entry.path);
+                let show =
+                    Call::new(CONTEXT, Access::ReadOnly, [Path::new("show"), name.as_path()]).throttled();
+                let read = self.session.stream(&show, |mut contents| {
+                    let copied = std::io::copy(&mut contents, &mut std::io::sink());
+                    copied.map(drop).map_err(EngineError::not_restored)
+                });
+                if read.is_ok() {
+                    return Err(EngineError::readable_again(&entry.path));
+                }
+            }
+        }
+        self.check_reachable()
     }
 
     /// Runs kopia for the files that are not `finished`, and returns its stderr.
@@ -463,7 +491,7 @@ impl Connection {
             progress.add(done.saturating_sub(reported.fetch_max(done, Ordering::Relaxed)));
         };
         let mut call = Call::new(CONTEXT, access, arguments)
-            .without_timeout()
+            .throttled()
             .with_progress(&on_progress);
         call.stderr_limit = FULL_STDERR_LIMIT;
         call.while_running = Some(&follow);

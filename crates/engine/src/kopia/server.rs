@@ -42,7 +42,7 @@ impl Connection {
             "--no-persistent-logs",
             "--refresh-interval=5m",
         ];
-        let mut call = Call::new(CONTEXT, access, fixed).without_timeout();
+        let mut call = Call::new(CONTEXT, access, fixed).throttled();
         call.arguments.push(format!("--address=http://{address}").into());
         if let Some((username, password)) = login {
             call.arguments

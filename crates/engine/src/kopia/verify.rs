@@ -178,7 +178,7 @@ impl Connection {
         }
         let result = self
             .session
-            .run(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
+            .run(&Call::new(CONTEXT, Access::ReadOnly, arguments).throttled())?;
         let report: Report = serde_json::from_slice(&result.stdout).unwrap_or_default();
         let mut errors = report.error_strings;
         errors.retain(|error| {
@@ -219,7 +219,7 @@ impl Connection {
         );
         let listed = self
             .session
-            .run_checked(&call.without_timeout().filter_stdout(&is_corrupt))?;
+            .run_checked(&call.throttled().filter_stdout(&is_corrupt))?;
         let text = String::from_utf8_lossy(&listed.stdout);
         Ok(text.lines().next().and_then(|line| {
             let path = line.split_once('/').map_or(line, |(_, path)| path);

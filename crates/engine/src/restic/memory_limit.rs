@@ -41,6 +41,7 @@ impl MemoryBudget {
     fn acquire(&self, bytes: u64) {
         let mut usage = self.usage();
         while usage.read + usage.unwritten > 0 && usage.read + usage.unwritten + bytes > BUDGET {
+            let _idle = crate::activity::Idle::current_thread();
             if self.changed.wait_for(&mut usage, STALL_TIMEOUT).timed_out() {
                 usage.unwritten = 0;
             }

@@ -292,7 +292,21 @@ impl<'a> Reader<'a> {
                 });
             }
         }
+        if !skipped.is_empty() {
+            self.confirm_lost(root, &skipped)?;
+        }
         Ok(skipped)
+    }
+
+    /// Fails if a `skipped` entry is readable now, because an outage may have ended just before it was looked for.
+    fn confirm_lost(&self, root: &Root, skipped: &[Skipped]) -> Result<(), EngineError> {
+        let paths: HashSet<_> = skipped.iter().map(|entry| &entry.path).collect();
+        for (path, node) in Walk::new(&self.indexed, root, &HashSet::new()) {
+            if paths.contains(&path) && node.and_then(|node| self.read_contents(&node)).is_ok() {
+                return Err(EngineError::readable_again(&path));
+            }
+        }
+        self.connection.check_unique_id(CONTEXT)
     }
 
     fn read_contents(&self, node: &Node) -> RusticResult<()> {

@@ -30,6 +30,8 @@ struct State {
     /// The number of downloads that succeed before the outage starts.
     downloads_left: Option<usize>,
     is_down: bool,
+    /// The number of downloads that fail although the server is up.
+    failures_left: usize,
 }
 
 impl State {
@@ -39,6 +41,10 @@ impl State {
         {
             self.is_down |= *left == 0;
             *left = left.saturating_sub(1);
+        }
+        if self.failures_left > 0 && is_download(root, path) {
+            self.failures_left -= 1;
+            return Some("ServiceUnavailable");
         }
         if self.is_down {
             return Some("ServiceUnavailable");
@@ -128,6 +134,11 @@ impl Bucket {
     /// Answers every request with HTTP 503, starting with the download that follows this many.
     pub fn go_down_after(&self, downloads: usize) {
         self.state.lock().unwrap().downloads_left = Some(downloads);
+    }
+
+    /// Answers the next downloads with HTTP 503.
+    pub fn fail_downloads(&self, count: usize) {
+        self.state.lock().unwrap().failures_left = count;
     }
 
     pub fn is_down(&self) -> bool {

@@ -19,6 +19,7 @@ mod restic_locks;
 mod restores;
 mod resume;
 mod source_scan;
+mod stalls;
 mod support;
 mod sweep;
 mod verify;

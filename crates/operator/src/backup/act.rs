@@ -33,7 +33,8 @@ use jiff::Timestamp;
 use kube::api::PropagationPolicy;
 use std::time::Duration;
 
-const DEFAULT_DEADLINE_SECONDS: i64 = 48 * 3600;
+/// Default `activeDeadlineSeconds` of a backup whose application is paused or stopped until the Job ends.
+const PAUSED_DEADLINE_SECONDS: i64 = 48 * 3600;
 
 /// Obstacles that end with a watch event. All others are polled.
 const WATCHED: &[Reason] = &[
@@ -341,8 +342,9 @@ async fn start(
     let owner = Owner::of(view);
     let name = job_name(&view.key().name);
     let mut mover = Mover::new(ctx, repository, owner, name, Operation::Backup { items });
-    let failure_policy = spec.failure_policy.as_ref();
-    mover.configure(policy.mover.as_ref(), failure_policy, DEFAULT_DEADLINE_SECONDS);
+    let failure_policy = spec.effective_failure_policy(policy);
+    let deadline = keeps_application_paused(view, policy).then_some(PAUSED_DEADLINE_SECONDS);
+    mover.configure(policy.mover.as_ref(), Some(&failure_policy), deadline);
     mover.overrides.clone_from(&policy.mover);
     mover.apply_inherited(&settings);
     mover.report_to_operator(ctx, view.uid());
@@ -364,6 +366,12 @@ async fn start(
     }
     jobs::start(ctx, mover).await?;
     Ok(Next::Settled)
+}
+
+/// Whether the application waits for the backup Job. With a VolumeSnapshot, the `afterSnapshot` hooks precede the Job.
+fn keeps_application_paused(view: &SnapshotView, policy: &SnapshotPolicySpec) -> bool {
+    let resumes = policy.hooks.iter().any(|hooks| !hooks.after_snapshot.is_empty());
+    view.is_safety_backup() || (resumes && !BackupVolume::uses_volume_snapshot(view))
 }
 
 fn set_running(

@@ -13,7 +13,7 @@ use holdfast_api::mover::{MoverCache, MoverDefaults, MoverSpec};
 use holdfast_api::names;
 use holdfast_api::snapshot::{FailurePolicy, JobStatus};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation, ResultsEndpoint};
-use holdfast_protocol::{JOB_SPEC_ANNOTATION, TEST_CONNECT_DELAY, WORK_LIMIT};
+use holdfast_protocol::{JOB_SPEC_ANNOTATION, PROGRESS_DEADLINE, TEST_CONNECT_DELAY, WORK_LIMIT};
 use k8s_openapi::api::batch::v1::{
     Job, JobSpec, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
@@ -34,7 +34,7 @@ pub struct Mover {
     /// Additional Job annotations.
     pub annotations: BTreeMap<String, String>,
     /// The Job's `activeDeadlineSeconds`. Defaults to the repository's connection deadline.
-    pub active_deadline_seconds: i64,
+    pub active_deadline_seconds: Option<i64>,
     /// Whether to copy the credentials into the Job's namespace. Check the prerequisites first.
     pub project_credentials: bool,
     /// Whether to run as root. Call [`privileged::check`] first.
@@ -126,11 +126,7 @@ impl Mover {
         mover.openshift = settings.openshift;
         mover.container.env = settings.mover_env.clone().map(Vec::from);
         if settings.connect_delay_seconds > 0 {
-            mover.container.env.get_or_insert_default().push(EnvVar {
-                name: TEST_CONNECT_DELAY.into(),
-                value: Some(settings.connect_delay_seconds.to_string()),
-                value_from: None,
-            });
+            mover.set_variable(TEST_CONNECT_DELAY, settings.connect_delay_seconds);
         }
         mover
     }
@@ -150,7 +146,7 @@ impl Mover {
             },
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
-            active_deadline_seconds: access::deadline(repository),
+            active_deadline_seconds: Some(access::deadline(repository)),
             project_credentials: false,
             privileged: false,
             cache_owner: None,
@@ -221,7 +217,12 @@ impl Mover {
     }
 
     /// Applies an object's `spec.mover` and `spec.failurePolicy`. The defaults are two retries and `deadline` seconds.
-    pub fn configure(&mut self, spec: Option<&MoverSpec>, failure: Option<&FailurePolicy>, deadline: i64) {
+    pub fn configure(
+        &mut self,
+        spec: Option<&MoverSpec>,
+        failure: Option<&FailurePolicy>,
+        deadline: Option<i64>,
+    ) {
         if let Some(spec) = spec {
             self.override_settings(spec);
         }
@@ -229,11 +230,23 @@ impl Mover {
         let FailurePolicy {
             backoff_limit,
             active_deadline_seconds,
+            progress_deadline_seconds,
             pod_startup_deadline_seconds,
         } = failure.cloned().unwrap_or_default();
         self.startup_seconds = pod_startup_deadline_seconds;
         self.backoff_limit = backoff_limit.unwrap_or(2);
-        self.active_deadline_seconds = active_deadline_seconds.unwrap_or(deadline);
+        self.active_deadline_seconds = active_deadline_seconds.or(deadline);
+        if let Some(seconds) = progress_deadline_seconds {
+            self.set_variable(PROGRESS_DEADLINE, seconds);
+        }
+    }
+
+    fn set_variable(&mut self, name: &str, value: impl ToString) {
+        self.container.env.get_or_insert_default().push(EnvVar {
+            name: name.into(),
+            value: Some(value.to_string()),
+            value_from: None,
+        });
     }
 
     /// Makes the mover post progress or listings to the operator under `id`. Returns false if the operator's
@@ -300,7 +313,7 @@ impl Mover {
             },
             spec: Some(JobSpec {
                 backoff_limit: Some(self.backoff_limit),
-                active_deadline_seconds: Some(self.active_deadline_seconds),
+                active_deadline_seconds: self.active_deadline_seconds,
                 pod_failure_policy: Some(PodFailurePolicy {
                     rules: vec![on_eviction],
                 }),
@@ -408,7 +421,7 @@ pub(crate) mod tests {
         mover.container.image = Some("mover".into());
         mover.container.image_pull_policy = Some("IfNotPresent".into());
         mover.sources.push(("data".into(), format!("{SOURCE_DIR}/data")));
-        mover.configure(Some(&serde_json::from_value(spec).unwrap()), None, 60);
+        mover.configure(Some(&serde_json::from_value(spec).unwrap()), None, Some(60));
         mover
     }
 

@@ -36,7 +36,7 @@ pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), S
         on,
     };
     let mut mover = Mover::new(ctx, &repository, Owner::of(view), name, Operation::Pin { item });
-    mover.active_deadline_seconds = DEADLINE_SECONDS;
+    mover.active_deadline_seconds = Some(DEADLINE_SECONDS);
     mover.project_credentials = project;
     mover.annotate(names::PIN_TARGET, on);
     mover.annotate(

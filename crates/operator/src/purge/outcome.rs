@@ -102,6 +102,7 @@ fn is_repository_failure(class: FailureClass) -> bool {
         | FailureClass::RepositoryNotInitialized
         | FailureClass::RepositoryReplaced
         | FailureClass::RepositoryFull
+        | FailureClass::Stalled
         | FailureClass::BackendUnreachable => true,
         FailureClass::SourceUnreadable
         | FailureClass::InvalidWork

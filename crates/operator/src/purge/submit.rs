@@ -476,7 +476,7 @@ fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
     let owner = Owner::repository(ctx, repository);
     let mut mover = Mover::new(ctx, repository, owner, submission.job_name, operation);
     mover.active_deadline_seconds =
-        slowness(repository).saturating_add(BASE_DEADLINE_SECONDS + items.len() as i64);
+        Some(slowness(repository).saturating_add(BASE_DEADLINE_SECONDS + items.len() as i64));
     let label = repository_label(&repository.key);
     mover.labels.insert(names::DELETE_REPO_LABEL.to_owned(), label);
     let mut annotate = |name: &str, value: &str| mover.annotations.insert(name.to_owned(), value.to_owned());

@@ -93,7 +93,8 @@ async fn connect(
         && let Some(kopia) = &mut mover.document.repository.kopia
     {
         kopia.extend_locks_seconds = Some(object_lock::EXTENSION_SECONDS);
-        mover.active_deadline_seconds += i64::from(object_lock::EXTENSION_SECONDS);
+        let extension = i64::from(object_lock::EXTENSION_SECONDS);
+        mover.active_deadline_seconds = mover.active_deadline_seconds.map(|seconds| seconds + extension);
     }
     let connecting = format!("Job {} is connecting to the repository.", mover.key());
     let (mut reason, mut message) = match jobs::start(ctx, mover).await {
@@ -281,7 +282,7 @@ fn scan_id(facts: &RepositoryFacts, request: &ScanRequest) -> String {
 async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanRequest) -> Result<Next, Error> {
     let measure = crate::repository_state::usage::measure_by(ctx, &facts.view);
     let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List { measure });
-    mover.active_deadline_seconds = LIST_DEADLINE_SECONDS;
+    mover.active_deadline_seconds = Some(LIST_DEADLINE_SECONDS);
     for (key, value) in [
         (names::SCAN_REQUEST, &request.requested),
         (names::SCAN_DUE, &request.due),

@@ -346,7 +346,7 @@ pub fn reason_of(class: FailureClass) -> RepositoryReason {
         FailureClass::CredentialsRefused => RepositoryReason::CredentialsRefused,
         FailureClass::RepositoryNotInitialized => RepositoryReason::RepositoryNotInitialized,
         FailureClass::RepositoryReplaced => RepositoryReason::RepositoryReplaced,
-        FailureClass::BackendUnreachable => RepositoryReason::BackendUnreachable,
+        FailureClass::BackendUnreachable | FailureClass::Stalled => RepositoryReason::BackendUnreachable,
         FailureClass::RepositoryFull => RepositoryReason::RepositoryFull,
         FailureClass::SourceUnreadable
         | FailureClass::InvalidWork

@@ -13,8 +13,6 @@ use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::work::Operation;
 
-const DEADLINE_SECONDS: i64 = 48 * 3600;
-
 /// The name of the current Job, which is unique per PVC, stage, generation and attempt. Once the files are written, spec
 /// changes no longer affect it.
 #[must_use]
@@ -97,7 +95,7 @@ pub fn mover(
         name(facts),
         operation,
     );
-    mover.configure(settings.as_ref(), failure_policy.as_ref(), DEADLINE_SECONDS);
+    mover.configure(settings.as_ref(), failure_policy.as_ref(), None);
     mover.project_credentials = projects_credentials(&facts.restore);
     mover.report_to_operator(ctx, &progress_id(facts));
     mover

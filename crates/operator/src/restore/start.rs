@@ -15,8 +15,6 @@ use holdfast_protocol::work::Operation;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 
-const LOOKUP_DEADLINE_SECONDS: i64 = 1_800;
-
 const TARGET_SKIPPED: &str = "The snapshot exists and the restore has a user. The volume was not checked, because \
     it does not exist yet or only one pod can use it. Nothing was written, because spec.dryRun is set.";
 
@@ -33,8 +31,7 @@ pub async fn lookup(
         Some(selection) => selection.paths.clone(),
         None => vec!["/".to_owned()],
     };
-    let mut mover = job::mover(ctx, facts, repository, Operation::Resolve { wanted });
-    mover.active_deadline_seconds = LOOKUP_DEADLINE_SECONDS;
+    let mover = job::mover(ctx, facts, repository, Operation::Resolve { wanted });
     let message = format!(
         "Job {} is searching the repository for the snapshot.",
         mover.key()

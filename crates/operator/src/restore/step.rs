@@ -3,8 +3,10 @@
 use super::facts::{Query, RestoreFacts};
 use super::pvcs::Pvc;
 use crate::cache::views::{JobView, RepositoryView};
+use crate::jobs::driver::output::{NoResult, RAISE_DEADLINE};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use holdfast_api::restore::ResolvedRestore;
+use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::restore::Unrestored;
@@ -88,6 +90,12 @@ impl RestoreStep {
         let failure = match job.output.outcome().map(|outcome| outcome.error.clone()) {
             Ok(Some(failure)) => failure,
             Ok(None) => return Self::Fail(RestoreReason::RestoreFailed, UNEXPECTED_RESULT.to_owned()),
+            Err(cause @ NoResult::DeadlineExceeded(_)) => {
+                let message = format!(
+                    "The restore was stopped: {cause}. The target may be partially restored. {RAISE_DEADLINE}"
+                );
+                return Self::Fail(RestoreReason::DeadlineExceeded, message);
+            }
             Err(cause) => {
                 let message = format!("The Job failed: {cause}. The target may be partially restored.");
                 return Self::Fail(RestoreReason::RestoreFailed, message);
@@ -96,6 +104,7 @@ impl RestoreStep {
         let message = failure.message;
         match failure.class {
             FailureClass::BackendUnreachable => Self::Retry(RestoreReason::BackendUnreachable, message, None),
+            FailureClass::Stalled => Self::Retry(Reason::JobStalled.into(), message, None),
             FailureClass::CredentialsRefused => Self::Retry(RestoreReason::CredentialsRefused, message, None),
             FailureClass::RepositoryReplaced => Self::Fail(RestoreReason::RepositoryReplaced, message),
             FailureClass::InvalidPassword

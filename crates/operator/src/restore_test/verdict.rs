@@ -76,6 +76,17 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
     if let Some(cause) = restore_failure(facts) {
         return RunOutcome::Failed(cause);
     }
+    if let Some(pod) = &run.pod
+        && pod
+            .status
+            .iter()
+            .any(|status| status.reason.as_deref() == Some("DeadlineExceeded"))
+        && let Some(seconds) = pod.spec.as_ref().and_then(|spec| spec.active_deadline_seconds)
+    {
+        return RunOutcome::Failed(format!(
+            "The test's pod reached its activeDeadlineSeconds of {seconds} s."
+        ));
+    }
     let command = command_state(run).cloned().unwrap_or_default();
     if let Some(exit) = command.terminated {
         if exit.exit_code != 0 {
@@ -211,7 +222,11 @@ fn restore_progress(facts: &RestoreFacts) -> Option<RunOutcome> {
     );
     let reason = Reason::parse(&ready.reason)?;
     let limit = match reason.severity() {
-        _ if reason == Reason::BackendUnreachable && status.attempts < Some(MAX_ATTEMPTS) => STARTUP_LIMIT,
+        _ if matches!(reason, Reason::BackendUnreachable | Reason::JobStalled)
+            && status.attempts < Some(MAX_ATTEMPTS) =>
+        {
+            STARTUP_LIMIT
+        }
         Severity::Normal => return Some(RunOutcome::Running(restoring)),
         Severity::Transient => STARTUP_LIMIT,
         Severity::Warning | Severity::Error => ERROR_LIMIT,

@@ -110,7 +110,10 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
         let patch = MergePatch::of_spec(spec, |spec| spec.suspend = Some(false));
         let resume = format!("kubectl patch cronjob {name} -n {namespace} -p '{patch}'");
         findings.push(finding(Warning, Reason::Suspended, "is suspended.").command(resume));
-    } else if let Some(due) = next_due(test).filter(|due| now.duration_since(*due) > GRACE) {
+    } else if let Some(due) = next_due(test).filter(|due| now.duration_since(*due) > GRACE)
+        // Only a run in progress has a message. Its restores may take days.
+        && test.restore.test_status().message.is_none()
+    {
         let overdue = finding(
             Error,
             Reason::RestoreTestOverdue,

@@ -27,7 +27,7 @@ use crate::client::{MANAGER, new_policy};
 
 /// The default schedule of a restore test: weekly, after the default times of the backup and the verification.
 const SCHEDULE: &str = "H 6 * * 0";
-/// The time limit of a run, including its restores. A run thus fails before `doctor` reports it as overdue.
+/// The time limit of the command. It is set on the pod, which starts only after the restores, because they have no limit.
 const DEADLINE_SECONDS: i64 = 23 * 3600;
 /// How often a run starts again after its pod was evicted. The test itself may cause the node pressure.
 const MAX_EVICTIONS: i32 = 2;
@@ -176,11 +176,13 @@ fn job_template(labels: &BTreeMap<String, String>, pod: &PodSpec) -> JobTemplate
         spec: Some(JobSpec {
             backoff_limit: Some(MAX_EVICTIONS),
             pod_failure_policy: Some(retry_only_evictions()),
-            active_deadline_seconds: Some(DEADLINE_SECONDS),
             ttl_seconds_after_finished: Some(TTL_SECONDS),
             template: PodTemplateSpec {
                 metadata: Some(pod_metadata),
-                spec: Some(pod.clone()),
+                spec: Some(PodSpec {
+                    active_deadline_seconds: Some(DEADLINE_SECONDS),
+                    ..pod.clone()
+                }),
             },
             ..JobSpec::default()
         }),

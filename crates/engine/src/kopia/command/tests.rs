@@ -87,7 +87,7 @@ fn hung_command_is_killed() {
     let error = session.run(&slow).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Unreachable);
     let flag = AtomicBool::new(true);
-    let mut cancelled = Call::new("it failed", Access::ReadOnly, ["x"]).without_timeout();
+    let mut cancelled = Call::new("it failed", Access::ReadOnly, ["x"]);
     cancelled.cancel = Some(&flag);
     assert!(session.run(&cancelled).is_err());
     assert!(started.elapsed() < Duration::from_secs(30));

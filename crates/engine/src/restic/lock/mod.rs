@@ -31,6 +31,7 @@ const PRUNE_ABANDONED_AFTER: SignedDuration = SignedDuration::from_mins(15);
 const DRAIN_PERIOD: Duration = Duration::from_secs(5 * 60);
 
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(15);
+const WAIT_STEP: Duration = Duration::from_millis(250);
 
 /// The operation that a lock protects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -207,7 +208,11 @@ fn retry_conflicts<T>(deadline: Instant, attempt: impl Fn() -> Result<T, LockErr
         match attempt() {
             Err(conflict @ LockError::Conflict(_)) if Instant::now() < deadline => {
                 eprintln!("waiting: {conflict}");
-                thread::sleep(interval);
+                // The wait has its own limit, and is not a stall.
+                for _ in 0..interval.as_millis() / WAIT_STEP.as_millis() {
+                    crate::activity::record();
+                    thread::sleep(WAIT_STEP);
+                }
                 interval = MAX_POLL_INTERVAL.min(interval * 2);
             }
             result => return result,

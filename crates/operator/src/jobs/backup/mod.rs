@@ -400,7 +400,7 @@ async fn eviction(
     let cause = match (output, interruption::classify(job, output, &pods)) {
         (Output::Missing(lost @ super::NoResult::NodeLost(_)), _) => lost.to_string(),
         (_, Some(Interruption::Disrupted(cause))) => cause,
-        (_, Some(Interruption::DeadlineExceeded | Interruption::Crashed(_)) | None) => return Ok(None),
+        (_, Some(Interruption::Crashed(_)) | None) => return Ok(None),
     };
     Ok(Some(Failure {
         reason: Reason::JobInterrupted,
@@ -466,11 +466,11 @@ async fn next_attempt(
 async fn failure_policy(ctx: &Context, view: &SnapshotView) -> Result<FailurePolicy, Error> {
     let key = view.key();
     let snapshot = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&key.namespace), &key.name).await?;
-    Ok(snapshot
-        .ok_or(Error::Conflict)?
-        .spec
-        .failure_policy
-        .unwrap_or_default())
+    let spec = snapshot.ok_or(Error::Conflict)?.spec;
+    Ok(match view.policy().and_then(|key| ctx.cache.policy(&key)) {
+        Some(policy) => spec.effective_failure_policy(&policy.spec),
+        None => spec.failure_policy.unwrap_or_default(),
+    })
 }
 
 /// Omits the snapshot ID, which changes when a snapshot in a restic repository is pinned.
@@ -537,6 +537,13 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
         Err(cause @ super::NoResult::StartupTimeout(..)) => {
             (Reason::PodNotStarted, format!("The backup Job failed: {cause}."))
         }
+        Err(cause @ super::NoResult::DeadlineExceeded(_)) => (
+            Reason::DeadlineExceeded,
+            format!(
+                "The backup was stopped: {cause}. {}",
+                super::driver::output::RAISE_DEADLINE
+            ),
+        ),
         Err(cause) => (
             Reason::JobResultMissing,
             format!(

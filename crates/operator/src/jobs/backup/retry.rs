@@ -14,7 +14,7 @@ const FEW_RETRIES: u32 = 3;
 /// Why an attempt failed, as far as that decides about a retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
-    /// The storage did not respond.
+    /// The storage did not respond, or the Job made no progress.
     Outage,
     /// The storage is full or rejects the credentials.
     Refusal,
@@ -28,7 +28,7 @@ impl Obstacle {
     /// The obstacle that a failure with this reason stands for. `None` if another attempt would fail too.
     pub fn of(reason: Reason) -> Option<Self> {
         match reason {
-            Reason::BackendUnreachable => Some(Self::Outage),
+            Reason::BackendUnreachable | Reason::JobStalled => Some(Self::Outage),
             Reason::RepositoryFull | Reason::CredentialsRefused => Some(Self::Refusal),
             Reason::PodNotStarted => Some(Self::NoRoom),
             Reason::JobInterrupted => Some(Self::Eviction),
@@ -103,7 +103,8 @@ fn max_retries(failed: &FailedAttempt<'_>) -> Option<u32> {
     let FailurePolicy {
         backoff_limit,
         pod_startup_deadline_seconds,
-        active_deadline_seconds: _, // Read by `decide`.
+        active_deadline_seconds: _,   // Read by `decide`.
+        progress_deadline_seconds: _, // Read by the mover.
     } = failed.limits;
     let obstacle = failed.obstacle;
     let is_final = if obstacle.is_of_repository() {

@@ -21,9 +21,8 @@ use kube::api::ListParams;
 
 /// A finished Job keeps its temporary volume, which no ResourceQuota of the tenant covers.
 pub(super) const MAX_TTL_SECONDS: i32 = 60;
-/// Upper bounds of a tenant's `spec.failurePolicy`.
+/// Upper bound of a tenant's `spec.failurePolicy.backoffLimit`.
 const MAX_RETRIES: i32 = 6;
-const MAX_DEADLINE_SECONDS: i64 = 7 * 24 * 3600;
 
 /// Accepts or refuses `spec.execution.mode: Central`. A refused repository gets no Job in any namespace.
 pub(super) fn check_enabled(ctx: &Context, repository: &RepositoryView) -> Result<(), Blocked> {
@@ -111,7 +110,6 @@ pub(super) fn confine(ctx: &Context, mover: &mut Mover) -> Result<(), Blocked> {
     // A persistent cache would be a volume that outlives the Job without an owner.
     (mover.project_credentials, mover.cache_owner) = (false, None);
     mover.backoff_limit = mover.backoff_limit.min(MAX_RETRIES);
-    mover.active_deadline_seconds = mover.active_deadline_seconds.min(MAX_DEADLINE_SECONDS);
     let defaults = mover.repository.mover_defaults();
     let writes_files = mover.profile.mount == Access::ReadWrite
         && matches!(

@@ -21,16 +21,13 @@ pub enum Interruption {
     /// The pod was evicted, preempted or deleted, or lost with its node. Another pod is likely to succeed.
     #[error("{0}")]
     Disrupted(String),
-    /// The Job reached its `activeDeadlineSeconds`.
-    #[error("the Job reached its deadline")]
-    DeadlineExceeded,
     /// The mover was killed or exceeded a limit of its pod, usually that of memory. Another pod is likely to crash too.
     #[error("{0}")]
     Crashed(String),
 }
 
-/// Returns what interrupted a Job. `None` if the Job is unfinished, never started, or ended with the mover's own
-/// verdict. Lists the pods of a finished Job.
+/// Returns what interrupted a Job. `None` if the Job is unfinished, never started, reached its deadline, or
+/// ended with the mover's own verdict. Lists the pods of a finished Job.
 pub async fn observe(ctx: &Context, job: &MoverJob) -> Result<Option<Interruption>, Error> {
     if !job.is_finished() {
         return Ok(None);
@@ -46,11 +43,8 @@ pub async fn observe(ctx: &Context, job: &MoverJob) -> Result<Option<Interruptio
 #[must_use]
 pub fn classify(job: &JobView, output: &Output, pods: &[Pod]) -> Option<Interruption> {
     let cause = output.outcome().err();
-    if matches!(cause, Some(NoResult::StartupTimeout(..))) {
+    if matches!(cause, Some(NoResult::StartupTimeout(..))) || job.exceeded_deadline() {
         return None;
-    }
-    if job.exceeded_deadline() {
-        return Some(Interruption::DeadlineExceeded);
     }
     let Some(pod) = pods.iter().max_by_key(|pod| pod.creation_timestamp()) else {
         return Some(Interruption::Disrupted("its pod was evicted or deleted".into()));

@@ -14,7 +14,7 @@ use crate::context::{Context, Error};
 use crate::jobs::credentials::projection::{Consumer, ProjectedSecret};
 use crate::jobs::operation::{Cleanup, Profile};
 use crate::jobs::volumes::persistent_cache;
-use crate::jobs::{Blocked, MoverJob, NoResult, Output, delete, set_ttl};
+use crate::jobs::{Blocked, MoverJob, NoResult, delete, set_ttl};
 use holdfast_api::mover::MoverSpec;
 use holdfast_core::reasons::Reason;
 use kube::api::PropagationPolicy;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub enum Progress {
     /// The pod is starting or running.
     Running,
-    /// The API server rejects the pod.
+    /// The API server rejects the pod, or its process does not respond.
     Blocked(Blocked),
     /// The pod had not started and its settings have changed or its cache is unusable. The Job is being deleted, because a pod template is
     /// immutable, and the controller creates it again.
@@ -114,11 +114,10 @@ pub async fn monitor(
     if repository.is_some() && Box::pin(persistent_cache::discard_if_unusable(ctx, job)).await? {
         return Ok(Progress::Replaced);
     }
-    Ok(
-        if matches!(job.output, Output::Missing(NoResult::PodRejected(_))) {
-            Progress::Blocked(Blocked::new(Reason::ApiRequestRejected, job.progress_message()))
-        } else {
-            Progress::Running
-        },
-    )
+    let reason = match job.output.outcome() {
+        Err(NoResult::PodRejected(_)) => Reason::ApiRequestRejected,
+        Err(NoResult::NotResponding(_)) => Reason::JobNotResponding,
+        Ok(_) | Err(_) => return Ok(Progress::Running),
+    };
+    Ok(Progress::Blocked(Blocked::new(reason, job.progress_message())))
 }

@@ -5,6 +5,7 @@
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 pub use crate::repository_state::lock::pods;
+use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_runtime::read::list;
@@ -17,6 +18,9 @@ use std::sync::Arc;
 /// Message for a result that does not belong to the requested operation.
 pub const UNEXPECTED_RESULT: &str = "The Job returned a result for a different operation. Check that the \
     Helm values image.operator and image.mover have the same version.";
+
+/// The remedy for [`NoResult::DeadlineExceeded`].
+pub const RAISE_DEADLINE: &str = "To allow more time, raise spec.failurePolicy.activeDeadlineSeconds.";
 
 /// A pod that takes longer to start is reported.
 const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(20);
@@ -69,6 +73,15 @@ pub enum NoResult {
          node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`"
     )]
     NodeLost(String),
+    /// The container of this pod is running, but its readiness probe fails.
+    #[error(
+        "the process in pod {0} does not respond: it is frozen, or cannot exit because a volume hangs. Check the node \
+         and the storage of the pod's volumes, then delete the pod"
+    )]
+    NotResponding(String),
+    /// Kubernetes stopped the Job after this many seconds.
+    #[error("the Job reached its activeDeadlineSeconds of {0} s")]
+    DeadlineExceeded(i64),
     /// The container is running.
     #[error("the pod has not finished")]
     Running,
@@ -89,6 +102,7 @@ pub fn failure_reason(class: FailureClass) -> Reason {
         FailureClass::RepositoryNotInitialized => Reason::RepositoryNotInitialized,
         FailureClass::RepositoryReplaced => Reason::RepositoryReplaced,
         FailureClass::BackendUnreachable => Reason::BackendUnreachable,
+        FailureClass::Stalled => Reason::JobStalled,
         FailureClass::RepositoryFull => Reason::RepositoryFull,
         FailureClass::SourceUnreadable => Reason::SourceUnreadable,
         FailureClass::InvalidWork | FailureClass::Unknown => Reason::VersionMismatch,
@@ -167,7 +181,7 @@ pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error
 /// Like [`observe`], for a caller that has already listed the pods.
 pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Result<MoverJob, Error> {
     let state = job.state();
-    let output = newest_output(pods.clone());
+    let output = name_deadline(&job, newest_output(pods.clone()));
     let mut observed = MoverJob { job, state, output };
     if !observed.is_finished()
         && observed.is_past_startup(ctx.clock.now())
@@ -256,9 +270,30 @@ async fn rejection_cause(
 /// Returns the newest readable result of a Job's pods, read uncached. Without one, a crash takes precedence over
 /// the state of the newest pod.
 pub async fn read(client: &Client, job: &JobView) -> Result<Output, kube::Error> {
-    let output = newest_output(pods(client, job).await?);
+    let output = name_deadline(job, newest_output(pods(client, job).await?));
     log_details(job, &output);
     Ok(output)
+}
+
+/// At the deadline, Kubernetes deletes the running pod, which would leave no cause or that of an earlier attempt.
+fn name_deadline(job: &JobView, output: Output) -> Output {
+    let stands = match &output {
+        // The failure of a connection attempt says more than the deadline of its retry. Confirmed deletions stay valid.
+        Output::Reported { exit_ok, .. } => {
+            *exit_ok
+                || matches!(
+                    job.label(names::OP_LABEL),
+                    Some(names::OP_BOOTSTRAP | names::OP_DELETE_BATCH)
+                )
+        }
+        Output::Missing(_) => false,
+    };
+    match job.spec.active_deadline_seconds {
+        Some(seconds) if job.exceeded_deadline() && !stands => {
+            Output::Missing(NoResult::DeadlineExceeded(seconds))
+        }
+        Some(_) | None => output,
+    }
 }
 
 fn newest_output(mut pods: Vec<Pod>) -> Output {

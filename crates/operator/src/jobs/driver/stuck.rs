@@ -1,5 +1,5 @@
-//! Handles Jobs that would otherwise stay unfinished until their deadline: the pod cannot start, its node is lost, or
-//! an injected sidecar keeps running after the backup or restore container has exited.
+//! Handles Jobs that would otherwise stay unfinished for good: the pod cannot start, its node is lost, its process is
+//! frozen, or an injected sidecar keeps running after the backup or restore container has exited.
 
 use super::{completion, lost_node};
 use crate::cache::views::{JobView, RepositoryView};
@@ -8,7 +8,7 @@ use crate::jobs::operation::Profile;
 use crate::jobs::{MoverJob, NoResult, Output, short_hash};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::names;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::JobCondition;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod};
 use kube::ResourceExt;
@@ -16,6 +16,9 @@ use std::sync::Arc;
 
 /// Reason of the in-memory condition that marks a Job as finished ahead of the Job controller.
 const ENDED_EARLY: &str = "EndedByOperator";
+
+/// How long a running mover may be unready. It also is when it has just started, and after a restart of the kubelet.
+const UNREADY_MARGIN: SignedDuration = SignedDuration::from_mins(2);
 
 fn end_early(observed: &mut MoverJob, succeeded: bool) {
     let status = Arc::make_mut(&mut observed.job).status.get_or_insert_default();
@@ -55,6 +58,10 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
         }
         return;
     }
+    if let Some(pod) = pods.iter().find(|pod| is_not_responding(pod, now)) {
+        observed.output = Output::Missing(NoResult::NotResponding(pod.name_any()));
+        return;
+    }
     let configured = job
         .annotation(names::POD_STARTUP_SECONDS)
         .and_then(|s| s.parse().ok());
@@ -77,6 +84,20 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
         observed.output = Output::Missing(NoResult::StartupTimeout(limit, cause));
         end_early(observed, false);
     }
+}
+
+/// Whether the readiness probe of a running mover keeps failing (`docs/design/backups.md#stalls`).
+fn is_not_responding(pod: &Pod, now: Timestamp) -> bool {
+    let unready_since = || {
+        let status = pod.status.as_ref()?;
+        let mut containers = status.container_statuses.iter().flatten();
+        let mover = containers.find(|c| c.name == "mover" && !c.ready)?;
+        let started = mover.state.as_ref()?.running.as_ref()?.started_at.as_ref()?;
+        let mut conditions = status.conditions.iter().flatten();
+        let unready = conditions.find(|c| c.type_ == "ContainersReady" && c.status == "False")?;
+        Some(started.0.max(unready.last_transition_time.as_ref()?.0))
+    };
+    unready_since().is_some_and(|since| now.duration_since(since) > UNREADY_MARGIN)
 }
 
 /// How the mover container ended, if it has.

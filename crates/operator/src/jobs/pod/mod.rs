@@ -15,14 +15,15 @@ use holdfast_api::mover::MoverDefaults;
 use holdfast_api::names;
 use holdfast_protocol::work::Operation;
 use holdfast_protocol::{
-    CACHE_DIR, JOB_SPEC_ANNOTATION, RESTORE_DIR, SECRET_DIR, TOKEN_AUDIENCE, TOKEN_PATH, WORK_PATH,
+    CACHE_DIR, JOB_SPEC_ANNOTATION, PROBE_ARGUMENT, RESTORE_DIR, SECRET_DIR, TOKEN_AUDIENCE, TOKEN_PATH,
+    WORK_PATH,
 };
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{
-    Capabilities, Container, DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath, LocalObjectReference,
-    ObjectFieldSelector, PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec,
-    ProjectedVolumeSource, ResourceRequirements, SeccompProfile, SecretVolumeSource, SecurityContext,
-    ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
+    Capabilities, Container, DownwardAPIVolumeFile, DownwardAPIVolumeSource, ExecAction, KeyToPath,
+    LocalObjectReference, ObjectFieldSelector, PersistentVolumeClaimVolumeSource, PodSecurityContext,
+    PodSpec, Probe, ProjectedVolumeSource, ResourceRequirements, SeccompProfile, SecretVolumeSource,
+    SecurityContext, ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -188,6 +189,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     let mut container = Container {
         name: "mover".into(),
         termination_message_policy: Some("File".into()),
+        readiness_probe: has_probe(&mover.document.operation).then(readiness_probe),
         volume_mounts: Some(mounts),
         security_context: Some(context),
         resources: resources.map(|resources| ResourceRequirements {
@@ -223,6 +225,32 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         affinity: affinity.map(|a| serde_json::from_value(a.0)).transpose()?,
         ..PodSpec::default()
     })
+}
+
+/// Whether the operation can run without a deadline, so that only a probe reveals a frozen process.
+fn has_probe(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Backup { .. }
+            | Operation::Resolve { .. }
+            | Operation::Restore { .. }
+            | Operation::Verify { .. }
+            | Operation::Replicate(_)
+    )
+}
+
+/// Checks the heartbeat of the mover's stall detection (`docs/design/backups.md#stalls`).
+fn readiness_probe() -> Probe {
+    Probe {
+        exec: Some(ExecAction {
+            command: Some(vec!["holdfast-mover".into(), PROBE_ARGUMENT.into()]),
+        }),
+        // A probe that overlaps the end of a short Job would cause a warning event.
+        initial_delay_seconds: Some(5),
+        period_seconds: Some(20),
+        timeout_seconds: Some(15),
+        ..Probe::default()
+    }
 }
 
 fn quantities(amounts: &BTreeMap<String, IntOrString>) -> BTreeMap<String, Quantity> {

@@ -20,6 +20,8 @@ use serde_json::{Value, json};
 const GROUP: &str = "snapshot.storage.k8s.io";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+/// The default for a VolumeSnapshot that has been cut. The driver uploads its data, while the application runs again.
+const DEFAULT_UPLOAD_TIMEOUT: SignedDuration = SignedDuration::from_hours(24);
 
 /// A policy's settings for copying a PVC.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -211,7 +213,12 @@ impl CsiCopy {
         let error = error
             .map(|text| format!(" Last error: {text}"))
             .unwrap_or_default();
-        if let (Some(timeout), Some(created)) = (self.timeout(), snapshot.creation_timestamp())
+        let timeout = if is_cut(status) && self.options.timeout.is_none() {
+            Some(DEFAULT_UPLOAD_TIMEOUT)
+        } else {
+            self.timeout()
+        };
+        if let (Some(timeout), Some(created)) = (timeout, snapshot.creation_timestamp())
             && ctx.clock.now().duration_since(created.0) > timeout
         {
             let message = format!(
@@ -267,11 +274,16 @@ pub(crate) enum Capture {
     Taken,
 }
 
+/// Whether the status of a VolumeSnapshot shows that the driver has fixed its point in time.
+fn is_cut(status: &Value) -> bool {
+    status["readyToUse"] == true || status["creationTime"].is_string()
+}
+
 pub(crate) async fn capture(ctx: &Context, owner: &Owner) -> Result<Capture, Error> {
     let found = find(&api(ctx, &owner.key.namespace, &volume_snapshots()), &name(owner)).await?;
     let found = found.filter(|found| is_owned(found, owner) && found.metadata.deletion_timestamp.is_none());
     Ok(match found.as_ref().map(|snapshot| &snapshot.data["status"]) {
-        Some(status) if status["readyToUse"] == true || status["creationTime"].is_string() => Capture::Taken,
+        Some(status) if is_cut(status) => Capture::Taken,
         Some(_) => Capture::Requested,
         None => Capture::Absent,
     })

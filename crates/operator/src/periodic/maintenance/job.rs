@@ -50,7 +50,7 @@ pub fn mover(
         abandoned: jobs::backup::abandoned(ctx, repository),
     };
     let mut mover = Mover::new(ctx, repository, Owner::of(maintenance), name, operation);
-    mover.configure(settings.as_ref(), failure_policy.as_ref(), deadline);
+    mover.configure(settings.as_ref(), failure_policy.as_ref(), Some(deadline));
     mover.cache_owner = Some(Owner::of(maintenance));
     let label = repository_label(&repository.key);
     mover.labels.insert(names::MAINTENANCE_REPO_LABEL.into(), label);

@@ -3,6 +3,7 @@
 use super::report;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::jobs::driver::output::{NoResult, RAISE_DEADLINE};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use crate::metrics::{MaintenanceMode, MaintenanceResult};
 use crate::periodic::driver::handled_request;
@@ -36,10 +37,8 @@ fn parse_result(job: &MoverJob) -> RunResult {
     let failed = |message| RunResult::Failed(Reason::OperationFailed, message);
     let outcome = match job.output.outcome() {
         Ok(outcome) => outcome,
-        Err(cause) if job.job.exceeded_deadline() => {
-            return failed(format!(
-                "The Job exceeded spec.failurePolicy.activeDeadlineSeconds ({cause})."
-            ));
+        Err(cause @ NoResult::DeadlineExceeded(_)) => {
+            return failed(format!("The run was stopped: {cause}. {RAISE_DEADLINE}"));
         }
         Err(cause) => return failed(format!("The Job returned no result: {cause}.")),
     };

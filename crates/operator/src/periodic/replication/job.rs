@@ -9,9 +9,6 @@ use holdfast_api::{RepositoryReplication, RepositoryReplicationSpec, names};
 use holdfast_protocol::replication::{DESTINATION_DIR, DeleteExtra, Replication};
 use holdfast_protocol::work::Operation;
 
-/// A first copy that takes longer continues in the next Job.
-const DEADLINE_SECONDS: i64 = 48 * 3600;
-
 /// Checks the Secrets and volumes of both sides, and describes the Job.
 pub async fn mover(
     ctx: &Context,
@@ -54,7 +51,7 @@ pub async fn mover(
         delete_extra,
     }));
     let mut mover = Mover::new(ctx, source, Owner::of(replication), name, operation);
-    mover.configure(settings.as_ref(), None, DEADLINE_SECONDS);
+    mover.configure(settings.as_ref(), None, None);
     // The operator retries with an up-to-date list of deletions.
     mover.run_once();
     mover.settings.cache = None;

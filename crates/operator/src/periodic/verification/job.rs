@@ -19,7 +19,6 @@ use holdfast_protocol::work::{Operation, VerifyTuning};
 use k8s_openapi::api::core::v1::Volume;
 use std::sync::Arc;
 
-const DEADLINE_SECONDS: i64 = 24 * 3600;
 const STARTUP_SECONDS: i64 = 900;
 const DEFAULT_READ_PERCENT: u8 = 1;
 
@@ -59,11 +58,14 @@ pub(super) async fn mover(
         tuning: tuning(spec),
     };
     let mut mover = Mover::new(ctx, &repository, Owner::of(policy), name, operation);
+    // The other fields are sized for backups.
+    let of_backups = policy.spec.failure_policy.as_ref();
     let failure = FailurePolicy {
+        progress_deadline_seconds: of_backups.and_then(|failure| failure.progress_deadline_seconds),
         pod_startup_deadline_seconds: Some(STARTUP_SECONDS),
         ..FailurePolicy::default()
     };
-    mover.configure(pod_settings(policy).as_ref(), Some(&failure), DEADLINE_SECONDS);
+    mover.configure(pod_settings(policy).as_ref(), Some(&failure), None);
     mover.project_credentials = projects_credentials(policy);
     mover.annotate(names::VERIFICATION_TARGET, target.id());
     mover.annotate(names::RUN_MODE, mode.as_str());

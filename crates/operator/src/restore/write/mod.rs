@@ -80,9 +80,7 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
 fn resume(facts: &RestoreFacts, job: &MoverJob, interruption: &Interruption) -> RestoreStep {
     let message = format!("The restore was interrupted: {interruption}.");
     match interruption {
-        Interruption::Disrupted(_) | Interruption::DeadlineExceeded => {
-            RestoreStep::Retry(RestoreReason::JobInterrupted, message, None)
-        }
+        Interruption::Disrupted(_) => RestoreStep::Retry(RestoreReason::JobInterrupted, message, None),
         Interruption::Crashed(_) => {
             // With `backoffLimit`, one Job has several pods.
             let pods = job

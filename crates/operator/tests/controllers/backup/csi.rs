@@ -306,6 +306,28 @@ async fn staging_timeout_fails_the_backup_unless_it_is_zero() {
 }
 
 #[tokio::test]
+async fn volume_snapshot_that_is_cut_is_awaited_for_a_day_unless_a_timeout_is_set() {
+    for (timeout, is_cut, minutes, fails) in [
+        (None, false, 11, true),
+        (None, true, 23 * 60, false),
+        (None, true, 25 * 60, true),
+        (Some("10m"), true, 11, true),
+    ] {
+        let fixture = csi(json!({ "staging": { "timeout": timeout } }));
+        fixture.runs("a").await;
+        let created = Timestamp::now() - SignedDuration::from_mins(minutes);
+        fixture.server.set_created(SNAPSHOT, created);
+        fixture.server.edit(SNAPSHOT, |snapshot| {
+            snapshot["status"] = json!({ "readyToUse": false, "creationTime": is_cut.then_some(created) });
+        });
+        fixture.runs("a").await;
+        let status = snapshot(&fixture)["status"].to_string();
+        assert_eq!(status.contains("StagingTimedOut"), fails, "{status}");
+        assert_eq!(status.contains("WaitingForVolumeSnapshot"), !fails, "{status}");
+    }
+}
+
+#[tokio::test]
 async fn switching_to_direct_removes_the_copy() {
     let fixture = csi(json!({}));
     fixture.runs("a").await;

@@ -158,6 +158,24 @@ async fn application_resumes_as_soon_as_the_volume_snapshot_is_taken() {
     assert_eq!(test.condition("HooksSucceeded").0, "True");
 }
 
+#[tokio::test(start_paused = true)]
+async fn backup_has_a_time_limit_only_if_it_keeps_the_application_paused() {
+    for (method, after, limit) in [
+        ("Direct", hooks(&["thaw"]), json!(48 * 3600)),
+        ("Direct", hooks(&[]), Value::Null),
+        ("Snapshot", hooks(&["thaw"]), Value::Null),
+    ] {
+        let test = Test::new(method, hooks(&["freeze"]), after);
+        test.settle().await;
+        if method == "Snapshot" {
+            run_driver(&test.fixture);
+            test.settle().await;
+        }
+        let job = test.fixture.server.get(&format!("{JOBS}/a")).unwrap();
+        assert_eq!(job["spec"]["activeDeadlineSeconds"], limit, "{method}");
+    }
+}
+
 /// The test starts no reconcile workers, so only the VolumeSnapshot watch can requeue the Snapshot. The clock is simulated.
 #[tokio::test(start_paused = true)]
 async fn pause_ends_on_the_event_of_the_volume_snapshot() {

@@ -351,10 +351,18 @@ async fn cluster_repository_mover_defaults_reach_pod() {
 }
 
 #[tokio::test]
-async fn snapshot_failure_policy_reaches_job() {
+async fn snapshot_failure_policy_overrides_that_of_the_policy_field_by_field() {
     let fixture = Fixture::new(10);
-    let failure = json!({ "failurePolicy": { "activeDeadlineSeconds": 4321, "backoffLimit": 5 } });
-    let job = fixture.backup_job(json!({}), failure).await;
+    let of_policy =
+        json!({ "activeDeadlineSeconds": 4321, "backoffLimit": 1, "progressDeadlineSeconds": 77 });
+    let own = json!({ "failurePolicy": { "backoffLimit": 5 } });
+    let job = fixture
+        .backup_job(json!({ "failurePolicy": of_policy }), own)
+        .await;
+    assert_eq!(
+        job["spec"]["template"]["spec"]["containers"][0]["env"],
+        json!([{ "name": holdfast_protocol::PROGRESS_DEADLINE, "value": "77" }])
+    );
     assert_eq!(job["spec"]["activeDeadlineSeconds"], 4321);
     assert_eq!(job["spec"]["backoffLimit"], 5);
 }

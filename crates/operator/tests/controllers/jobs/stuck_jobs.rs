@@ -174,6 +174,80 @@ async fn startup_deadline_fails_the_run_and_stops_the_job() {
 }
 
 #[tokio::test]
+async fn only_maintenance_has_a_default_time_limit() {
+    for kind in KINDS {
+        let (fixture, job) = start(kind, json!({})).await;
+        let limit = fixture.server.get(&job).unwrap()["spec"]["activeDeadlineSeconds"].take();
+        assert_eq!(limit.is_null(), kind != "maintenances/care", "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn time_limit_is_named_when_it_is_reached_and_ends_the_run() {
+    let earlier = json!({ "version": 1, "error": { "class": "BackendUnreachable", "message": "down" }, "result": "none" });
+    for (kind, has_earlier_pod) in KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+        let (fixture, job) = start(kind, json!({ "failurePolicy": { "activeDeadlineSeconds": 90 } })).await;
+        fixture.end(&job, &earlier.to_string(), false);
+        if !has_earlier_pod {
+            fixture.server.remove(&format!(
+                "{}-x",
+                job.replace(JOBS, "/api/v1/namespaces/backup/pods")
+            ));
+        }
+        fixture.server.edit(&job, |job| {
+            job["status"]["conditions"][0]["reason"] = json!("DeadlineExceeded");
+        });
+        let status = reconcile(&fixture, kind).await;
+        let text = status.to_string();
+        assert!(text.contains("activeDeadlineSeconds of 90 s"), "{text}");
+        if kind != "maintenances/care" {
+            assert!(
+                status["phase"] == "Failed" && text.contains("DeadlineExceeded"),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn stalled_backup_is_retried() {
+    let (fixture, job) = start(KINDS[0], json!({})).await;
+    let stalled =
+        json!({ "version": 1, "error": { "class": "Stalled", "message": "no progress" }, "result": "none" });
+    fixture.end(&job, &stalled.to_string(), false);
+    let status = reconcile(&fixture, KINDS[0]).await;
+    assert!(
+        status["phase"] == "Pending" && status.to_string().contains("JobStalled"),
+        "{status}"
+    );
+}
+
+#[tokio::test]
+async fn frozen_mover_is_reported_until_it_responds() {
+    for kind in &KINDS[..2] {
+        let (fixture, job) = start(kind, json!({})).await;
+        let template = fixture.server.get(&job).unwrap()["spec"]["template"].take();
+        assert!(template["spec"]["containers"][0]["readinessProbe"].is_object());
+        with_sidecar(
+            &fixture,
+            &job,
+            running(),
+            json!({ "running": { "startedAt": ago(3600) } }),
+        );
+        let pod = format!("{}-x", job.replace(JOBS, "/api/v1/namespaces/backup/pods"));
+        for (is_ready, seconds, is_reported) in [(false, 30, false), (false, 300, true), (true, 300, false)] {
+            fixture.server.edit(&pod, |pod| {
+                pod["status"]["containerStatuses"][1]["ready"] = json!(is_ready);
+                pod["status"]["conditions"] =
+                    json!([{ "type": "ContainersReady", "status": "False", "lastTransitionTime": ago(seconds) }]);
+            });
+            let status = reconcile(&fixture, kind).await.to_string();
+            assert_eq!(status.contains("JobNotResponding"), is_reported, "{status}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn running_mover_is_unaffected_by_sidecars_settings_and_startup_deadline() {
     let (fixture, job) = start(KINDS[0], json!({})).await;
     with_sidecar(&fixture, &job, exited(&backup_result()), running());
@@ -221,7 +295,8 @@ fn before_completion(fixture: &Fixture, job: &str, phase: &str) {
 fn assert_left_to_complete(fixture: &Fixture, job: &str) {
     let job = fixture.server.get(job).unwrap();
     assert!(job["metadata"]["deletionTimestamp"].is_null());
-    assert!(job["spec"]["activeDeadlineSeconds"].as_i64().unwrap() >= 60);
+    let deadline = job["spec"]["activeDeadlineSeconds"].as_i64();
+    assert!(deadline.is_none_or(|seconds| seconds >= 60));
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ enum End {
     Eviction,
     NodePressure,
     NodeRestart,
-    Deadline,
+    Stall,
     OutOfMemory,
     Damage,
 }
@@ -37,10 +37,9 @@ async fn end_job(fixture: &Fixture, end: End) {
     let failure = |class| json!({ "version": 1, "error": { "class": class, "message": "from the mover" }, "result": "none" });
     let message = match end {
         End::Outage => failure("BackendUnreachable").to_string(),
+        End::Stall => failure("Stalled").to_string(),
         End::Damage => failure("OperationFailed").to_string(),
-        End::Eviction | End::NodePressure | End::NodeRestart | End::Deadline | End::OutOfMemory => {
-            String::new()
-        }
+        End::Eviction | End::NodePressure | End::NodeRestart | End::OutOfMemory => String::new(),
     };
     fixture.end(&job, &message, false);
     let pod = format!("{}-x", job.replace(JOBS, PODS));
@@ -51,7 +50,7 @@ async fn end_job(fixture: &Fixture, end: End) {
         });
     };
     match end {
-        End::Outage | End::Damage => {}
+        End::Outage | End::Stall | End::Damage => {}
         End::Eviction => fixture.server.remove(&pod),
         End::NodePressure => fixture.server.edit(&pod, |pod| {
             pod["status"]["reason"] = json!("Evicted");
@@ -59,9 +58,6 @@ async fn end_job(fixture: &Fixture, end: End) {
         }),
         End::NodeRestart => exit(255, "Unknown"),
         End::OutOfMemory => exit(137, "OOMKilled"),
-        End::Deadline => fixture.server.edit(&job, |job| {
-            job["status"]["conditions"][0]["reason"] = json!("DeadlineExceeded");
-        }),
     }
     fixture.reconcile_restore().await;
 }
@@ -98,7 +94,7 @@ const INTERRUPTIONS: [(End, &str, &str); 6] = [
     (End::Eviction, "JobInterrupted", "evicted"),
     (End::NodePressure, "JobInterrupted", "evicted"),
     (End::NodeRestart, "JobInterrupted", "was stopped"),
-    (End::Deadline, "JobInterrupted", "deadline"),
+    (End::Stall, "JobStalled", "from the mover"),
     (End::OutOfMemory, "JobInterrupted", "OOMKilled"),
 ];
 
@@ -211,7 +207,7 @@ async fn next_attempt_waits_for_the_previous_pod_to_end() {
         if is_job_deleted {
             fixture.server.remove(&current_job(&fixture).unwrap().0);
         } else {
-            end_job(&fixture, End::Deadline).await;
+            end_job(&fixture, End::Stall).await;
         }
         assert!(after_backoff(&mut fixture).await.is_none());
         fixture.assert_cause(&restore(&fixture), "Ready", "JobInterrupted", "pod old");

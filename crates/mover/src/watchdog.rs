@@ -1,0 +1,116 @@
+//! Ends a run that makes no progress, and shows the kubelet that the process can still do so
+//! (`docs/design/backups.md#stalls`).
+//!
+//! A stalled call cannot be cancelled, so a second thread writes the result and exits the process.
+
+use crate::run::{Failed, failure, log, outcome, read_spec};
+use crate::settings::Settings;
+use holdfast_engine::activity::{self, Idle, Monitor};
+use holdfast_protocol::outcome::{Failure, FailureClass};
+use holdfast_protocol::work::{MoverJobSpec, Operation};
+use jiff::SignedDuration;
+use std::sync::OnceLock;
+use std::time::Duration;
+use std::{fs, thread};
+
+/// Default `failurePolicy.progressDeadlineSeconds`.
+const DEFAULT_DEADLINE: Duration = Duration::from_secs(30 * 60);
+/// Deletions and pins must report the cause before their Job's deadline of ten minutes.
+const SHORT_DEADLINE: Duration = Duration::from_secs(5 * 60);
+/// Under a bandwidth limit, kopia sleeps before each request for as long as the transfer may take. A pack is smaller.
+const THROTTLED_REQUEST_BYTES: u64 = 64 << 20;
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// The age of the heartbeat at which the readiness probe fails.
+const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(60);
+
+type Classifier = Box<dyn Fn(Failure) -> Failed + Send + Sync>;
+static CLASSIFIER: OnceLock<Classifier> = OnceLock::new();
+
+/// Makes a stall report what `classify` returns, for an operation that is not always safe to repeat. `classify` must not
+/// access a volume. Only the first call has an effect.
+pub(crate) fn on_stall(classify: impl Fn(Failure) -> Failed + Send + Sync + 'static) {
+    let _ = CLASSIFIER.set(Box::new(classify));
+}
+
+/// Starts the thread that watches the rest of the process's life.
+pub(crate) fn start(settings: &Settings) {
+    // An invalid job spec is reported later, when the operation reads it.
+    let Ok(spec) = read_spec(&settings.work) else {
+        return;
+    };
+    let Some(deadline) = deadline(&spec, settings.progress_deadline) else {
+        return;
+    };
+    let settings = settings.clone();
+    thread::spawn(move || {
+        wait_for_stall(deadline, &settings);
+        let message = format!(
+            "the Job made no progress for {:#}: it transferred no data and scanned no files. Check that the \
+             repository's storage, the network path to it and the Job's volumes respond",
+            SignedDuration::try_from(deadline).unwrap_or_default()
+        );
+        let stalled = failure(FailureClass::Stalled, message);
+        let failed = match CLASSIFIER.get() {
+            Some(classify) => classify(stalled),
+            None => stalled.into(),
+        };
+        let code = crate::finish(&settings, &outcome(Err(failed), None));
+        activity::kill_children();
+        std::process::exit(code.into());
+    });
+}
+
+/// How long the operation may make no progress. `None` for those that wait for clients.
+fn deadline(spec: &MoverJobSpec, configured: Option<Duration>) -> Option<Duration> {
+    let deadline = match spec.operation {
+        Operation::Serve { .. } | Operation::Browse { .. } => return None,
+        Operation::DeleteBatch { .. } | Operation::Pin { .. } => SHORT_DEADLINE,
+        Operation::Bootstrap { .. }
+        | Operation::Probe
+        | Operation::List { .. }
+        | Operation::Backup { .. }
+        | Operation::Resolve { .. }
+        | Operation::Restore { .. }
+        | Operation::Verify { .. }
+        | Operation::Replicate(_)
+        | Operation::Maintain { .. } => DEFAULT_DEADLINE,
+    };
+    let throttle = spec.repository.throttle.unwrap_or_default();
+    let rate = throttle.upload.into_iter().chain(throttle.download).min();
+    let pause = rate.and_then(|rate| THROTTLED_REQUEST_BYTES.checked_div(rate));
+    Some(configured.unwrap_or(deadline.max(Duration::from_secs(pause.unwrap_or(0)))))
+}
+
+fn wait_for_stall(deadline: Duration, settings: &Settings) {
+    let _idle = Idle::current_thread();
+    let interval = MAX_INTERVAL.min(deadline / 10);
+    let mut monitor = Monitor::new(deadline);
+    let mut is_first_error = true;
+    // Intervals are counted instead of reading a clock, so that a paused node does not cause a stall when it resumes.
+    let mut stalled = Duration::ZERO;
+    while stalled < deadline {
+        if fs::write(&settings.heartbeat, "").is_err() {
+            // An old heartbeat would report a process that works.
+            let _ = fs::remove_file(&settings.heartbeat);
+        }
+        thread::sleep(interval);
+        let has_progressed = monitor.has_progressed().unwrap_or_else(|error| {
+            if std::mem::take(&mut is_first_error) {
+                log(&format!("cannot detect stalls ({error}); the Job continues"));
+            }
+            true
+        });
+        stalled = if has_progressed {
+            Duration::ZERO
+        } else {
+            stalled + interval
+        };
+    }
+}
+
+/// Whether the watchdog of the container's main process still runs. True if it has yet to write a heartbeat.
+pub(crate) fn is_responding(settings: &Settings) -> bool {
+    let written = fs::metadata(&settings.heartbeat).and_then(|file| file.modified());
+    let age = written.ok().and_then(|time| time.elapsed().ok());
+    age.is_none_or(|age| age < MAX_HEARTBEAT_AGE)
+}
