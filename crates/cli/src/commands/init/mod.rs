@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::backend::{BackendSecret, Storage};
 use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::repository::{Engine, RepositorySpec};
-use holdfast_api::{Repository, conditions, names};
+use holdfast_api::{Repository, Snapshot, conditions, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
@@ -222,9 +222,19 @@ async fn report(
     flags.say(&summary(&repository, namespace))?;
     flags.say(&match target {
         Target::Namespaced => {
-            let snapshots = objects::list(connection, Some(namespace), None).await?;
+            let snapshots: Vec<Snapshot> = objects::list(connection, Some(namespace), None).await?;
             let pvcs = objects::list(connection, Some(namespace), None).await?;
-            next_step(&repository, &recovery::missing::find(&snapshots, &pvcs))
+            let scanned: Repository = objects::get(connection, &repository.name_any()).await?;
+            let catalog = scanned
+                .status
+                .and_then(|status| status.catalog)
+                .unwrap_or_default();
+            let owners = if snapshots.is_empty() {
+                recovery::elsewhere::describe(connection, &catalog.unplaced).await
+            } else {
+                None
+            };
+            owners.unwrap_or_else(|| next_step(&repository, &recovery::missing::find(&snapshots, &pvcs)))
         }
         Target::Cluster(_) => cluster::next_step(connection, &repository).await?,
     })?;
