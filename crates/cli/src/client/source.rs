@@ -186,6 +186,11 @@ impl Selection {
             false => snapshots::identity(s).is_some_and(|identity| identity.username == name),
         });
         all.retain(|s| self.matches(s));
+        let policies: BTreeSet<_> = all.iter().filter_map(snapshots::policy).collect();
+        if is_pvc && policies.len() > 1 {
+            // Fails if several policies still back up the PVC, because they can store different files.
+            PolicyTarget::through_pvcs(connection, name).await?;
+        }
         let pvcs: BTreeSet<_> = all.iter().filter_map(snapshots::pvc).collect();
         let pvcs: Vec<_> = pvcs.into_iter().collect();
         let pvc = match pvcs.as_slice() {

@@ -23,7 +23,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// List each deleted snapshot of this SnapshotPolicy.
+    /// List each deleted snapshot of this SnapshotPolicy, PVC or workload (KIND/NAME).
     policy: Option<String>,
     /// Include all namespaces.
     #[arg(short = 'A', long)]

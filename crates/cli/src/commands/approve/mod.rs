@@ -8,7 +8,7 @@ use holdfast_api::{ClusterRepository, Repository, conditions, names};
 use holdfast_cache::views::RepositoryView;
 use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
-use kube::Api;
+use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use crate::client::approval::{self, Review};
@@ -16,6 +16,7 @@ use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::deletions::{Listing, argument};
 use crate::client::kinds::Kind;
 use crate::client::objects;
+use crate::client::policy_target::PolicyTarget;
 use crate::terminal::output::Output;
 use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};
@@ -41,9 +42,14 @@ pub struct Args {
 /// # Errors
 /// Fails without approving if the user declines, may not approve, or may not list all affected snapshots.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    if let Some((kind, name)) = args.object.as_deref().and_then(|object| object.split_once('/')) {
-        let kind = Kind::named(kind)?;
-        if let Some(text) = pending::run(connection, kind, name, args.yes, args.output).await? {
+    if let Some(object) = &args.object
+        && let Some((kind, name)) = object.split_once('/')
+    {
+        let (kind, name) = match PolicyTarget::through_pvcs(connection, object).await? {
+            Some(target) => (Kind::named("policy")?, target.whole()?.name_any()),
+            None => (Kind::named(kind)?, name.to_owned()),
+        };
+        if let Some(text) = pending::run(connection, kind, &name, args.yes, args.output).await? {
             return Ok(text);
         }
     }

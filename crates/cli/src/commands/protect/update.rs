@@ -3,6 +3,7 @@
 use anyhow::{Result, bail, ensure};
 use holdfast_api::protection::Manager;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
+use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -88,10 +89,10 @@ fn suspension_notes(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
         .into_iter()
         .chain(schedules.map(|one| ("schedule", one.name_any())));
     let notes = suspended.map(|(kind, name)| {
-        format!(
-            "\nThe {kind} {name} is suspended, so it takes no backups. To resume it:\n    kubectl holdfast resume {kind}/{name} -n {}",
-            state.namespace
-        )
+        let resume = Command::new("resume")
+            .arg(format!("{kind}/{name}"))
+            .namespace(&state.namespace);
+        format!("\nThe {kind} {name} is suspended, so it takes no backups. To resume it:\n    {resume}")
     });
     notes.collect()
 }
