@@ -8,8 +8,7 @@ use holdfast_api::repository::Mode;
 use holdfast_api::restore::RestorePhase;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{
-    ClusterRepository, Repository, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions as c,
-    names,
+    ClusterRepository, Repository, Restore, SnapshotPolicy, SnapshotSchedule, conditions as c, names,
 };
 use holdfast_core::command::Command;
 use holdfast_core::reasons::{self, Reason};
@@ -229,7 +228,10 @@ fn unprotected(inventory: &Inventory) -> Vec<Finding> {
             [only] => Command::new("protect").arg(only),
             _ => Command::new("protect --all"),
         };
-        finding.command(protect.namespace(namespace))
+        let accept = Command::new("accept")
+            .object(&object)
+            .comment("or, if this PVC needs no backups");
+        finding.command(protect.namespace(namespace)).command(accept)
     });
     findings.collect()
 }
@@ -717,7 +719,9 @@ mod tests {
                 .collect()
         };
         assert_eq!(reasons(&inventory), [""; 0]);
-        inventory.objects.retain(|object| object.kind.is::<Snapshot>());
+        inventory
+            .objects
+            .retain(|object| object.kind.is::<holdfast_api::Snapshot>());
         assert_eq!(reasons(&inventory), ["PvcNotProtected"]);
 
         inventory.pvcs.clear();
