@@ -190,10 +190,11 @@ pub async fn next_step(connection: &Connection, repository: &Repository) -> Resu
     let snapshots = objects::list(connection, None, None).await?;
     let pvcs = objects::list(connection, None, None).await?;
     let status = repository.status.as_ref();
-    let unplaced = status.and_then(|status| status.catalog.as_ref()?.without_namespace_count);
+    let catalog = status.and_then(|status| status.catalog.as_ref());
+    let lacks_namespaces = catalog.is_some_and(|catalog| !catalog.unplaced.is_empty());
     let count = status.and_then(|status| status.storage_stats.as_ref()?.snapshot_count);
     Ok(match count {
-        Some(count @ 1..) if unplaced.is_some() || !recovery::missing::find(&snapshots, &pvcs).is_empty() => {
+        Some(count @ 1..) if lacks_namespaces || !recovery::missing::find(&snapshots, &pvcs).is_empty() => {
             format!(
                 "The repository has {}. To bring back the missing namespaces and PVCs:\n    {}",
                 units::count(count, "backup"),

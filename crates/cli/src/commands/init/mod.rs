@@ -224,10 +224,9 @@ async fn report(
         Target::Namespaced => {
             let snapshots: Vec<Snapshot> = objects::list(connection, Some(namespace), None).await?;
             let pvcs = objects::list(connection, Some(namespace), None).await?;
-            let scanned: Repository = objects::get(connection, &repository.name_any()).await?;
-            let catalog = scanned
-                .status
-                .and_then(|status| status.catalog)
+            let status = repository.status.as_ref();
+            let catalog = status
+                .and_then(|status| status.catalog.clone())
                 .unwrap_or_default();
             let owners = if snapshots.is_empty() {
                 recovery::elsewhere::describe(connection, &catalog.unplaced).await

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use holdfast_api::mover::CacheMode;
+use holdfast_api::protection::Manager;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
@@ -178,7 +179,7 @@ fn lacks_first_backup(state: &NamespaceState, policy: &SnapshotPolicy) -> bool {
     !state.has_backups(&policy.name_any())
         && !policy.spec.suspend
         && policy.metadata.deletion_timestamp.is_none()
-        && update::manager(policy).is_none()
+        && Manager::of(&policy.metadata).is_none()
         && policy.reported_pvcs().iter().any(|pvc| state.pvc(pvc).is_some())
 }
 
