@@ -42,12 +42,20 @@ pub fn may_have_written(restore: &Restore) -> bool {
 
 /// Adds up the time for which errors have blocked a run.
 #[derive(Default)]
-struct BlockedTime {
+pub struct BlockedTime {
     total: Duration,
     since: Option<Instant>,
 }
 
 impl BlockedTime {
+    /// Records the run's current state, and returns whether it stays blocked by a problem that a user must fix. An
+    /// outage of the storage is not such a problem, because the operator retries.
+    pub fn needs_fix(&mut self, run: &impl Run) -> bool {
+        let is_blocked = runs::obstacle(run.conditions()).is_some()
+            && !runs::has_reason(run, &[Reason::BackendUnreachable]);
+        self.is_exceeded(is_blocked)
+    }
+
     /// Records the run's current state, and returns whether [`MAX_BLOCKED`] is reached.
     fn is_exceeded(&mut self, is_blocked: bool) -> bool {
         self.total += self.since.map(|time| time.elapsed()).unwrap_or_default();
@@ -56,19 +64,15 @@ impl BlockedTime {
     }
 }
 
-/// Waits until the backup ends, or stays blocked by a problem that a user must fix. An outage of the storage is not
-/// such a problem, because the operator retries.
+/// Waits until the backup ends, or stays blocked by a problem that a user must fix.
 pub async fn wait_for_safety_backup(
     connection: &Connection,
     snapshot: Snapshot,
     deadline: Option<Instant>,
 ) -> Result<Snapshot> {
     let mut blocked = BlockedTime::default();
-    let gives_up = |snapshot: &Snapshot| {
-        let is_blocked = runs::obstacle(snapshot.conditions()).is_some()
-            && !runs::has_reason(snapshot, &[Reason::BackendUnreachable, Reason::JobStalled]);
-        blocked.is_exceeded(is_blocked) || runs::has_reason(snapshot, &NEEDS_USER)
-    };
+    let gives_up =
+        |snapshot: &Snapshot| blocked.needs_fix(snapshot) || runs::has_reason(snapshot, &NEEDS_USER);
     submit::wait_unless(connection, snapshot, deadline, true, gives_up).await
 }
 

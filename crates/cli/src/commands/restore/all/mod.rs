@@ -16,8 +16,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Result;
-use holdfast_api::Snapshot;
+use anyhow::{Result, bail};
+use holdfast_api::{Restore, Snapshot};
 use holdfast_core::command::Command;
 
 use self::namespace::NamespaceRecovery;
@@ -74,41 +74,20 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if consent.is_original_gone {
         consent.settings = questions::confirm_settings(&recoveries, args)?;
     }
-    Box::pin(restore(
-        connection,
-        args,
-        &recoveries,
-        &mut consent,
-        &mut problems,
-    ))
-    .await?;
+    let report = Box::pin(restore(connection, args, &recoveries, &consent, &mut problems)).await?;
 
-    let mut takeovers = String::new();
+    let mut paragraphs = report.describe(connection, args).await;
+    let mut commands = String::new();
     for takeover in takeover::plan(&recoveries, &backups.repositories) {
         let is_confirmed = consent.is_original_gone && takeover.follows_from_answer(is_cluster, &existing);
         if !(is_confirmed && takeover.apply(connection).await) {
-            takeovers.push_str(&format!("\n    {}", takeover.command()));
+            commands.push_str(&format!("\n    {}", takeover.command()));
         }
     }
-    let mut report = protect::Report::default();
-    for recovery in &recoveries {
-        let connection = connection.in_namespace(recovery.name());
-        let result = Box::pin(protect::run(
-            &connection,
-            args,
-            recovery,
-            &consent,
-            &mut report,
-            &mut problems,
-        ))
-        .await;
-        problems.tolerate(recovery.name(), result)?;
-    }
-    let mut paragraphs = report.describe(connection, args).await;
-    if !takeovers.is_empty() && (consent.is_original_gone || !report.is_waiting()) {
+    if !commands.is_empty() && (consent.is_original_gone || !report.is_waiting()) {
         paragraphs.push(format!(
             "Another cluster took these backups. If it is permanently gone, let this cluster prune them and maintain \
-             the repository:{takeovers}"
+             the repository:{commands}"
         ));
     }
     for paragraph in paragraphs {
@@ -244,79 +223,82 @@ fn plan_created<'a>(
     Ok(recoveries)
 }
 
-/// Starts the Restores of all namespaces before it waits for any.
+/// Starts the Restores of all namespaces before it waits for any, and protects each namespace once its Restores end.
 async fn restore(
     connection: &Connection,
     args: &Args,
     recoveries: &[NamespaceRecovery<'_>],
-    consent: &mut Consent,
+    consent: &Consent,
     problems: &mut Problems,
-) -> Result<()> {
+) -> Result<protect::Report> {
     let mut started = Vec::new();
     for recovery in recoveries {
         let name = recovery.name();
-        let connection = connection.in_namespace(name);
-        if consent.root.contains(name)
-            && !recovery.objects.allows_root
-            && let Err(error) = allow_root(&connection, false).await
-        {
-            // The user wants the owners of the files, which a repeated command could not correct.
-            let command = allow_root_command(name);
-            problems.add(
-                name,
-                format!("Cannot allow root: {error:#}. Have an administrator run:\n    {command}"),
-            );
-            consent.root.remove(name);
-            continue;
-        }
         for problem in recovery.plan.left_out(name) {
             problems.add(name, problem);
         }
-        let created = restores::start(
-            &connection,
-            args,
-            &recovery.plan.steps,
-            &recovery.objects.restores,
-        )
-        .await;
+        let created = start(&connection.in_namespace(name), args, recovery, consent).await;
         started.extend(
             problems
                 .tolerate(name, created)?
-                .map(|created| (connection, created)),
+                .map(|created| (recovery, created)),
         );
     }
     let deadline = args.flags.deadline();
+    let mut report = protect::Report::default();
     let mut all = Vec::new();
-    for (connection, created) in started {
+    for (recovery, created) in started {
+        let name = recovery.name();
+        let connection = connection.in_namespace(name);
         let mut failed = Vec::new();
         let finished = restores::finish(&connection, args, created, deadline, &mut failed).await;
-        all.extend(
-            problems
-                .tolerate(&connection.namespace, finished)?
-                .unwrap_or_default(),
-        );
+        let finished = problems.tolerate(name, finished)?.unwrap_or_default();
         for problem in failed {
-            problems.add(&connection.namespace, problem);
+            problems.add(name, problem);
         }
-    }
-    if !all.is_empty() || args.flags.output.is_structured() {
-        output::print(&args.flags.report(&all)?)?;
-    }
-    for recovery in recoveries {
-        for step in recovery
+        if !args.flags.output.is_structured() && !finished.is_empty() {
+            output::print(&args.flags.report(&finished)?)?;
+        }
+        all.extend(finished);
+        let declined = recovery
             .plan
             .steps
             .iter()
-            .filter(|step| step.action == Action::Declined)
-        {
-            let commands = step.choice.commands(recovery.name());
+            .filter(|step| step.action == Action::Declined);
+        for choice in declined.map(|step| &step.choice) {
+            let commands = choice.commands(name);
             args.flags.say(&format!(
                 "\nPVC {} was left out. To restore it:{commands}",
-                step.choice.pvc
+                choice.pvc
             ))?;
         }
+        let protected = protect::run(&connection, args, recovery, consent, &mut report, problems);
+        let protected = Box::pin(protected).await;
+        problems.tolerate(name, protected)?;
     }
-    Ok(())
+    if args.flags.output.is_structured() {
+        output::print(&args.flags.report(&all)?)?;
+    }
+    Ok(report)
+}
+
+/// Allows root if the user has agreed, and creates the namespace's Restores. Creates none if root cannot be allowed,
+/// because a repeated command could not correct the owners of the files.
+async fn start<'a>(
+    connection: &Connection,
+    args: &Args,
+    recovery: &NamespaceRecovery<'a>,
+    consent: &Consent,
+) -> Result<Vec<(&'a str, Restore)>> {
+    let name = recovery.name();
+    if consent.root.contains(name)
+        && !recovery.objects.allows_root
+        && let Err(error) = allow_root(connection, false).await
+    {
+        let command = allow_root_command(name);
+        bail!("cannot allow root: {error:#}. Have an administrator run:\n    {command}");
+    }
+    restores::start(connection, args, &recovery.plan.steps, &recovery.objects.restores).await
 }
 
 /// What the command could not recover.

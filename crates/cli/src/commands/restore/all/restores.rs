@@ -2,10 +2,11 @@
 //!
 //! Two commands that run at once give a PVC's Restore the same name, so the second waits for that of the first.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use holdfast_api::Restore;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
 
@@ -16,8 +17,12 @@ use crate::client::recovery::Choice;
 use crate::client::runs::{self, Run as _};
 use crate::client::source::SelectedBackup;
 use crate::commands::restore::{Args, new_pvc};
+use crate::terminal::restore_check::BlockedTime;
 use crate::terminal::transcript::tell;
 use crate::terminal::{restore_check, submit, transcript};
+
+/// How long a volume or a pod may fail to start before `-A` continues with the next namespace.
+const MAX_STARTUP: Duration = Duration::from_mins(5);
 
 /// Runs each Restore as a dry run, and prints why it would be refused or how its files would differ from the originals.
 pub async fn check(connection: &Connection, args: &Args, plan: &RecoveryPlan<'_>) -> Result<()> {
@@ -93,7 +98,7 @@ pub async fn finish(
     let mut restores = Vec::new();
     for (pvc, mut restore) in started {
         if args.flags.wait {
-            restore = wait(connection, restore, deadline).await?;
+            restore = wait(connection, args, restore, deadline).await?;
             if let Some(refusal) = restore_check::refusal(&restore, pvc) {
                 problems.push(refusal);
                 continue;
@@ -139,10 +144,26 @@ async fn create_or_join(connection: &Connection, restore: &Restore) -> Result<Re
 }
 
 /// Waits until the Restore ends. Deletes one that needs another user, so that a repeated command can name one.
-async fn wait(connection: &Connection, restore: Restore, deadline: Option<Instant>) -> Result<Restore> {
-    let waited = submit::wait_unless(connection, restore, deadline, true, restore_check::needs_user).await;
+///
+/// With `-A`, a Restore that stays blocked is left to continue later, so that it holds up no other namespace.
+async fn wait(
+    connection: &Connection,
+    args: &Args,
+    restore: Restore,
+    deadline: Option<Instant>,
+) -> Result<Restore> {
+    let mut blocked = BlockedTime::default();
+    let mut progressed = Instant::now();
+    let gives_up = |restore: &Restore| {
+        if !runs::has_reason(restore, &[Reason::WaitingForVolume, Reason::PodNotStarted]) {
+            progressed = Instant::now();
+        }
+        let is_stuck = blocked.needs_fix(restore) || progressed.elapsed() > MAX_STARTUP;
+        restore_check::needs_user(restore) || (args.namespaces.all_namespaces && is_stuck)
+    };
+    let waited = submit::wait_unless(connection, restore, deadline, true, gives_up).await;
     let restore = waited.context("the Restores continue, and repeating the command waits for them")?;
-    if restore.outcome().is_none() {
+    if restore.outcome().is_none() && restore_check::needs_user(&restore) {
         objects::delete::<Restore>(connection, &restore.name_any()).await?;
     }
     Ok(restore)
