@@ -87,3 +87,37 @@ fn restic_damaged_pack_names_affected_snapshots() {
 fn kopia_damaged_pack_names_affected_snapshots() {
     damaged_pack_names_affected_snapshots(EngineKind::Kopia);
 }
+
+#[test]
+#[ignore = "needs kopia"]
+fn snapshot_that_is_pruned_during_the_run_is_not_damaged() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    fixture.back_up(0..1);
+    let root = fixture.path("").display().to_string();
+    let keep = format!("cp -a {root}/repository {root}/pruned");
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-c", &keep])
+            .status()
+            .unwrap()
+            .success()
+    );
+    fs::write(fixture.path("source/new"), "new").unwrap();
+    fixture.back_up(1..2);
+    // The earlier copy has neither the second snapshot nor its data.
+    let prune = format!(
+        r#"case "$*" in *"snapshot verify"*)
+        [ ! -d {root}/pruned ] || {{ rm -r {root}/repository; mv {root}/pruned {root}/repository; }} ;;
+        esac"#
+    );
+    let verify = Operation::Verify {
+        source: source(),
+        read_percent: 100,
+        restore_to: None,
+        tuning: Default::default(),
+    };
+    let run = fixture.run_wrapped(&prune, verify);
+    assert!(!fixture.path("pruned").exists());
+    let is_damaged = matches!(&run.outcome().result, OperationResult::Verified(result) if result.damaged > 0);
+    assert!(!is_damaged, "{}", run.message);
+}

@@ -258,10 +258,17 @@ async fn report_blocked(
         let until = view.awaits_retry_until();
         return Ok(until.map_or(Next::Settled, |until| until.duration_since(now).into()));
     }
-    let soon = matches!(
-        reason,
-        Reason::WaitingForVolumeSnapshot | Reason::WaitingForBackup
-    );
+    if reason == Reason::WaitingForVolumeSnapshot {
+        // The wait can take hours, and a watch usually ends it.
+        let created = view
+            .metadata
+            .creation_timestamp
+            .as_ref()
+            .map_or(now, |time| time.0);
+        let seconds = now.duration_since(created).unsigned_abs().as_secs() / 100;
+        return Ok(Next::After(Duration::from_secs(seconds.clamp(3, 60))));
+    }
+    let soon = reason == Reason::WaitingForBackup;
     Ok(Next::After(Duration::from_secs(if soon { 3 } else { 10 })))
 }
 

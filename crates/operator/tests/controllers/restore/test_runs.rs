@@ -92,6 +92,19 @@ async fn evicted_command_has_no_result_until_its_job_ends() {
 }
 
 #[tokio::test]
+async fn time_limit_of_the_command_is_named() {
+    let fixture = run(json!({ "terminated": { "exitCode": 137 } }), Some("restored"));
+    fixture.server.edit(&restore_path(), |r| {
+        r["status"]["finishedPvcUids"] = json!(["copy"])
+    });
+    fixture.server.edit("/api/v1/namespaces/backup/pods/run", |pod| {
+        pod["spec"] = json!({ "containers": [], "activeDeadlineSeconds": 90 });
+        pod["status"]["reason"] = json!("DeadlineExceeded");
+    });
+    assert_fails(&fixture, "activeDeadlineSeconds of 90 s").await;
+}
+
+#[tokio::test]
 async fn run_without_progress_fails_with_its_obstacle() {
     let no_image = run(
         json!({ "waiting": { "message": "no such image" } }),
