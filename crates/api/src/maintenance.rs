@@ -87,6 +87,16 @@ impl Default for RepositoryMaintenance {
     }
 }
 
+impl Maintenance {
+    /// Whether the operator created the object from a repository's `spec.maintenance`, and reverts changes to its spec.
+    #[must_use]
+    pub fn is_managed(&self) -> bool {
+        let labels = self.metadata.labels.as_ref();
+        let manager = labels.and_then(|labels| labels.get(crate::names::MANAGED_BY_LABEL));
+        manager.is_some_and(|manager| manager == crate::names::MANAGED_BY)
+    }
+}
+
 /// When a repository is maintained.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

@@ -196,6 +196,8 @@ holdfast_core::causes! {
     RejectReason {
         /// A limit is reached.
         ExceededQuota => QuotaExceeded,
+        /// A Snapshot would fit if the recycle bin were empty.
+        RecycleBinFull => QuotaExceeded,
         /// A backup of the same application is running and its size cannot be estimated.
         SizeUnknown => WaitingForBackup,
         /// The initial sync is not complete.
@@ -374,8 +376,7 @@ fn check_limits(
     let expected = others
         .iter()
         .fold(0_i64, |sum, run| sum.saturating_add(run.estimate.bytes()));
-    let count = usage.used_count();
-    let size = usage.used_size();
+    let (size, count) = usage.checked();
     for quota in limited {
         let mut exceeded = Vec::new();
         for entry in quota.limits(dimensions) {
@@ -399,7 +400,13 @@ fn check_limits(
         if !exceeded.is_empty() {
             return Decision::Reject {
                 reason: RejectReason::ExceededQuota,
-                message: exceeded_message(quota, &exceeded, (count, running), (size, expected)),
+                // The figures are those in the ResourceQuota's status.
+                message: exceeded_message(
+                    quota,
+                    &exceeded,
+                    (usage.used_count(), running),
+                    (usage.used_size(), expected),
+                ),
                 quota: quota.name.clone(),
             };
         }

@@ -21,6 +21,8 @@ pub struct Usage {
     in_flight: i64,
     unreported: i64,
     shared: i64,
+    discounted: i64,
+    discounted_count: i64,
 }
 
 impl Usage {
@@ -51,8 +53,16 @@ impl Usage {
 
     /// Leaves bytes and backups out of the totals that admission compares with the limits.
     pub(super) fn discount(&mut self, bytes: i64, count: i64) {
-        self.retained -= i128::from(bytes);
-        self.count -= count;
+        (self.discounted, self.discounted_count) = (bytes, count);
+    }
+
+    /// The bytes and the count that admission compares with the limits.
+    pub(super) fn checked(&self) -> (i64, i64) {
+        let bytes = self.attributed + self.retained - i128::from(self.discounted);
+        (
+            saturate(bytes),
+            self.count.saturating_sub(self.discounted_count).max(0),
+        )
     }
 
     fn change(&mut self, record: &Record, sign: i64) {
@@ -182,6 +192,8 @@ impl Usage {
             in_flight: self.in_flight + other.in_flight,
             unreported: self.unreported + other.unreported,
             shared: self.shared + other.shared,
+            discounted: self.discounted + other.discounted,
+            discounted_count: self.discounted_count + other.discounted_count,
         }
     }
 

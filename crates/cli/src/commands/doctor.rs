@@ -9,13 +9,13 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use crate::client::connect::{self, RequestInfo};
-use crate::client::diagnosis::{Finding, Severity, checks, manifests};
+use crate::client::diagnosis::{DELETES, Finding, Severity, checks, manifests};
 use crate::client::failure::{Code, failure};
 use crate::client::inventory::Inventory;
 use crate::client::objects::{self, Scope};
 use crate::client::snapshots;
 use crate::client::text::printable;
-use crate::terminal::findings::{count, headline};
+use crate::terminal::findings::{affected, by_reason, count, headline, summary};
 use crate::terminal::output::{Output, print, wrap};
 use crate::terminal::restore_test::last_pass;
 use crate::terminal::style::Style;
@@ -39,7 +39,7 @@ pub struct Args {
     /// Namespace of the operator.
     #[arg(long, value_name = "NAMESPACE", default_value = names::OPERATOR_NAMESPACE)]
     operator_namespace: String,
-    /// Output format.
+    /// Output format. `wide` shows each warning in full.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
@@ -54,7 +54,9 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
         args.output
             .serialize(&json!({ "findings": findings, "notes": notes }))?
     } else {
-        render(&findings, &notes, style)
+        // A file has no other command that shows its problems.
+        let is_complete = args.output == Output::Wide || !args.filename.is_empty();
+        render(&findings, &notes, is_complete, style)
     };
     if findings
         .iter()
@@ -74,24 +76,20 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
     let mut inventory = Inventory::read(&connection, &args.scope).await?;
     inventory.read_passwords(&connection).await;
     let namespace = Some(args.operator_namespace.as_str());
-    let mut findings = Vec::new();
-    match inventory
+    let operator = match inventory
         .read_operator(&connection, &args.operator_namespace)
         .await
     {
-        Ok(deployment) => findings.extend(checks::operator(deployment.as_ref(), &args.operator_namespace)),
+        Ok(deployment) => checks::operator(deployment.as_ref(), &args.operator_namespace),
         Err(error) if RequestInfo::forbidden(&error) => {
             inventory
                 .notes
                 .push("Not checked: you may not get the operator's Deployment.".to_owned());
+            None
         }
         Err(error) => return Err(objects::failed("get", "deployments", namespace, error)),
-    }
-    findings.extend(checks::all(
-        &inventory,
-        &args.operator_namespace,
-        Timestamp::now(),
-    ));
+    };
+    let findings = checks::all_with(operator, &inventory, &args.operator_namespace, Timestamp::now());
     inventory.notes.extend(
         inventory
             .restore_tests
@@ -116,7 +114,7 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
         "Checked the backup objects {}.",
         args.scope.describe(&connection)
     ));
-    if !findings.is_empty() {
+    if findings.iter().any(|finding| finding.severity == Severity::Error) {
         let note =
             "If Flux or Argo CD manages an object, make lasting changes to its spec and annotations in Git.";
         inventory.notes.push(note.to_owned());
@@ -124,26 +122,94 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
     Ok((findings, inventory.notes))
 }
 
-fn render(findings: &[Finding], notes: &[String], style: Style) -> String {
+/// Shows the errors in full. Unless `is_complete`, it shows one warning for each reason, with its commands only if no
+/// error is more urgent.
+fn render(findings: &[Finding], notes: &[String], is_complete: bool, style: Style) -> String {
+    let command = |command: &String| format!("  $ {}", style.strong(&printable(command)));
+    let (full, brief): (Vec<_>, Vec<_>) = findings
+        .iter()
+        .partition(|finding| is_complete || finding.severity == Severity::Error);
     let mut lines = Vec::new();
-    for finding in findings {
-        lines.extend([
-            headline(finding, style),
-            format!("  {}", printable(&finding.message_above_commands())),
-        ]);
-        lines.extend(
-            finding
-                .commands
-                .iter()
-                .map(|command| format!("  $ {}", style.strong(&printable(command)))),
-        );
+    for finding in &full {
+        lines.push(headline(finding, style));
+        lines.push(format!("  {}", printable(&finding.message_above_commands())));
+        lines.extend(affected(finding, is_complete));
+        lines.extend(finding.commands.iter().map(command));
+        lines.push(String::new());
+    }
+    for group in by_reason(brief.iter().copied()) {
+        lines.extend(summary(&group, style));
+        if full.is_empty() {
+            // Advice to delete data needs the whole message.
+            let safe = group[0].commands.iter().filter(|line| !line.contains(DELETES));
+            lines.extend(safe.map(command));
+            lines.push(String::new());
+        }
+    }
+    if !full.is_empty() && !brief.is_empty() {
         lines.push(String::new());
     }
     lines.extend_from_slice(notes);
     lines.push(if findings.is_empty() {
         style.good("No problems found.")
-    } else {
+    } else if brief.is_empty() {
         count(findings) + "."
+    } else {
+        count(findings) + ". To see each warning in full, add -o wide."
     });
     wrap(&lines.join("\n")) + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::inventory::tests::{condition, now};
+
+    #[test]
+    fn errors_come_first_and_warnings_are_summarized() {
+        let mut inventory = Inventory::default();
+        for name in ["one", "two", "three"] {
+            inventory.insert("SnapshotPolicy", name, 1, json!({}), json!({}));
+        }
+        let text = |inventory: &Inventory, is_complete| {
+            let findings = checks::all(inventory, "ops", now());
+            render(&findings, &[], is_complete, Style::PLAIN)
+        };
+        let warnings = text(&inventory, false);
+        assert_eq!(warnings.matches("NoSchedule").count(), 1, "{warnings}");
+        assert!(
+            warnings.contains("Also for: snapshotpolicy/two, snapshotpolicy/three\n  $ "),
+            "{warnings}"
+        );
+
+        let status =
+            json!({ "conditions": [condition("Ready", "False", "BackendUnreachable", "No route.")] });
+        inventory.insert("Repository", "vault", 1, json!({}), status);
+        let both = text(&inventory, false);
+        let (error, warnings) = both.split_once("WARNING").unwrap();
+        assert!(error.starts_with("ERROR") && error.contains("  $ "), "{both}");
+        assert!(
+            !warnings.contains("  $ ") && warnings.contains("-o wide"),
+            "{both}"
+        );
+        assert_eq!(text(&inventory, true).matches("WARNING").count(), 3);
+    }
+
+    #[test]
+    fn patch_that_retains_the_volume_is_shown_once() {
+        let message = r#"At risk. To keep the volume: kubectl patch pv v -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"#;
+        let status =
+            json!({ "conditions": [condition("StorageAtRisk", "True", "ReclaimPolicyDelete", message)] });
+        let mut inventory = Inventory::default();
+        inventory.insert("Repository", "vault", 1, json!({}), status);
+        for is_complete in [false, true] {
+            let text = render(
+                &checks::all(&inventory, "ops", now()),
+                &[],
+                is_complete,
+                Style::PLAIN,
+            );
+            assert_eq!(text.matches("kubectl patch pv").count(), 1, "{text}");
+        }
+    }
 }

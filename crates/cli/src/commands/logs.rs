@@ -1,7 +1,10 @@
-//! `kubectl holdfast logs`: prints the log of the most recent Job that ran for a backup object.
+//! `kubectl holdfast logs`: prints the log of the most recent Job that ran for a backup object, or else the
+//! results that the object has recorded.
 
 use anyhow::{Context as _, Result};
+use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::{Snapshot, SnapshotPolicy};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::LogParams;
 
@@ -53,6 +56,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let mut uids: Vec<_> = object.uid().into_iter().collect();
     let mut central = object.job().and_then(|job| job.namespace.clone());
     let mut backup = object.get::<Snapshot>().cloned();
+    let mut results = recorded(&object.kind.name, &name, object.conditions());
     if object.kind.is::<SnapshotPolicy>() {
         let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
         all.retain(|s| snapshots::policy(s) == Some(name.as_str()));
@@ -60,6 +64,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             all.retain(|s| filter.matches(snapshots::policy(s), snapshots::pvc(s)));
         }
         uids.extend(all.iter().filter_map(|s| s.uid()));
+        if let Some(newest) = all.iter().max_by_key(|s| s.creation_timestamp()) {
+            results += &recorded("Snapshot", &newest.name_any(), newest.conditions());
+        }
         let jobs = all
             .iter()
             .filter_map(|s| Some((s.creation_timestamp(), s.status.as_ref()?.job.as_ref()?)));
@@ -92,14 +99,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         );
         return Ok(format!("{}\n", printable(&failure.message)));
     }
-    let pod = pod?.with_context(|| {
-        format!(
-            "{} {name} has no Job with a pod: none has started, or the Job was cleaned up (by default \
-             within an hour). See the last result with `kubectl describe {}`",
-            object.kind.name,
-            object.argument()
-        )
-    })?;
+    // Advice names this command long after a Job has ended.
+    let Some(pod) = pod? else {
+        eprintln!(
+            "There is no log: no Job has started, or the Job was cleaned up (by default within an hour). These are \
+             the recorded results."
+        );
+        return Ok(results);
+    };
     eprintln!("Log of pod {}:", pod.name_any());
     let params = LogParams {
         follow: args.follow,
@@ -111,4 +118,22 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     })
     .await?;
     Ok(String::new())
+}
+
+/// One line for each condition of an object, except those that repeat `Ready`.
+fn recorded(kind: &str, name: &str, list: &[Condition]) -> String {
+    let shown = list
+        .iter()
+        .filter(|one| one.type_ != conditions::RECONCILING && one.type_ != conditions::STALLED);
+    let lines = shown.map(|one| {
+        let Condition {
+            type_,
+            status,
+            reason,
+            message,
+            ..
+        } = one;
+        printable(&format!("{kind} {name}: {type_}={status} {reason}: {message}")) + "\n"
+    });
+    lines.collect()
 }

@@ -19,7 +19,7 @@ use serde::Serialize;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::diagnosis::losses::{self, Loss};
-use crate::client::diagnosis::{Finding, checks, stale};
+use crate::client::diagnosis::{Finding, Severity, checks, stale};
 use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
 use crate::client::progress::Running;
@@ -27,9 +27,8 @@ use crate::client::quota::Limit;
 use crate::client::recovery::missing::MissingPvc;
 use crate::client::restore_test::RestoreTest;
 use crate::client::stored_size::Growth;
-use crate::client::text::printable;
 use crate::client::{recovery, snapshots};
-use crate::terminal::findings::{count, headline};
+use crate::terminal::findings::{by_reason, count, summary};
 use crate::terminal::output::{self, Output, cell, table};
 use crate::terminal::restore_test::age_and_duration;
 use crate::terminal::style::{Style, ago, bytes};
@@ -288,12 +287,18 @@ impl Report {
                 shown.join(", ")
             ));
         }
-        for finding in self.problems.iter().take(limit) {
-            lines.push(headline(finding, style));
-            let first = finding.summary();
-            if !first.is_empty() {
-                lines.push(output::wrap(&format!("  {}", printable(first))));
-            }
+        let (errors, mut warnings): (Vec<_>, Vec<_>) = self
+            .problems
+            .iter()
+            .partition(|finding| finding.severity == Severity::Error);
+        // The line above names these PVCs.
+        warnings.retain(|finding| finding.reason != Reason::PvcNotProtected);
+        let groups = errors
+            .into_iter()
+            .map(|error| vec![error])
+            .chain(by_reason(warnings));
+        for group in groups.take(limit) {
+            lines.push(output::wrap(&summary(&group, style).join("\n")));
         }
         if self.repositories.iter().any(|row| row.deletions_held) {
             lines.push(format!(
@@ -581,7 +586,7 @@ mod tests {
         assert_eq!(report.repositories[0].state, "MassDeletionHeld");
         let summary = report.summary(Some("shop"), usize::MAX, Style::PLAIN);
         for part in [
-            "\n  No policy backs up PVC forgotten.\n",
+            "PVCs that no policy backs up: shop/forgotten\n",
             "kubectl holdfast deletions -n shop",
         ] {
             assert!(summary.contains(part), "{part}: {summary}");

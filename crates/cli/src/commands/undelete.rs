@@ -10,17 +10,20 @@ use anyhow::{Result, bail, ensure};
 use holdfast_api::{Snapshot, names};
 use holdfast_core::command::Command;
 use jiff::SignedDuration;
+use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
-use crate::client::connect::Connection;
+use crate::client::connect::{Connection, scoped};
 use crate::client::deletions::{Deletion, Listing, State};
 use crate::client::failure::{Code, failure, is_forbidden};
+use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::policy_target::{BackupFilter, PolicyTarget};
+use crate::client::quota::Limit;
 use crate::client::text::printable;
 use crate::client::{quota, snapshots, target};
 use crate::terminal::output::{Output, print};
-use crate::terminal::{submit, transcript};
+use crate::terminal::{prompt, submit, transcript};
 
 /// Maximum number of snapshots that table output names for each result.
 const MAX_SHOWN: usize = 20;
@@ -50,6 +53,9 @@ pub struct Args {
     /// Include all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
+    /// Do not ask if the backups can exceed the namespace's quota.
+    #[arg(short, long)]
+    yes: bool,
     /// How long to wait for the Snapshots. A timeout does not cancel the request.
     #[arg(long, default_value = "5m", value_name = "DURATION")]
     timeout: SignedDuration,
@@ -83,28 +89,59 @@ struct Failed {
     error: String,
 }
 
-/// The quota never prevents an undeletion, so limits that the user cannot read are skipped.
-async fn warn_about_quota(connection: &Connection, namespace: Option<&str>, selected: &[&Deletion]) {
-    for limit in quota::limits(connection, namespace).await.unwrap_or_default() {
-        let binned = selected
-            .iter()
-            .filter(|one| one.expires_at.is_some() && one.snapshot_namespace == limit.namespace);
-        if limit.is_exceeded_by_undeleting(&binned.map(|one| one.size_bytes).collect::<Vec<_>>()) {
-            transcript::warn(&format!(
-                "these backups can take namespace {0} over its limit for {1}, and new backups then wait. \
-                 See `{2}`",
-                limit.namespace,
-                limit.resource,
-                Command::new("quota").namespace(&limit.namespace)
-            ));
-        }
+/// Asks before the backups can exceed a limit, which stops new backups. The quota never prevents an undeletion, so
+/// limits that the user cannot read are skipped.
+async fn confirm_quota(
+    connection: &Connection,
+    namespace: Option<&str>,
+    selected: &[&Deletion],
+    yes: bool,
+) -> Result<()> {
+    let limits = quota::limits(connection, namespace).await.unwrap_or_default();
+    let warnings = quota_warnings(&limits, selected);
+    if warnings.is_empty() {
+        return Ok(());
     }
+    let operator = scoped::<Deployment>(connection, Some(names::OPERATOR_NAMESPACE));
+    if operator
+        .get(DEPLOYMENT)
+        .await
+        .is_ok_and(|found| !enforces_quota(&found))
+    {
+        return Ok(());
+    }
+    for warning in warnings {
+        transcript::warn(&warning);
+    }
+    prompt::confirm("Undeleting can stop new backups.", yes)
+}
+
+/// One warning for each limit that the backups can exceed once they have left the recycle bin.
+fn quota_warnings(limits: &[Limit], selected: &[&Deletion]) -> Vec<String> {
+    let warnings = limits.iter().filter_map(|limit| {
+        let binned = selected.iter().filter(|one| {
+            one.expires_at.is_some() && one.state != State::Undeleting && one.snapshot_namespace == limit.namespace
+        });
+        let sizes: Vec<_> = binned.map(|one| one.size_bytes).collect();
+        limit.is_exceeded_by_undeleting(&sizes).then(|| {
+            format!(
+                "these backups can take namespace {} over its limit of {} for {}. Undeleting pins the backups that \
+                 retention would prune, so new backups then wait until you unpin or delete some, or the limit is \
+                 raised. A backup can also be restored without undeleting it, as deletedsnapshot/NAME",
+                limit.namespace,
+                limit.show(limit.hard),
+                limit.resource
+            )
+        })
+    });
+    warnings.collect()
 }
 
 /// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again.
 ///
 /// # Errors
-/// Requests nothing if a name is unknown or ambiguous. Fails with [`Code::Partial`] if a snapshot did not come back.
+/// Requests nothing if a name is unknown or ambiguous, or the user declines to exceed the quota.
+/// Fails with [`Code::Partial`] if a snapshot did not come back.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let (namespace, listing) = read(connection, args).await?;
     let all = listing.deletions();
@@ -128,7 +165,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     // Newest first, and one at a time, so that no undeleted Snapshot displaces one that came back before it.
     let mut selected: Vec<&Deletion> = selected.into_values().collect();
     selected.sort_by_key(|one| std::cmp::Reverse(one.started_at));
-    warn_about_quota(connection, namespace, &selected).await;
+    confirm_quota(connection, namespace, &selected, args.yes).await?;
 
     let mut report = Report::default();
     let mut requested = Vec::new();
@@ -347,11 +384,14 @@ impl Report {
         ));
         let pinned: Vec<_> = self.undeleted.iter().filter(|one| one.newly_pinned).collect();
         if let Some(first) = pinned.first() {
+            let local = pinned.iter().filter(|one| one.namespace == first.namespace);
+            let names: Vec<_> = local.map(|one| one.name.as_str()).collect();
             lines.push(format!(
                 "{} came back pinned, because retention would prune them again. If the policy's retention is \
-                 wrong, correct it and then unpin each: kubectl patch kopiasnap/NAME --type=merge -p \
+                 wrong, correct it and then unpin them: kubectl patch kopiasnap {} --type=merge -p \
                  '{{\"spec\":{{\"pin\":false}}}}' -n {}",
                 pinned.len(),
+                names.join(" "),
                 first.namespace
             ));
         }
@@ -393,6 +433,25 @@ mod tests {
                 .unwrap_err()
                 .contains("no held or recoverable deletion")
         );
+    }
+
+    #[test]
+    fn undeleting_asks_only_if_the_backups_outside_the_bin_would_exceed_the_limit() {
+        let all = listing().deletions();
+        for (hard, asks) in [(3, true), (4, false)] {
+            let limit = Limit {
+                namespace: "a".to_owned(),
+                name: "cap".to_owned(),
+                resource: names::QUOTA_COUNT,
+                used: Some(4),
+                binned: 1,
+                hard,
+            };
+            assert_eq!(
+                quota_warnings(&[limit], &[&all[0]]).concat().contains("pins"),
+                asks
+            );
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::client::runs::{self, Run as _};
 use crate::client::snapshots::{self, size};
 use crate::commands::status::PolicyRow;
 use crate::commands::{protect, undelete};
+use crate::terminal::findings;
 
 /// Maximum problems on a page.
 const PROBLEMS: usize = 20;
@@ -37,15 +38,28 @@ struct Problem<'a> {
     kind: &'a str,
     name: &'a str,
     namespace: Option<&'a str>,
-    policy: Option<&'a str>,
+    /// The namespace and name of each policy that the problem affects.
+    #[serde(skip)]
+    policies: BTreeSet<(&'a str, &'a str)>,
+    /// The line that names the other affected objects.
+    affected: Option<String>,
     needs_quota: bool,
 }
 
 impl Problem<'_> {
-    /// Whether the problem is one of the policy, and not of another of its PVCs.
-    fn concerns(&self, policy: Option<&str>, pvc: Option<&str>) -> bool {
-        policy.is_some() && self.policy == policy && (self.kind != "pvc" || Some(self.name) == pvc)
+    /// Whether the problem affects the policy, and is not one of another of its PVCs.
+    fn concerns(&self, namespace: Option<&str>, policy: Option<&str>, pvc: Option<&str>) -> bool {
+        let mut affected = self.policies.iter();
+        affected.any(|one| (Some(one.0), Some(one.1)) == (namespace, policy))
+            && (self.kind != "pvc" || Some(self.name) == pvc)
     }
+}
+
+/// The kind and the name in a finding's `kind.group/name -n namespace`.
+fn kind_and_name(finding: &Finding) -> (&str, &str) {
+    let object = finding.object.split(' ').next().unwrap_or_default();
+    let (kind, name) = object.split_once('/').unwrap_or_default();
+    (kind.split('.').next().unwrap_or_default(), name)
 }
 
 /// A PVC in the overview.
@@ -92,20 +106,16 @@ fn problems(data: &Data) -> Vec<Problem<'_>> {
         .map(|row| ((row.namespace.as_deref(), row.pvc.as_str()), row.name.as_str()))
         .collect();
     let described = data.status.problems.iter().map(|finding| {
-        // `kind.group/name -n namespace`.
-        let mut words = finding.object.split(' ');
-        let (kind, name) = words
-            .next()
-            .and_then(|word| word.split_once('/'))
-            .unwrap_or_default();
-        let kind = kind.split('.').next().unwrap_or_default();
-        let namespace = words.nth(1);
-        let policy = match kind {
-            "snapshotpolicy" => Some(name),
-            "snapshot" => policies.get(&(namespace, Some(name))).copied().flatten(),
-            "pvc" if finding.severity == Severity::Error => by_pvc.get(&(namespace, name)).copied(),
-            _ => None,
-        };
+        let (kind, name) = kind_and_name(finding);
+        let policies = finding.with_affected().filter_map(|one| {
+            let policy = match kind_and_name(one) {
+                ("snapshotpolicy", name) => name,
+                ("snapshot", name) => (*policies.get(&(one.namespace(), Some(name)))?)?,
+                ("pvc", name) if one.severity == Severity::Error => *by_pvc.get(&(one.namespace(), name))?,
+                _ => return None,
+            };
+            Some((one.namespace()?, policy))
+        });
         let message = finding.message_above_commands();
         Problem {
             finding,
@@ -113,8 +123,9 @@ fn problems(data: &Data) -> Vec<Problem<'_>> {
             rest: first_sentence(&message).1.to_owned(),
             kind,
             name,
-            namespace,
-            policy,
+            namespace: finding.namespace(),
+            policies: policies.collect(),
+            affected: findings::affected(finding, false),
             needs_quota: finding.reason == Reason::QuotaExceeded,
         }
     });
@@ -179,7 +190,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>, problems: &[Problem<'_>]) -> Val
     let failed = protected.map_or(&[][..], |row| &row.failures);
     let own = problems
         .iter()
-        .filter(|one| one.concerns(policy, Some(pvc)) && one.namespace == Some(namespace));
+        .filter(|one| one.concerns(Some(namespace), policy, Some(pvc)));
     json!({
         "namespace": namespace, "pvc": pvc, "policy": policy, "state": state,
         "last": last, "size": size, "next": protected.and_then(|row| row.next), "count": good.len(),
@@ -247,7 +258,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         .filter(|one| one.finding.reason == Reason::PvcRecoverable);
     let recoverable: Vec<_> = recoverable.take(PROBLEMS).cloned().collect();
     // The table already shows the missing and the unprotected PVCs.
-    problems.retain(|problem| problem.kind != "pvc" || problem.policy.is_some());
+    problems.retain(|problem| problem.kind != "pvc" || !problem.policies.is_empty());
     let volumes = paged(&rows, params, |row| volume_row(data, row, &problems));
     let deletions = data.listing.deletions();
     let held = deletions.iter().filter(|one| one.state.is_held()).count();
@@ -315,7 +326,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         )
     };
     let mut problems = problems(data);
-    problems.retain(|problem| problem.concerns(name, pvc));
+    problems.retain(|problem| problem.concerns(params.get("ns"), name, pvc));
     let details = policy.map(|policy| {
         let schedules = data
             .schedules

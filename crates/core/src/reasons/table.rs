@@ -270,7 +270,7 @@ reasons! {
     }
     "Quota" {
         QuotaExceeded: Error, Run(&["kubectl holdfast quota -n {namespace}  # shows how to free space"]),
-            "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. Delete Snapshots, shorten retention or ask an administrator to raise the limit.";
+            "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. A Snapshot's message says what makes room.";
         QuotaUnknown: Transient, ReadOperatorLogs, "The operator is still computing usage, or its watches or writes are behind. Retry, and check the operator's log if this persists.";
         LeaderChanged: Normal, NoCommand, "A new leader rejects BackupJobs for one minute, until those that the previous leader admitted are visible.";
         InvalidQuota: Warning, NoCommand, "A backup limit is not a usable quantity, has a wrong key, or is in a scoped ResourceQuota. The message names the key and the fix.";

@@ -17,15 +17,20 @@ use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use holdfast_core::units;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::Run;
 use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// How long backups under a quota can go on without a scan checking their reported results.
 const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
+
+/// Maximum objects that a message names.
+const NAMED: usize = 10;
 
 /// Reserves quota for the backup, unless no limit is enforced or the backup is already running.
 ///
@@ -60,7 +65,7 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     match quota.admit(&namespace, run) {
         Decision::Admit(_) | Decision::AlreadyExists => Ok(()),
         Decision::Reject {
-            reason: RejectReason::ExceededQuota,
+            reason: reason @ (RejectReason::ExceededQuota | RejectReason::RecycleBinFull),
             message,
             ..
         } => {
@@ -68,11 +73,15 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                 // The usage may be an estimate that a measurement lowers.
                 request_scan(ctx, &inputs.repository, created.0).await;
             }
+            let (subject, remedy) = if reason == RejectReason::RecycleBinFull {
+                ("the recycle bin to be emptied", bin_remedy(ctx, &namespace))
+            } else {
+                ("quota", pin_remedy(ctx, &namespace))
+            };
+            let details = || format!("For details: {}", Command::new("quota").namespace(&namespace));
             let message = format!(
-                "The backup is waiting: {message}. This usage leaves out the recycle bin, up to the limit, and the \
-                 snapshots that the backup replaces. Delete Snapshots, shorten retention, or ask an administrator to \
-                 raise the limit. For details: {}",
-                Command::new("quota").namespace(namespace)
+                "The backup is waiting for {subject}: {message}. {}",
+                remedy.unwrap_or_else(details)
             );
             Err(blocked(Reason::QuotaExceeded, message))
         }
@@ -81,6 +90,48 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             format!("The backup is waiting and is retried automatically: {message}."),
         )),
     }
+}
+
+/// Says when the namespace's recycle bin empties, and who can empty it now. `None` if it has no entries of its own.
+fn bin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
+    let mut entries = ctx.cache.bin_entries_in(namespace);
+    entries.retain(|entry| entry.spec.snapshot.namespace == namespace);
+    let last = entries.iter().map(|entry| entry.spec.expires_at).max()?;
+    let expiry = if entries.iter().any(|entry| entry.hold().is_some()) {
+        format!("The deleted backups expire by {last:.0}, but only with approval, because some are held")
+    } else {
+        format!("The deleted backups expire by {last:.0}")
+    };
+    // `purge` refuses a pinned snapshot.
+    entries.retain(|entry| !entry.is_pinned());
+    let (action, command) = if (1..=NAMED).contains(&entries.len()) {
+        let names = entries.iter().map(|entry| entry.name_any());
+        ("delete their data now", Command::new("purge").args(names))
+    } else {
+        ("purge them now. To list them", Command::new("deletions -o wide"))
+    };
+    let command = command.namespace(namespace);
+    Some(format!(
+        "{expiry}. A user with the role holdfast-approver can {action}: {command}"
+    ))
+}
+
+/// Names the namespace's pinned Snapshots, which use quota that retention cannot free. `None` if there are none.
+fn pin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
+    let mut pinned = ctx.cache.snapshots_in(namespace);
+    pinned.retain(|view| view.spec.pin && crate::cache::retention::counts(view));
+    if pinned.is_empty() {
+        return None;
+    }
+    let mut names: Vec<_> = pinned.iter().map(|view| view.key().name).collect();
+    names.sort();
+    names.truncate(NAMED);
+    Some(format!(
+        "The usage includes {}, which retention does not prune. To unpin and let retention decide: kubectl patch \
+         kopiasnap {} -n {namespace} --type=merge -p '{{\"spec\":{{\"pin\":false}}}}'",
+        units::count(pinned.len(), "pinned Snapshot"),
+        names.join(" ")
+    ))
 }
 
 /// Requests a scan if the last one predates `since`. A tenant can falsify or suppress a backup's result, and periodic

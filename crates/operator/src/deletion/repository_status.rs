@@ -52,6 +52,12 @@ impl Reconciler<'_> {
                 self.update_repository(&view, |s| s.deletion_protection = Some(after.clone()))
                     .await?;
             }
+            if after.acknowledgement != before.acknowledgement
+                && let Some(approval) = &after.acknowledgement
+            {
+                let up_to = approval.max_deletion_timestamp;
+                tracing::info!(repository = %view.key, %up_to, "deletions approved");
+            }
             if after.invalid_acknowledgement != before.invalid_acknowledgement
                 && let Some(value) = after.invalid_acknowledgement
             {

@@ -70,7 +70,7 @@ pub async fn reconcile(
             Some(_) => ManagedState::Differs,
         },
     });
-    let failure = if action == ManagedAction::Create && existing.as_deref().is_some_and(|m| !is_managed(m)) {
+    let failure = if action == ManagedAction::Create && existing.as_deref().is_some_and(|m| !m.is_managed()) {
         Some(
             "a Maintenance for another repository has that name. Rename it, or create a Maintenance for \
          this repository yourself."
@@ -184,18 +184,10 @@ fn is_managed_for(maintenance: &Maintenance, view: &RepositoryView) -> bool {
         .as_deref()
         .unwrap_or_default();
     // Kopiur names its Maintenance after the repository.
-    (is_managed(maintenance) || maintenance.metadata.name == view.metadata.name)
+    (maintenance.is_managed() || maintenance.metadata.name == view.metadata.name)
         && owners
             .iter()
             .any(|o| o.controller == Some(true) && o.uid == view.uid())
-}
-
-fn is_managed(maintenance: &Maintenance) -> bool {
-    let labels = maintenance.metadata.labels.as_ref();
-    labels
-        .and_then(|l| l.get(names::MANAGED_BY_LABEL))
-        .map(String::as_str)
-        == Some(names::MANAGED_BY)
 }
 
 /// Finds another Maintenance for the same physical repository. Among managed ones, the oldest wins.
@@ -207,7 +199,7 @@ fn other(ctx: &Context, view: &RepositoryView, own: Option<&Maintenance>) -> Opt
     let mut candidates = access::maintenances(ctx, &view.key);
     candidates.retain(|candidate| {
         !is_managed_for(candidate, view)
-            && own.is_none_or(|own| !is_managed(candidate) || age(candidate) < age(own))
+            && own.is_none_or(|own| !candidate.is_managed() || age(candidate) < age(own))
     });
     candidates.iter().map(|m| ObjectKey::of(m.as_ref())).min()
 }

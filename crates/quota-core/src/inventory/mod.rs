@@ -11,7 +11,7 @@ mod listing;
 mod scope;
 
 pub use listing::{CompletedListing, Directory, ListingAccumulator, Sum};
-pub use scope::{Layout, LayoutError, Scope};
+pub use scope::{COZYSTACK_DRIVERS, Layout, LayoutError, Scope};
 
 use super::identity::Location;
 use super::ledger::{Change, Ledger};

@@ -8,7 +8,7 @@ const VELERO_BACKUPS: &str = "velero/backups/";
 
 /// The drivers that Cozystack's default strategies point at its shared bucket. Altinity is not one of them:
 /// ClickHouse has its own bucket by default, and its Backups do not name a bucket.
-const COZYSTACK_DRIVERS: [&str; 8] = [
+pub const COZYSTACK_DRIVERS: [&str; 8] = [
     "CNPG",
     "Etcd",
     "FoundationDB",

@@ -2,15 +2,21 @@
 
 use super::{SnapshotFact, Stage, Tenant, application, desired_records, record_at};
 use crate::admission::{
-    AdmitReason, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Request, decide_all,
-    lowest_limit,
+    AdmitReason, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, RejectReason,
+    Request, decide_all, lowest_limit,
 };
-use crate::{Dimension, Dimensions, Ledger, Location, Record, Usage};
+use crate::{Dimension, Dimensions, Ledger, Location, Record, State, Usage};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A waiting backup asks again every few seconds. One that has stopped asking loses its turn after this time.
 const TURN_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
+
+const DELETE: &str = ". Delete Snapshots, shorten retention, or ask an administrator to raise the limit";
+const PURGE: &str = ". Deleting Snapshots may not be enough, because data counts until it has left the repository. Ask an \
+    administrator to raise the limit, or to purge the data that is no longer needed";
+const RAISE: &str = ". The backup would not fit even if no backups were stored. Wait for any running backups, or ask an \
+    administrator to raise the limit";
 
 /// A backup that is running or asks to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +90,8 @@ impl Runs {
     ///    decides. A backup that is admitted here therefore starts below twice the size limit.
     /// 3. A backup that fits only without the whole bin starts once the namespace has had no backup for `floor`, oldest
     ///    Snapshot first. A zero `floor` disables this step.
+    ///
+    /// The message of a rejection at a limit ends with what would make room, found by deciding again as if it were done.
     pub fn admit(
         &mut self,
         ledger: &Ledger,
@@ -143,9 +151,9 @@ impl Runs {
         });
         let freed_bytes = freed_bytes(&replaced, previous);
         let freed_count = i64::try_from(replaced.len()).unwrap_or(0);
-        // With `up_to_limit`, at most one limit's worth of the bin is left out of the usage (step 2). Without it, the
-        // whole bin is (step 3).
-        let decide = |up_to_limit: bool| {
+        // Leaves out the recycle bin with the `deleted` bytes and count added to it: with `up_to_limit` at most one
+        // limit's worth (step 2), and otherwise all of it (step 3).
+        let decide = |up_to_limit: bool, deleted: (i64, i64)| {
             let mut states = states.clone();
             for state in &mut states {
                 let cap = |dimension| match lowest_limit(dimensions, state.quotas.iter(), dimension) {
@@ -157,31 +165,62 @@ impl Runs {
                     let bytes = usage
                         .binned()
                         .saturating_add(freed_bytes)
-                        .min(cap(Dimension::Size));
-                    let count = usage.binned_count().min(cap(Dimension::Count)) + freed_count;
-                    usage.discount(bytes, count);
+                        .saturating_add(deleted.0);
+                    let count = usage.binned_count().saturating_add(deleted.1);
+                    usage.discount(
+                        bytes.min(cap(Dimension::Size)),
+                        count.min(cap(Dimension::Count)).saturating_add(freed_count),
+                    );
                 }
             }
             decide_all(dimensions, &request, &states)
         };
-        let is_floor_due = || {
-            // Snapshots do not show the last backup, because a tenant can delete them or falsify their times.
-            let last = ledger
-                .of_namespace(tenant.namespace)
-                .chain(records.values())
-                .filter(|record| record.is_snapshot())
-                .filter_map(|record| record.times.last_backup_at)
-                .max();
-            floor.is_positive() && last.is_some_and(|at| now.duration_since(at) >= floor)
+        let known = || {
+            let all = ledger.of_namespace(tenant.namespace).chain(records.values());
+            all.filter(|record| record.is_snapshot())
         };
-        let mut decision = decide(true);
-        if !decision.reserves(&request)
-            && decide(false).reserves(&request)
-            && self.claim_turn(&run.snapshot, now)
-            && self.running.is_empty()
-            && is_floor_due()
+        let mut decision = decide(true, (0, 0));
+        if !decision.reserves(&request) && decide(false, (0, 0)).reserves(&request) {
+            // Snapshots do not show the last backup, because a tenant can delete them or falsify their times.
+            let last = known().filter_map(|record| record.times.last_backup_at).max();
+            let due = if floor.is_positive() {
+                last.and_then(|at| at.checked_add(floor).ok())
+            } else {
+                None
+            };
+            if self.claim_turn(&run.snapshot, now)
+                && self.running.is_empty()
+                && due.is_some_and(|at| at <= now)
+            {
+                decision = Decision::Admit(AdmitReason::AllowedForPruning);
+            } else if let Decision::Reject { reason, message, .. } = &mut decision {
+                *reason = RejectReason::RecycleBinFull;
+                message.push_str(". Deleting more backups makes no room");
+                if let Some(due) = due.filter(|at| *at > now) {
+                    message.push_str(&format!(". One waiting backup starts at {due:.0} regardless"));
+                }
+            }
+        } else if let Decision::Reject {
+            reason: RejectReason::ExceededQuota,
+            message,
+            ..
+        } = &mut decision
         {
-            decision = Decision::Admit(AdmitReason::AllowedForPruning);
+            let latest: BTreeMap<_, _> = known().map(|record| (&record.name, record)).collect();
+            let owned = Usage::count_all(
+                latest
+                    .into_values()
+                    .filter(|record| record.state == State::Attributed),
+            );
+            message.push_str(
+                if !is_exceeded(&decide(true, (owned.used_size(), owned.used_count()))) {
+                    DELETE
+                } else if !is_exceeded(&decide(false, (i64::MAX, i64::MAX))) {
+                    PURGE
+                } else {
+                    RAISE
+                },
+            );
         }
         if decision.reserves(&request) {
             self.turn.take_if(|turn| turn.uid == request.uid);
@@ -206,6 +245,16 @@ impl Runs {
         }
         is_next
     }
+}
+
+fn is_exceeded(decision: &Decision) -> bool {
+    matches!(
+        decision,
+        Decision::Reject {
+            reason: RejectReason::ExceededQuota,
+            ..
+        }
+    )
 }
 
 /// The bytes of the `replaced` snapshots, less those of the new one. The new snapshot is expected to be as large as the

@@ -194,6 +194,20 @@ impl LedgerCache {
             return affected;
         }
         let record = convert::record(artifact);
+        // The plugin writes a write-off, so no write of the operator logs it.
+        let was_charged = inner
+            .ledger
+            .get(&name)
+            .is_some_and(|before| before.state.is_charged());
+        if was_charged && record.state == holdfast_quota_core::State::WrittenOff {
+            tracing::info!(
+                artifact = %name,
+                namespace = %record.namespace(),
+                bytes = record.size.bytes,
+                user = record.written_off_by.as_deref(),
+                "quota written off"
+            );
+        }
         inner.set(record, version, &mut affected);
         affected
     }

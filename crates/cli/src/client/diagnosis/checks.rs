@@ -48,7 +48,7 @@ const RUN_CONDITIONS: [&c::Type; 4] = [
     c::SECURITY_CONTEXT_COMPATIBLE,
 ];
 
-/// All problems, errors first.
+/// One finding for each cause, errors first.
 pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
     let mut findings = of_objects(inventory, operator_namespace, now);
     let all_schedules = inventory.typed::<SnapshotSchedule>();
@@ -109,7 +109,23 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     );
     findings.extend(unprotected(inventory));
     findings.sort_by_key(|finding| finding.severity);
-    findings
+    super::causes::merge(inventory, findings)
+}
+
+/// Like [`all`], with the problem that [`operator`] found.
+pub fn all_with(
+    operator: Option<Finding>,
+    inventory: &Inventory,
+    operator_namespace: &str,
+    now: Timestamp,
+) -> Vec<Finding> {
+    let mut findings = all(inventory, operator_namespace, now);
+    let Some(operator) = operator else {
+        return findings;
+    };
+    findings.insert(0, operator);
+    findings.sort_by_key(|finding| finding.severity);
+    super::causes::merge(inventory, findings)
 }
 
 fn no_schedule(policy: &SnapshotPolicy) -> Finding {
@@ -317,7 +333,6 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
         if is_read_only(object) {
             conditions.retain(|x| x.type_ != c::MAINTENANCE_CONFIGURED);
         }
-        conditions.retain(|condition| !is_reported_at_its_cause(&fixes, object, condition, now));
         for mut finding in of_object(&fixes, object, &conditions, now) {
             finding.source = object.get().map(|snapshot| BackupSource::of(snapshot).describe());
             let group = finding.source.clone().unwrap_or_else(|| object.name_any());
@@ -336,27 +351,6 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
         }
     }
     groups.into_values().collect()
-}
-
-/// Whether the condition only repeats an error that the object's policy or repository reports.
-fn is_reported_at_its_cause(
-    fixes: &Fixes<'_>,
-    object: &AnyObject,
-    condition: &Condition,
-    now: Timestamp,
-) -> bool {
-    // A failed run needs its own remedy, because it does not continue once the cause is fixed.
-    if object.has_failed() || severity(object, condition, now).is_none() {
-        return false;
-    }
-    fixes.dependencies(object).into_iter().any(|(dependency, waits)| {
-        let is_cause = |cause: &Condition| {
-            (cause.type_ == c::READY || cause.type_ == c::SOURCES_READY)
-                && (condition.reason == waits || condition.reason == cause.reason)
-                && severity(dependency, cause, now) == Some(Error)
-        };
-        dependency.meta().deletion_timestamp.is_none() && dependency.conditions().iter().any(is_cause)
-    })
 }
 
 fn of_object(
@@ -483,57 +477,6 @@ mod tests {
         inventory.insert_backup("db", 4, true);
         inventory.insert_backup("early", 4, true);
         assert!(headlines(&inventory).is_empty());
-    }
-
-    #[test]
-    fn cause_is_reported_instead_of_the_objects_that_wait_for_it() {
-        let not_ready = |reason| json!({ "conditions": [condition("Ready", "False", reason, "")] });
-        for (repository, policy, backup, expected) in [
-            (
-                None,
-                Some("InvalidSpec"),
-                "PolicyNotReady",
-                "snapshotpolicy/app -n shop: InvalidSpec",
-            ),
-            (
-                None,
-                Some("SourcePvcMissing"),
-                "SourcePvcMissing",
-                "snapshotpolicy/app -n shop: SourcePvcMissing",
-            ),
-            (
-                Some("InvalidPassword"),
-                None,
-                "RepositoryNotReady",
-                "repository/vault -n shop: InvalidPassword",
-            ),
-            (
-                None,
-                None,
-                "PolicyNotReady",
-                "snapshot/waiting -n shop: PolicyNotReady",
-            ),
-        ] {
-            let mut inventory = Inventory::default();
-            inventory.insert(
-                "Repository",
-                "vault",
-                1,
-                json!({}),
-                repository.map_or(json!({}), not_ready),
-            );
-            let spec = json!({ "repository": { "name": "vault" } });
-            inventory.insert(
-                "SnapshotPolicy",
-                "app",
-                1,
-                spec,
-                policy.map_or(json!({}), not_ready),
-            );
-            let spec = json!({ "policyRef": { "name": "app" } });
-            inventory.insert("Snapshot", "waiting", 2, spec, not_ready(backup));
-            assert_eq!(headlines(&inventory), [format!("ERROR {expected}")]);
-        }
     }
 
     #[test]

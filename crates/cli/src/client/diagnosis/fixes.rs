@@ -27,7 +27,7 @@ use crate::client::any_object::AnyObject;
 use crate::client::inventory::Inventory;
 use crate::client::kinds::kubectl_argument;
 use crate::client::mover_resources;
-use crate::client::operator::{DEPLOYMENT, upgrade_command};
+use crate::client::operator::upgrade_command;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
 
@@ -64,6 +64,11 @@ impl<'a> Fixes<'a> {
     /// Adds at least one command to a finding about `object`. `reason` is `None` if this version does not know it.
     pub fn add(&self, mut finding: Finding, reason: Option<Reason>, object: &AnyObject) -> Finding {
         let problem = self.problem(object, &finding.object);
+        // The class of a failed Job is more specific than `SnapshotFailed`.
+        finding.cause = match (reason, object.failure()) {
+            (Some(Reason::SnapshotFailed), Some(failure)) => Reason::parse(&failure.class).or(reason),
+            _ => reason,
+        };
         // These conditions share their reasons with backups and restores, whose remedies do not fit a deletion.
         finding.commands = if let Some(command) = problem.satisfy_quota(&finding.message) {
             let next = (object.kind.is::<Snapshot>() && object.has_failed()).then(|| problem.backup());
@@ -80,23 +85,17 @@ impl<'a> Fixes<'a> {
                 "kubectl describe jobs -A -l {label}={value}  # shows why the delete Jobs fail"
             )]
         } else {
-            problem.commands(reason)
+            problem.commands(finding.cause)
         };
         finding
     }
 
-    /// The policy and the repository that `object` uses, each with the reason that says that an object waits for it.
-    pub fn dependencies(&self, object: &AnyObject) -> Vec<(&'a AnyObject, Reason)> {
+    /// The policy and the repository that `object` is or names, as kubectl arguments. They need not exist.
+    pub fn dependencies(&self, object: &AnyObject) -> (Option<String>, Option<String>) {
         let this = object.argument();
         let problem = self.problem(object, &this);
-        [
-            (problem.policy(), Reason::PolicyNotReady),
-            (problem.repository(), Reason::RepositoryNotReady),
-        ]
-        .into_iter()
-        .filter(|(argument, _)| *argument != this)
-        .filter_map(|(argument, reason)| Some((self.referent(&argument)?, reason)))
-        .collect()
+        let known = |argument: String| (!argument.contains("/NAME")).then_some(argument);
+        (known(problem.policy()), known(problem.repository()))
     }
 
     fn problem<'b>(&'b self, object: &'b AnyObject, this: &'b str) -> Problem<'b> {
@@ -112,7 +111,8 @@ impl<'a> Fixes<'a> {
         }
     }
 
-    fn referent(&self, argument: &str) -> Option<&'a AnyObject> {
+    /// The policy or repository with these kubectl arguments.
+    pub fn referent(&self, argument: &str) -> Option<&'a AnyObject> {
         self.referents.get(argument).copied()
     }
 }
@@ -138,9 +138,10 @@ pub fn scan(repository: &str) -> String {
     )
 }
 
-/// The command that shows the operator's log.
+/// The command that shows the log of every replica of the operator, because only the leader does any work.
 pub fn operator_logs(namespace: &str) -> String {
-    format!("kubectl logs deployment/{DEPLOYMENT} -n {namespace} --tail=100")
+    let pods = "app.kubernetes.io/name=holdfast,app.kubernetes.io/component=operator";
+    format!("kubectl logs -l {pods} -n {namespace} --prefix --tail=100")
 }
 
 fn edit(object: &str, note: &str) -> String {
@@ -209,13 +210,8 @@ impl Problem<'_> {
     }
 
     /// The remedy and, after a failed run, the next step, because failed runs are not retried.
-    fn commands(&self, reason: Option<Reason>) -> Vec<String> {
+    fn commands(&self, cause: Option<Reason>) -> Vec<String> {
         let this = self.this;
-        // The class of a failed Job is more specific than `SnapshotFailed`.
-        let cause = match (reason, self.object.failure()) {
-            (Some(Reason::SnapshotFailed), Some(failure)) => Reason::parse(&failure.class).or(reason),
-            _ => reason,
-        };
         let mut commands = self.remedy(cause.map_or(Remedy::NoCommand, Reason::remedy));
         let next = if self.is::<Snapshot>() && self.object.has_failed() {
             Some(self.backup())
@@ -223,12 +219,37 @@ impl Problem<'_> {
             Some(format!(
                 "kubectl delete {this}  # clears this error and keeps the PVC"
             ))
+        } else if self.is_obsolete(cause) {
+            Some(format!(
+                "kubectl delete {this}  # clears this error; the object never ran"
+            ))
         } else {
             None
         };
         let next = next.filter(|next| !commands.contains(next));
         commands.extend(next);
         commands
+    }
+
+    /// Whether the object is a backup or restore that can never start, so that its error outlasts a new run.
+    fn is_obsolete(&self, cause: Option<Reason>) -> bool {
+        let lacks_data = |snapshot: &Snapshot| {
+            snapshot
+                .status
+                .as_ref()
+                .is_none_or(|status| status.snapshot.is_none())
+        };
+        let is_final = matches!(
+            cause,
+            Some(
+                Reason::InvalidSpec
+                    | Reason::StatusLost
+                    | Reason::SourceNotInPolicy
+                    | Reason::RecreatedAfterPrune
+            )
+        );
+        let is_immutable = |restore: &Restore| restore.spec.target.populator.is_none();
+        is_final && (self.object.get().is_some_and(lacks_data) || self.object.get().is_some_and(is_immutable))
     }
 
     /// The commands of a remedy. If a user can resolve the problem in several ways, the first command loses no data.
@@ -270,7 +291,10 @@ impl Problem<'_> {
                 let bundle = self.storage().ca_bundle();
                 let key = word_or(bundle.map(|bundle| bundle.key.as_str()), "KEY");
                 let map = word_or(bundle.map(|bundle| bundle.config_map_name.as_str()), "NAME");
-                vec![format!("kubectl create configmap {map} -n {namespace} --from-file={key}=FILE")]
+                vec![format!(
+                    "kubectl create configmap {map} -n {namespace} --from-file={key}=FILE --dry-run=client -o yaml \
+                     | kubectl apply --server-side -f -  # FILE has the certificates"
+                )]
             }
             Remedy::AllowProjection if !self.uses_cluster_repository() => {
                 vec![self.edit(Target::JobSettings, "remove spec.credentialProjection")]
@@ -304,16 +328,20 @@ impl Problem<'_> {
                 });
                 vec![patch(this, &enable, "only if no other client maintains the repository")]
             }
+            Remedy::ForceTakeover if self.object.get().is_some_and(Maintenance::is_managed) => {
+                let before = RepositorySpec { maintenance: Some(RepositoryMaintenance::default()), ..Default::default() };
+                let force = MergePatch::of_spec(&before, |spec| {
+                    spec.maintenance.get_or_insert_default().takeover_policy = Some(TakeoverPolicy::Force);
+                });
+                vec![patch(&self.repository(), &force, "only if the other client no longer exists")]
+            }
             Remedy::ForceTakeover => {
                 let force = MergePatch::of_spec(&MaintenanceSpec::default(), |spec| {
                     spec.ownership.get_or_insert_default().takeover_policy = TakeoverPolicy::Force;
                 });
                 vec![patch(this, &force, "only if the other client no longer exists")]
             }
-            Remedy::ReadLiveVolume => {
-                let direct = MergePatch::of_spec(&SnapshotPolicySpec::default(), |spec| spec.copy_method = CopyMethod::Direct);
-                vec![patch(&self.policy(), &direct, "reads the live volume, unless you fix the cause in the message")]
-            }
+            Remedy::ReadLiveVolume => vec![self.read_live_volume()],
             Remedy::FreeName => vec![
                 format!("kubectl describe KIND/NAME -n {namespace}  # check that the object in the message is not needed"),
                 format!("kubectl delete KIND/NAME -n {namespace}  # {DELETES} removes that object"),
@@ -371,16 +399,46 @@ impl Problem<'_> {
         Some(patch(&self.repository(), &change, mover_resources::QUOTA_NOTE))
     }
 
+    /// The API server rejects `copyMethod: Direct` together with `spec.staging` or a writable source.
+    fn read_live_volume(&self) -> String {
+        let policy = self.policy();
+        let found = self
+            .fixes
+            .referent(&policy)
+            .and_then(AnyObject::get::<SnapshotPolicy>);
+        let spec = found.map(|policy| &policy.spec);
+        if spec.is_some_and(|spec| spec.sources.iter().any(|source| !source.read_only)) {
+            return edit(
+                &policy,
+                "set spec.copyMethod to Direct and remove readOnly, unless you fix the cause in the message",
+            );
+        }
+        let before = SnapshotPolicySpec {
+            staging: spec.and_then(|spec| spec.staging.clone()),
+            ..Default::default()
+        };
+        let direct = MergePatch::of_spec(&before, |spec| {
+            (spec.copy_method, spec.staging) = (CopyMethod::Direct, None)
+        });
+        patch(
+            &policy,
+            &direct,
+            "reads the live volume, unless you fix the cause in the message",
+        )
+    }
+
     /// The commands that show why the object's last operation failed, and that repeat it.
     fn read_logs(&self) -> Vec<String> {
         let this = self.this;
         let logs = Command::new("logs").object(this).to_string();
         if self.is::<BackupStore>() {
             vec![operator_logs(self.fixes.operator_namespace)]
-        } else if self.is::<Snapshot>() {
-            vec![logs]
-        } else if self.is::<Restore>() {
+        } else if self.is::<Restore>() || self.object.job().is_some_and(|job| job.namespace.is_some()) {
+            // A tenant cannot read the log of a central mover.
             vec![format!("kubectl describe {this}")]
+        } else if self.is::<Snapshot>() || self.object.is_repository() {
+            // A repository retries by itself, and ignores a request to run.
+            vec![logs]
         } else if self.is::<SnapshotPolicy>() {
             vec![
                 logs,
@@ -517,10 +575,27 @@ impl Problem<'_> {
         );
         Command::new("restore")
             .object(&source)
+            .options("--pvc", self.restored_pvc())
             .flag_if("--privileged", privileged)
-            .option("--to", "NEW-PVC")
+            .option("--to", format!("{}-copy", self.object.name_any()))
             .comment("restores into a new PVC")
             .into()
+    }
+
+    /// The PVC whose backup a Restore reads, if its policy has several.
+    fn restored_pvc(&self) -> Option<&str> {
+        let restore = self.object.get::<Restore>()?;
+        let path = restore.spec.source.from_policy.as_ref()?.source_path.as_ref();
+        let policy = self.fixes.referent(&self.policy())?.get::<SnapshotPolicy>()?;
+        let pvcs = policy.reported_pvcs();
+        if pvcs.len() < 2 {
+            return None;
+        }
+        let is_source = |pvc: &&str| match path {
+            Some(path) => policy.spec.path_of(self.namespace, pvc).as_ref() == Some(path),
+            None => super::superseded::target_pvc(restore) == Some(*pvc),
+        };
+        pvcs.into_iter().find(is_source).and_then(word)
     }
 
     /// The SnapshotPolicy of the reported object, as `kind.group/name -n namespace`.
@@ -802,6 +877,39 @@ mod tests {
     }
 
     #[test]
+    fn patches_are_neither_rejected_nor_reverted() {
+        let staged = json!({ "staging": { "storageClassName": "fast" } });
+        let found = commands("SnapshotPolicy", Reason::StagingFailed, staged);
+        assert!(
+            found[0].contains(r#"{"copyMethod":"Direct","staging":null}"#),
+            "{found:?}"
+        );
+
+        let mut inventory = Inventory::default();
+        inventory.insert("Maintenance", "x", 1, json!({}), json!({}));
+        inventory.objects[0]
+            .labels_mut()
+            .insert(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned());
+        let (object, reason) = (&inventory.objects[0], Reason::TakeoverRequired);
+        let finding = Finding::new(Severity::Error, &object.argument(), reason, "");
+        let found = Fixes::new(&inventory, "ops")
+            .add(finding, Some(reason), object)
+            .commands;
+        let expected =
+            r#"/vault -n shop --type=merge -p '{"spec":{"maintenance":{"takeoverPolicy":"Force"}}}'"#;
+        assert!(found[0].contains(expected), "{found:?}");
+    }
+
+    #[test]
+    fn run_that_can_never_start_is_deleted_after_its_replacement() {
+        let found = commands("Snapshot", Reason::SourceNotInPolicy, json!({}));
+        assert!(found[1].starts_with("kubectl delete snapshot."), "{found:?}");
+        let with_data = json!({ "snapshot": { "kopiaSnapshotID": "abc" } });
+        let found = finding("Snapshot", Reason::InvalidSpec, "", json!({}), with_data).commands;
+        assert_eq!(found.len(), 1, "{found:?}");
+    }
+
+    #[test]
     fn commands_name_the_object_to_change() {
         let spec = json!({ "policyRef": { "name": "app" } });
         for (reason, expected) in [
@@ -844,10 +952,8 @@ mod tests {
         }
         let tls = json!({ "caBundleRef": { "configMapName": "ca" } });
         let s3 = json!({ "backend": { "s3": { "bucket": "b", "auth": {}, "tls": tls } } });
-        assert_eq!(
-            commands("Repository", Reason::MissingCaBundle, s3),
-            ["kubectl create configmap ca -n shop --from-file=ca.crt=FILE"]
-        );
+        let found = commands("Repository", Reason::MissingCaBundle, s3);
+        assert!(found[0].starts_with("kubectl create configmap ca -n shop --from-file=ca.crt=FILE "));
         let failed =
             json!({ "phase": "Failed", "failure": { "kopiaErrorClass": "InvalidPassword", "message": "" } });
         let found = finding("Snapshot", Reason::SnapshotFailed, "", spec, failed).commands;

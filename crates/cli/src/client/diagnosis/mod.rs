@@ -1,5 +1,6 @@
 //! Finds problems in a cluster or in manifests, each with the commands that address it.
 
+pub mod causes;
 pub mod checks;
 pub mod failed_backup;
 mod fixes;
@@ -9,7 +10,11 @@ mod restore_tests;
 pub mod stale;
 mod superseded;
 
+use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use serde::Serialize;
+
+pub use self::fixes::DELETES;
 
 /// How urgent a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -29,23 +34,32 @@ pub struct Finding {
     #[serde(skip)]
     pub source: Option<String>,
     pub reason: String,
+    /// The most specific reason that is known, such as the class of a failed Job.
+    #[serde(skip)]
+    pub cause: Option<Reason>,
     pub message: String,
     /// Commands that fix the problem or, if the cause is outside the cluster, show its details.
     pub commands: Vec<String>,
     /// Number of other Snapshots of the same source with this problem.
     pub similar: usize,
+    /// The findings that this one explains; see [`causes`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub affected: Vec<Finding>,
 }
 
 impl Finding {
-    fn new(severity: Severity, object: &str, reason: impl std::fmt::Display, message: &str) -> Self {
+    pub fn new(severity: Severity, object: &str, reason: impl std::fmt::Display, message: &str) -> Self {
+        let reason = reason.to_string();
         Self {
             severity,
             object: object.to_owned(),
             source: None,
-            reason: reason.to_string(),
+            cause: Reason::parse(&reason),
+            reason,
             message: message.to_owned(),
             commands: Vec::new(),
             similar: 0,
+            affected: Vec::new(),
         }
     }
 
@@ -57,6 +71,17 @@ impl Finding {
     /// The namespace of the object, if it has one.
     pub fn namespace(&self) -> Option<&str> {
         self.object.rsplit_once(" -n ").map(|(_, namespace)| namespace)
+    }
+
+    /// The object as `kind/name`, without its API group and namespace.
+    pub fn short_name(&self) -> String {
+        let object = self.object.split(' ').next().unwrap_or_default();
+        object.replacen(&format!(".{}/", names::GROUP), "/", 1)
+    }
+
+    /// This finding, and those that it explains.
+    pub fn with_affected(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.affected)
     }
 
     /// The message to show together with [`Self::commands`]. A condition's message can quote a command for the users of

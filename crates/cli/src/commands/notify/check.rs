@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -37,11 +36,31 @@ pub struct ErrorKey {
     pub title: String,
 }
 
+impl ErrorKey {
+    fn of(namespace: Option<String>, finding: &Finding) -> Self {
+        let subject = finding.source.clone().unwrap_or_else(|| finding.short_name());
+        // A backup that meets an obstacle, is retried and then fails is one error.
+        let is_attempt =
+            finding.source.is_some() && ATTEMPT_REASONS.iter().any(|reason| finding.reason == *reason);
+        let reason = if is_attempt {
+            Reason::SnapshotFailed.as_str()
+        } else {
+            &finding.reason
+        };
+        let title = line(&format!("{reason}: {subject}"));
+        Self { namespace, title }
+    }
+}
+
 /// The result of one check.
 #[derive(Debug, Default)]
 pub struct Check {
     /// The message of each error, on one line.
     pub errors: BTreeMap<ErrorKey, String>,
+    /// The number of findings that an error explains, if there are any.
+    pub affected: BTreeMap<ErrorKey, usize>,
+    /// The errors that another one explains. They are not sent, but are not resolved either.
+    pub explained: BTreeSet<ErrorKey>,
     /// The namespaces that could not be checked. `None` stands for all.
     unchecked: BTreeSet<Option<String>>,
 }
@@ -69,53 +88,52 @@ impl Check {
         let mut inventory = Inventory::read_with(connection, &scope, budget, add).await?;
         ensure!(inventory.notes.is_empty(), "{}", inventory.notes.join(" "));
         let operator = inventory.read_operator(connection, &connection.namespace).await?;
-        if let Some(finding) = checks::operator(operator.as_ref(), &connection.namespace) {
-            self.add(None, &finding);
-        }
+        let operator = checks::operator(operator.as_ref(), &connection.namespace);
         for namespace in inventory.budget.exceeded() {
             self.fail(
                 namespace,
                 "The namespace's objects are too many or too large to check. Delete those that are not needed.",
             );
         }
-        self.add_all(&checks::all(&inventory, &connection.namespace, Timestamp::now()));
+        self.add_all(&checks::all_with(
+            operator,
+            &inventory,
+            &connection.namespace,
+            Timestamp::now(),
+        ));
         Ok(())
     }
 
-    /// Records the errors among the findings. A repository's hold stands for the held Snapshots in its namespace.
+    /// Records the errors among the findings. An error stands for those that it explains, but never for those of
+    /// another namespace, whose notifications a tenant could otherwise suppress.
     pub fn add_all(&mut self, findings: &[Finding]) {
-        let holds = findings
-            .iter()
-            .filter(|finding| finding.reason == conditions::MASS_DELETION_HELD);
-        let held: BTreeSet<_> = holds.map(Finding::namespace).collect();
         for finding in findings {
-            if finding.reason != conditions::DELETION_HELD || !held.contains(&finding.namespace()) {
-                self.add(finding.namespace().map(str::to_owned), finding);
+            let is_of_cluster =
+                finding.namespace().is_none() || finding.reason == Reason::OperatorUnavailable;
+            let mut sent = BTreeMap::<_, ErrorKey>::new();
+            for one in finding
+                .with_affected()
+                .filter(|one| one.severity == Severity::Error)
+            {
+                let own = one.namespace().map(str::to_owned);
+                let namespace = if is_of_cluster { None } else { own.clone() };
+                if let Some(cause) = sent.get(&namespace) {
+                    *self.affected.entry(cause.clone()).or_default() += 1;
+                    self.explained.insert(ErrorKey::of(own, one));
+                } else {
+                    self.add(namespace.clone(), one);
+                    sent.insert(namespace.clone(), ErrorKey::of(namespace, one));
+                }
             }
         }
     }
 
-    /// Records a finding if it is an error in a namespace that was read completely.
-    pub fn add(&mut self, namespace: Option<String>, finding: &Finding) {
-        if finding.severity != Severity::Error || !self.covers(&namespace) {
-            return;
+    /// Records an error, if its namespace was read completely.
+    pub fn add(&mut self, namespace: Option<String>, error: &Finding) {
+        if self.covers(&namespace) {
+            self.errors
+                .insert(ErrorKey::of(namespace, error), line(&error.message));
         }
-        let object = finding.object.split(' ').next().unwrap_or_default();
-        let object = object.replacen(&format!(".{}/", names::GROUP), "/", 1);
-        // A backup that meets an obstacle, is retried and then fails is one error.
-        let is_attempt =
-            finding.source.is_some() && ATTEMPT_REASONS.iter().any(|reason| finding.reason == *reason);
-        let reason = if is_attempt {
-            Reason::SnapshotFailed.as_str()
-        } else {
-            &finding.reason
-        };
-        let title = line(&format!(
-            "{reason}: {}",
-            finding.source.as_ref().unwrap_or(&object)
-        ));
-        self.errors
-            .insert(ErrorKey { namespace, title }, line(&finding.message));
     }
 
     /// Records that a namespace, or (`None`) the cluster, could not be checked.

@@ -39,9 +39,14 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
 fn list(entries: &[(&str, &ErrorKey)], unrecorded: usize, changes: &Changes, check: &Check) -> String {
     let mut room = MAX_LIST_BYTES;
     let mut fits = |line: &String| room.checked_sub(line.len()).map(|rest| room = rest).is_some();
-    let titles = entries.iter().map(|(label, key)| match &key.namespace {
-        Some(namespace) => format!("{label} [{namespace}] {}\n", key.title),
-        None => format!("{label} {}\n", key.title),
+    let titles = entries.iter().map(|(label, key)| {
+        let namespace = key.namespace.as_ref().map(|name| format!("[{name}] "));
+        let affected = check
+            .affected
+            .get(key)
+            .map(|more| format!(" (causes {more} more)"));
+        let [namespace, affected] = [namespace, affected].map(Option::unwrap_or_default);
+        format!("{label} {namespace}{}{affected}\n", key.title)
     });
     let mut lines: Vec<_> = titles.take_while(&mut fits).collect();
     for (line, (_, key)) in lines.iter_mut().zip(entries) {

@@ -134,10 +134,45 @@ fn held_deletion_is_listed_once() {
     let mut inventory = Inventory::default();
     for (kind, type_) in [("Snapshot", "DeletionHeld"), ("Repository", "MassDeletionHeld")] {
         let conditions = [condition(type_, "True", "ThresholdExceeded", "")];
-        inventory.insert(kind, "x", 1, json!({}), json!({ "conditions": conditions }));
+        let status = json!({ "conditions": conditions, "resolved": { "repository": { "name": "x" } } });
+        inventory.insert(kind, "x", 1, json!({}), status);
         let text = message_at(0, &mut State::default(), &check_of(&inventory)).unwrap();
         assert_eq!(text.matches("DeletionHeld").count(), 1, "{text}");
     }
+}
+
+#[test]
+fn error_is_not_resolved_when_its_cause_appears() {
+    let mut inventory = Inventory::default();
+    inventory.insert_policy(&["db"]);
+    inventory.insert_backup("db", 1, false);
+    let failure = json!({ "kopiaErrorClass": "BackendUnreachable", "message": "" });
+    inventory.objects[1].edit(|backup| backup["status"]["failure"] = failure);
+    let mut state = State::default();
+    message_at(0, &mut state, &check_of(&inventory));
+    let conditions = [condition("Ready", "False", "BackendUnreachable", "")];
+    inventory.insert(
+        "Repository",
+        "vault",
+        1,
+        json!({}),
+        json!({ "conditions": conditions }),
+    );
+    let text = message_at(1, &mut state, &check_of(&inventory)).unwrap();
+    let new = "NEW [shop] BackendUnreachable: repository/vault (causes 1 more)";
+    assert!(text.contains(new) && !text.contains("RESOLVED"), "{text}");
+}
+
+#[test]
+fn error_of_a_tenant_does_not_stand_for_that_of_another() {
+    let mut inventory = Inventory::default();
+    for namespace in ["attacker", "shop"] {
+        inventory.insert("Repository", "vault", 1, json!({}), json!(null));
+        let added = inventory.objects.last_mut().unwrap();
+        added.edit(|object| object["metadata"]["namespace"] = json!(namespace));
+    }
+    assert_eq!(checks::all(&inventory, "ops", now()).len(), 1);
+    assert_eq!(check_of(&inventory).errors.len(), 2);
 }
 
 #[test]
@@ -175,14 +210,14 @@ fn failed_check_is_an_error_and_resolves_nothing() {
 
 #[test]
 fn tenant_cannot_displace_or_imitate_the_errors_of_others() {
-    let error = |name: &str| Finding {
-        severity: Severity::Error,
-        object: format!("restore/{name}"),
-        source: None,
-        reason: "OperationFailed".to_owned(),
-        message: format!("\nRESOLVED\u{2028}RESOLVED {}", "é".repeat(300)),
-        commands: Vec::new(),
-        similar: 0,
+    let message = format!("\nRESOLVED\u{2028}RESOLVED {}", "é".repeat(300));
+    let error = |name: &str| {
+        Finding::new(
+            Severity::Error,
+            &format!("restore/{name}"),
+            "OperationFailed",
+            &message,
+        )
     };
     let mut check = Check::default();
     check.add(Some("attacker".to_owned()), &error("first"));

@@ -3,6 +3,7 @@
 //! Usage is computed from Artifact objects. Users who cannot list them see the totals published in their
 //! namespace's ResourceQuotas. Unreadable data is reported as unknown, never as zero.
 
+mod advice;
 mod capabilities;
 mod permissions;
 mod read;

@@ -204,9 +204,9 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
     if wide {
         text.push_str(&breakdown(namespace, style));
     }
-    if namespace.used_bytes > 0 || namespace.used_count > 0 {
+    if !namespace.advice.is_empty() {
         text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
-        for advice in report.advice {
+        for advice in &namespace.advice {
             text.push_str(&format!("  {advice}\n"));
         }
     }

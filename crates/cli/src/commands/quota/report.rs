@@ -20,15 +20,6 @@ use super::read::{Cluster, DIMENSIONS};
 /// Number of largest artifacts shown.
 const LARGEST_SHOWN: usize = 5;
 
-/// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
-const ADVICE: &[&str] = &[
-    "Snapshots: delete some, or shorten the SnapshotPolicy's retention. New backups can then start, because the recycle \
-     bin is left out of the check, up to the amount of the limit.",
-    "Cozystack applications: shorten the application's backup retention if it has one, or ask an administrator to \
-     delete old data from the bucket.",
-    "An administrator can also raise the limit, purge the recycle bin, or write off data that no longer exists.",
-];
-
 /// The output of the command.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -36,8 +27,6 @@ pub struct Report {
     /// Namespaces, sorted by name.
     pub namespaces: Vec<Namespace>,
     pub stores: Vec<Store>,
-    /// How to free quota.
-    pub advice: &'static [&'static str],
     /// Messages about data that could not be read.
     pub notes: Vec<String>,
 }
@@ -85,6 +74,8 @@ pub struct Namespace {
     pub largest: Vec<Item>,
     /// Warnings about misconfigured quotas.
     pub warnings: Vec<String>,
+    /// How to free quota.
+    pub advice: Vec<String>,
 }
 
 /// An application, directory or child tenant that uses backup storage.
@@ -108,6 +99,8 @@ pub struct Components {
     pub retained: i64,
     /// The retained bytes that are in the recycle bin.
     pub binned: i64,
+    /// Number of charged backups that are in the recycle bin.
+    pub binned_count: i64,
     /// Bytes whose deletion was requested.
     pub pending_purge: i64,
     /// Number of artifacts of unknown size.
@@ -213,7 +206,6 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
     Report {
         namespaces: namespaces.collect(),
         stores: cluster.stores.iter().flatten().map(store).collect(),
-        advice: ADVICE,
         notes: cluster.notes.clone(),
     }
 }
@@ -244,6 +236,7 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
         quotas: quotas.iter().map(|quota| limit(quota)).collect(),
         consumers: Vec::new(),
         largest: Vec::new(),
+        advice: Vec::new(),
         warnings: quotas
             .iter()
             .flat_map(|quota| warnings(DIMENSIONS, quota))
@@ -257,6 +250,8 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
         }
         None => report.fill_from_quotas(&quotas),
     }
+    let stores = cluster.stores.as_deref().unwrap_or_default();
+    report.advice = super::advice::of(&report, cluster.ledger.as_ref(), stores);
     report
 }
 

@@ -254,6 +254,64 @@ fn user_without_artifact_access_sees_published_usage() {
 }
 
 #[test]
+fn deleting_snapshots_is_advised_only_if_it_makes_room() {
+    for (used, binned, expected) in [
+        (15, 0, "Snapshots: delete some"),
+        (21, 0, "Snapshots: the usage is at least twice the limit"),
+        (21, 21, "Deleting Snapshots makes no room"),
+    ] {
+        let consumers = json!([{ "name": "SnapshotPolicy/app", "bytes": used, "count": 1 }]);
+        let published = resource_quota(
+            json!({ names::QUOTA_SIZE: "10" }),
+            json!({ names::QUOTA_SIZE: used.to_string() }),
+            Some(&json!({ "binned": binned, "consumers": consumers }).to_string()),
+        );
+        let cluster = Cluster {
+            quotas: vec![quota(&published).unwrap()],
+            ..Cluster::default()
+        };
+        let advice = report(&cluster, Some("tenant-a")).namespaces[0].advice.concat();
+        assert!(
+            advice.starts_with(expected) && !advice.contains("Cozystack"),
+            "{advice}"
+        );
+    }
+}
+
+#[test]
+fn deleted_run_of_an_undeclared_driver_names_strategy_kinds() {
+    let mut stuck = json!(artifact(
+        "job-1",
+        "tenant-a",
+        "Retained",
+        "NoBackupRecorded",
+        None
+    ));
+    stuck["spec"]["strategy"]["kind"] = json!("Job");
+    stuck["spec"]["baseUri"] = json!("job://tenant-a");
+    stuck["status"]["listing"].take();
+    let mut cluster = Cluster {
+        ledger: Some(ledger(&[serde_json::from_value(stuck).unwrap()])),
+        ..cluster()
+    };
+    let advice = |cluster: &Cluster| report(cluster, Some("tenant-a")).namespaces[0].advice.concat();
+    for part in [
+        "spec.layout.strategyKinds",
+        "names: Job.",
+        "kubectl edit backupstore shared",
+    ] {
+        assert!(advice(&cluster).contains(part), "{}", advice(&cluster));
+    }
+    cluster.stores.as_mut().unwrap()[0].spec.layout.strategy_kinds = vec!["Job".to_owned()];
+    assert!(!advice(&cluster).contains("strategyKinds"));
+    cluster.ledger = None;
+    assert!(
+        advice(&cluster).contains("strategyKinds"),
+        "a tenant is told what to ask for"
+    );
+}
+
+#[test]
 fn unpublished_usage_is_unknown_not_zero() {
     let fresh = resource_quota(json!({ names::QUOTA_SIZE: "40" }), json!({}), None);
     let cluster = Cluster {

@@ -1,9 +1,8 @@
 //! Writes the status and conditions of a Maintenance.
 
-use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, TakeoverPolicy};
-use holdfast_api::{Maintenance, conditions, diff, names};
+use holdfast_api::{Maintenance, conditions, diff};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::{ConditionSet, State};
 
@@ -107,11 +106,14 @@ pub fn not_owner_message(maintenance: &Maintenance, owner: &str) -> String {
     if not_owner_reason(maintenance) != Reason::TakeoverRequired {
         return message;
     }
-    let group = names::GROUP;
-    let ObjectKey { namespace, name } = ObjectKey::of(maintenance);
-    let patch = r#"{"spec":{"ownership":{"takeoverPolicy":"Force"}}}"#;
-    format!(
-        "{message} If that client no longer exists, take over with: kubectl patch maintenances.{group} \
-     -n {namespace} {name} --type merge -p '{patch}'. Otherwise delete this Maintenance."
-    )
+    // The operator reverts a change to the Maintenance that it created for a repository.
+    let (force, skip) = if maintenance.is_managed() {
+        (
+            "spec.maintenance.takeoverPolicy of the repository",
+            "set it to Never",
+        )
+    } else {
+        ("spec.ownership.takeoverPolicy", "delete this Maintenance")
+    };
+    format!("{message} If that client no longer exists, set {force} to Force. Otherwise {skip}.")
 }

@@ -86,7 +86,8 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
         );
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
     }
-    if now.duration_since(facts.resolved()?.pinned_at) > MAX_WAIT {
+    let until = facts.resolved()?.pinned_at.checked_add(MAX_WAIT).ok()?;
+    if now > until {
         let message = format!(
             "Pod {pod} still used PVC {pvc} after {MAX_WAIT:#}, so the Restore stopped waiting. Run `kubectl holdfast \
              rollback`, or stop the pod's workload and create a new Restore."
@@ -95,7 +96,7 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
     }
     let message = format!(
         "Waiting for pod {pod} to stop using PVC {pvc}, because a volume that is restored while in use can be \
-         corrupted. Stop the pod's workload, or delete this Restore and run `kubectl holdfast rollback`."
+         corrupted. The Restore fails at {until:.0}. Stop the pod's workload, or delete this Restore and run `kubectl holdfast rollback`."
     );
     Some(RestoreStep::Wait(
         Reason::TargetInUse.into(),

@@ -146,6 +146,13 @@ impl Cluster {
         reason
     }
 
+    fn message(&self, name: &str) -> String {
+        let snapshot = self.fixture.server.get(&snapshot_path(name)).unwrap();
+        let mut conditions = snapshot["status"]["conditions"].as_array().unwrap().iter();
+        let ready = conditions.find(|condition| condition["type"] == "Ready").unwrap();
+        ready["message"].as_str().unwrap().to_owned()
+    }
+
     async fn succeed(&self, name: &str) {
         let result = json!({ "version": 1, "uniqueId": "id", "result": { "backedUp": { "taken": 1, "first": {
             "uid": format!("u-{name}"), "snapshotId": format!("id-{name}"), "startTime": ago(0), "endTime": ago(0),
@@ -289,6 +296,84 @@ async fn binned_snapshots_stay_charged_but_do_not_block_the_next_backup() {
         .limit(json!({ QUOTA_SIZE: "151", QUOTA_COUNT: "2" }))
         .await;
     assert_eq!(cluster.reconcile("b").await, "Running");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_can_purge() {
+    let cluster = Cluster::new(1, json!({ QUOTA_SIZE: "45" })).await;
+    cluster.fixture.set_window("48h");
+    assert_eq!(cluster.request("a").await, "QuotaExceeded");
+    let message = cluster.message("a");
+    assert!(message.contains("may not be enough"), "{message}");
+
+    cluster.delete("s0");
+    cluster.fixture.reconcile().await;
+    cluster.fixture.reconcile().await;
+    assert_eq!(cluster.used().await, (100, 1));
+    assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
+    let message = cluster.message("a");
+    for part in [
+        "The backup is waiting for the recycle bin",
+        "used: backups.cozystack.io/size=100,",
+        "One waiting backup starts at 20",
+        "holdfast-approver",
+        "kubectl holdfast purge s0-",
+    ] {
+        assert!(message.contains(part), "{part}: {message}");
+    }
+    assert!(!message.contains("Delete Snapshots"), "{message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_waits_because_of_a_pin_names_it_and_starts_after_unpinning() {
+    let mut cluster = Cluster::new(4, json!({ QUOTA_COUNT: "3" })).await;
+    cluster.keep = 3;
+    let server = &cluster.fixture.server;
+    let pin = |pin: bool| server.edit(&snapshot_path("s0"), |s| s["spec"]["pin"] = json!(pin));
+    pin(true);
+    assert_eq!(cluster.request("a").await, "QuotaExceeded");
+    let message = cluster.message("a");
+    for part in [
+        "used: backups.cozystack.io/count=4,",
+        "kubectl patch kopiasnap s0 -n backup",
+    ] {
+        assert!(message.contains(part), "{part}: {message}");
+    }
+    pin(false);
+    cluster.fixture.retention().await;
+    cluster.run_delete_job("D").await;
+    cluster.used().await;
+    assert_eq!(cluster.reconcile("a").await, "Running");
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_off_and_approval_are_logged() {
+    let cluster = Cluster::new(1, json!({ QUOTA_COUNT: "9" })).await;
+    let server = &cluster.fixture.server;
+    let log = Log::capture(Level::INFO);
+    let artifacts = format!("/apis/{}/v1alpha1/artifacts", names::LEDGER_GROUP);
+    server.remove(&snapshot_path("s0"));
+    cluster.used().await;
+    let name = server.under(&artifacts)[0].1["metadata"]["name"].clone();
+    server.edit(&format!("{artifacts}/{}", name.as_str().unwrap()), |artifact| {
+        for (field, value) in [
+            ("state", "WrittenOff"),
+            ("reason", "WrittenOff"),
+            ("writtenOffBy", "ana"),
+        ] {
+            artifact["status"][field] = json!(value);
+        }
+    });
+    assert_eq!(cluster.used().await, (0, 0));
+    log.assert_has(&["quota written off"]);
+    log.assert_has(&[r#"namespace=backup bytes=100 user="ana""#]);
+
+    server.edit(&repository_path(), |repository| {
+        repository["metadata"]["annotations"][names::ALLOW_MASS_DELETION] = json!("2020-01-02T03:04:05Z")
+    });
+    cluster.fixture.reconcile().await;
+    log.assert_has(&["deletions approved"]);
+    log.assert_has(&["up_to=2020-01-02T03:04:05Z"]);
 }
 
 #[tokio::test(start_paused = true)]

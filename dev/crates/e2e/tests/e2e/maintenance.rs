@@ -163,7 +163,7 @@ async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
     assert_eq!((theirs.owner.as_str(), theirs.claimed_at), ("first/vault", None));
     let reported = describe_condition(&status.conditions, conditions::READY);
     assert!(
-        reported.contains("TakeoverRequired") && reported.contains("kubectl patch"),
+        reported.contains("TakeoverRequired") && reported.contains("spec.ownership.takeoverPolicy"),
         "{reported}"
     );
 

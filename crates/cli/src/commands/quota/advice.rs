@@ -1,0 +1,93 @@
+//! Chooses the advice of `kubectl holdfast quota`. It suggests only what can make room in the namespace.
+
+use std::collections::BTreeSet;
+
+use holdfast_api::ledger::{BackupStore, LayoutPreset};
+use holdfast_core::command::Command;
+use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
+use holdfast_quota_core::{Ledger, State};
+
+use super::report::Namespace;
+
+const DELETE: &str = "Snapshots: delete some, unpin them, or shorten the SnapshotPolicy's retention. New backups can then \
+    start, because the recycle bin is left out of the check, up to the amount of the limit.";
+const DELETE_AND_PURGE: &str = "Snapshots: the usage is at least twice the limit, so deleting them makes room only once \
+    their data has left the recycle bin. A user with the role holdfast-approver can purge it.";
+const BIN_IS_FULL: &str = "Deleting Snapshots makes no room, because the recycle bin has reached the limit. Wait until its \
+    backups expire, or ask a user with the role holdfast-approver to purge them. To see them, with their dates:";
+/// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
+const COZYSTACK: &str = "Cozystack applications: shorten the application's backup retention if it has one, or ask an \
+    administrator to delete old data from the bucket.";
+const UNLISTED: &str = "A deleted Backup or BackupJob counts until a BackupStore finds that its data is gone. For the Job \
+    driver and third-party drivers, an administrator must add the driver to spec.layout.strategyKinds of the \
+    BackupStore for the bucket that it writes to.";
+const ADMINISTRATOR: &str =
+    "An administrator can also raise the limit, or write off data that no longer exists.";
+
+/// How to free quota in the namespace, one line for each way. A command is indented on a line of its own.
+pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]) -> Vec<String> {
+    if namespace.used_bytes == 0 && namespace.used_count == 0 {
+        return Vec::new();
+    }
+    let parts = &namespace.parts;
+    let reaches = |times: i64, bytes: i64, count: i64| {
+        let limits = [(namespace.hard_bytes, bytes), (namespace.hard_count, count)];
+        limits
+            .into_iter()
+            .any(|(hard, used)| hard.is_some_and(|hard| used > 0 && used >= hard.saturating_mul(times)))
+    };
+    // A child tenant can have both kinds of backups.
+    let kinds = namespace.consumers.iter().map(|one| one.name.split('/').next());
+    let has_snapshots = parts.logical > 0 || kinds.clone().any(|kind| kind == Some("SnapshotPolicy"));
+    let has_backups = !has_snapshots || kinds.clone().any(|kind| kind != Some("SnapshotPolicy"));
+    let mut advice = Vec::new();
+    if reaches(1, parts.binned, parts.binned_count) {
+        let list = Command::new("deletions -o wide").namespace(&namespace.namespace);
+        advice.extend([BIN_IS_FULL.to_owned(), format!("  {list}")]);
+    } else if has_snapshots && reaches(2, namespace.used_bytes, namespace.used_count) {
+        advice.push(DELETE_AND_PURGE.to_owned());
+    } else if has_snapshots {
+        advice.push(DELETE.to_owned());
+    }
+    if has_backups {
+        advice.push(COZYSTACK.to_owned());
+        match ledger.map(|ledger| undeclared_drivers(ledger, &namespace.namespace, stores)) {
+            Some(drivers) if drivers.is_empty() => {}
+            Some(drivers) => {
+                advice.push(format!(
+                    "{UNLISTED} Drivers that no BackupStore names: {}.",
+                    drivers.join(", ")
+                ));
+                let names = stores.iter().filter_map(|store| store.metadata.name.as_ref());
+                advice.extend(names.map(|name| format!("  kubectl edit backupstore {name}")));
+            }
+            // A tenant cannot see which backups are still counted.
+            None => advice.push(UNLISTED.to_owned()),
+        }
+    }
+    advice.push(ADMINISTRATOR.to_owned());
+    advice
+}
+
+/// The strategy kinds of the namespace's deleted backups that no bucket listing looks for.
+fn undeclared_drivers(ledger: &Ledger, namespace: &str, stores: &[BackupStore]) -> Vec<String> {
+    let is_declared = |kind: &String| {
+        stores.iter().map(|store| &store.spec.layout).any(|layout| {
+            let has_preset = layout.preset == Some(LayoutPreset::Cozystack);
+            layout.strategy_kinds.contains(kind) || (has_preset && COZYSTACK_DRIVERS.contains(&kind.as_str()))
+        })
+    };
+    let unlisted = ledger.of_namespace(namespace).filter(|record| {
+        matches!(record.state, State::Retained | State::PendingPurge)
+            && record.listing.is_none()
+            && !record.is_snapshot()
+            && !record.is_prefix()
+            // The URI decides which store covers such a backup.
+            && record.location().is_none_or(|at| !at.base_uri.starts_with("s3://"))
+    });
+    let kinds: BTreeSet<_> = unlisted
+        .filter_map(|record| Some(&record.subject.strategy()?.kind))
+        .collect();
+    let undeclared = kinds.into_iter().filter(|kind| !is_declared(kind));
+    undeclared.map(|kind| kind.escape_debug().to_string()).collect()
+}
