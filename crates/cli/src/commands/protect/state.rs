@@ -79,10 +79,17 @@ impl NamespaceState {
             Some(policy) => !self.has::<SnapshotPolicy>(policy),
             None => snapshots::is_restore_point(snapshot),
         };
-        self.inventory
+        let listed = self
+            .inventory
             .iter::<Snapshot>()
-            .filter(|s| snapshots::path(s).is_some_and(|path| paths.contains(path)) && is_orphaned(s))
-            .count()
+            .filter(|s| snapshots::path(s).is_some_and(|path| paths.contains(path)) && is_orphaned(s));
+        // If the namespace is newer than the last scan, only the newest backup of each PVC is known.
+        let shared = self.repositories(RepositoryKind::ClusterRepository);
+        let catalogs = shared.filter_map(|repository| repository.repository_status()?.catalog.as_ref());
+        let unplaced = catalogs
+            .flat_map(|catalog| &catalog.unplaced)
+            .filter(|one| one.namespace == self.namespace && pvcs.contains(&one.pvc));
+        listed.count() + unplaced.count()
     }
 
     /// Whether the PVC's files may need root, judged by its application or else by its backups. `None` if

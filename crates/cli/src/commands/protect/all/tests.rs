@@ -159,6 +159,16 @@ fn cluster_repository_is_used_without_a_flag() {
 }
 
 #[test]
+fn backups_of_a_re_created_namespace_are_not_adopted_unasked() {
+    let mut state = with_cluster_repository(json!({}));
+    let backup = json!({ "namespace": "shop", "pvc": "photos", "startTime": "2026-03-01T00:00:00Z" });
+    state.inventory.objects[0]
+        .edit(|repository| repository["status"]["catalog"] = json!({ "unplaced": [backup] }));
+    let text = plan::describe(&[NamespacePlan::new(state, Vec::new(), &args("-A"))]);
+    assert!(text.contains("restore first"), "{text}");
+}
+
+#[test]
 fn backup_that_could_only_wait_is_refused() {
     let central = with_cluster_repository(json!({ "execution": { "mode": "Central" } }));
     let mut without_repository = with_cluster_repository(json!({}));

@@ -1,4 +1,4 @@
-//! Tests `init --cluster` and `protect --all -A`.
+//! Tests `init --cluster` and `protect --all -A`, and the recovery of the protected namespaces.
 //!
 //! The scenario runs alone, because its ClusterRepository first allows every namespace. It then allows only its own
 //! namespaces, so that `--repository` keeps `protect` away from those that other scenarios left behind.
@@ -43,7 +43,7 @@ async fn policies(scenario: &Scenario) -> Result<String> {
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
-async fn two_commands_protect_every_namespace_and_can_be_repeated() -> Result<()> {
+async fn two_commands_protect_every_namespace_and_two_recover_them() -> Result<()> {
     let lab = Lab::for_test().await?;
     let name = format!("whole-{}", suffix());
     let (endpoint, shop, blog, system) = tokio::try_join!(
@@ -94,14 +94,25 @@ async fn two_commands_protect_every_namespace_and_can_be_repeated() -> Result<()
     user.expect("status", 0, &name).await?;
     let findings = user.expect("doctor", 0, "").await?;
     assert!(!findings.contains(VAULT_PVC), "{findings}");
-    user.expect("restore wiki --to copy --timeout 5m", 0, "succeeded")
-        .await?;
 
     let operator = Scenario {
         lab: lab.clone(),
         namespace: names::OPERATOR_NAMESPACE.to_owned(),
     };
-    tokio::try_join!(shop.end(), blog.end(), system.end())?;
+    tokio::try_join!(shop.clone().end(), blog.clone().end(), system.end())?;
+    operator.kubectl(&format!("delete kopiacrepo/{name}")).await?;
+    user.expect(
+        &format!("{init} --existing"),
+        0,
+        "kubectl holdfast restore --all -A",
+    )
+    .await?;
+    let restore =
+        format!("restore --all -A --repository {name} --yes --original-gone {allow_root} --timeout 5m");
+    user.expect(&restore, 0, "succeeded").await?;
+    assert_eq!([policies(&shop).await?, policies(&blog).await?], ["wiki", "wiki"]);
+
+    tokio::try_join!(shop.end(), blog.end())?;
     operator
         .kubectl(&format!(
             "delete kopiacrepo/{name} secret/{name} secret/{name}-password"
