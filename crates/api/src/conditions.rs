@@ -98,12 +98,13 @@ types! {
     HISTORY_AT_RISK: "HistoryAtRisk", REPOSITORIES, Some(true), None, "A source will lose more than half of its days of history when the recycle bin is emptied.";
     DELETION_JOBS_FAILING: "DeletionJobsFailing", REPOSITORIES, Some(true), Some(Severity::Error), "Delete Jobs cannot start or connect. They are retried, and the failures do not count against individual Snapshots.";
     JOURNAL_INCOMPLETE: "JournalIncomplete", REPOSITORIES, Some(true), None, "Adoption is paused because the record of retained snapshots is incomplete.";
+    DAMAGE_FOUND: "DamageFound", REPOSITORIES, Some(true), Some(Severity::Warning), "A verification, restore or backup found missing or corrupt data, most recently at `lastTransitionTime`. Backups check the data that they reuse, until every policy of the repository has passed a later verification.";
     STORAGE_AT_RISK: "StorageAtRisk", REPOSITORIES, Some(true), None, "Deleting the namespace would delete the volume that stores the backups.";
     SHARED_REPOSITORY: "SharedRepository", REPOSITORIES, Some(true), None, "Another object points to the same storage location, or to one that overlaps it.";
     KOPIA_RETENTION_ENABLED: "KopiaRetentionEnabled", REPOSITORIES, Some(true), None, "kopia's own retention policies apply to this cluster's snapshots.";
     PARAMETERS_REJECTED: "ParametersRejected", REPOSITORIES, Some(true), None, "`spec.parameters` could not be applied. The repository remains usable, and each probe retries.";
     INDEX_BLOB_HEALTH: "IndexBlobHealth", REPOSITORIES, Some(false), None, "kopia has at most `spec.health.indexBlobWarnThreshold` index blobs.";
-    MAINTENANCE_CONFIGURED: "MaintenanceConfigured", REPOSITORIES, Some(false), Some(Severity::Warning), "A Maintenance refers to the repository. Without one, deleting snapshots never frees storage.";
+    MAINTENANCE_CONFIGURED: "MaintenanceConfigured", REPOSITORIES, Some(false), Some(Severity::Warning), "A Maintenance refers to the repository, and either runs or leaves the work to an active client. Without maintenance, deleting snapshots never frees storage.";
     SERVER_READY: "ServerReady", REPOSITORIES, Some(false), Some(Severity::Warning), "kopia's web UI is running.";
     SERVER_UNPROTECTED: "ServerUnprotected", REPOSITORIES, Some(true), None, "kopia's web UI is writable or has no login.";
     SOURCES_READY: "SourcesReady", "SnapshotPolicy", Some(false), None, "Every source PVC exists and supports the copy method. `Ready` does not depend on this, so a GitOps rollout can create the PVCs later.";

@@ -386,8 +386,10 @@ pub struct RepositoryStatus {
     pub resolved_credential_version: Option<String>,
     /// Last observed size of the repository.
     pub storage_stats: Option<StorageStats>,
-    /// Space that the repository occupies in storage. Each maintenance run measures it.
+    /// Space that the repository occupies in storage. The first scan and each maintenance run measure it.
     pub stored_size: Option<StoredSize>,
+    /// The maintenance owner that a Kopia repository recorded at the last full connection or maintenance run.
+    pub maintenance_owner: Option<MaintenanceOwner>,
     /// State of mass-deletion protection.
     pub deletion_protection: Option<DeletionProtectionStatus>,
     /// Status of repository scans.
@@ -438,6 +440,19 @@ pub struct StoredSize {
     /// Time of the measurement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured_at: Option<Timestamp>,
+}
+
+/// The client that maintains a Kopia repository.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MaintenanceOwner {
+    /// Name of the client, as user@host.
+    pub name: String,
+    /// Time of the last full maintenance run by any client. Unset if there was none.
+    pub last_run_at: Option<Timestamp>,
+    /// Time of the observation.
+    pub observed_at: Timestamp,
 }
 
 /// Last observed size of a repository.

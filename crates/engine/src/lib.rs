@@ -189,6 +189,8 @@ pub struct Maintainer {
     pub name: String,
     /// Whether this is the default owner recorded when Holdfast created the repository.
     pub is_default: bool,
+    /// When any client last collected garbage, if ever.
+    pub last_run: Option<Timestamp>,
 }
 
 /// Storage reclaimed by a maintenance run, in bytes.
@@ -356,6 +358,28 @@ pub trait Repository: Send {
     /// # Errors
     /// A backend failure is an error, never damage.
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError>;
+
+    /// Reads all data of `snapshot` that the snapshot `intact` does not have, and returns the first problem.
+    ///
+    /// # Errors
+    /// As for [`Self::verify`].
+    fn verify_changes(
+        &self,
+        snapshot: &SnapshotInfo,
+        _intact: &SnapshotInfo,
+    ) -> Result<Option<Damage>, EngineError> {
+        Ok(self.verify(std::slice::from_ref(snapshot), 100)?.pop())
+    }
+
+    /// Removes missing data from the index, so that a backup that reads every file uploads it again. With `read_all`,
+    /// it reads the whole repository to find corrupt data too. Readable data is never removed. Returns false if the
+    /// engine cannot do that for the damage at hand.
+    ///
+    /// # Errors
+    /// If the storage fails. A part of the index may have been updated.
+    fn repair_index(&self, _read_all: bool) -> Result<bool, EngineError> {
+        Ok(false)
+    }
 
     /// Frees unreferenced data, within the safety margins that concurrent backups need.
     ///

@@ -4,6 +4,7 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
+use crate::checked_backup;
 use crate::post::ResultsClient;
 use crate::progress::with_progress;
 use crate::run::{Failed, failure, failure_of, log};
@@ -56,8 +57,10 @@ pub(crate) fn run(
     let mut taken = 0;
     let mut first = None;
     let mut todo = Vec::new();
+    let mut to_check = Vec::new();
     for (number, item) in items.iter().enumerate() {
         match known.get(&item.uid) {
+            _ if item.check.is_some() => to_check.push((number, request(cluster, item)?)),
             Some(info) => {
                 log(&format!(
                     "a snapshot for {} already exists; skipping the backup",
@@ -75,21 +78,31 @@ pub(crate) fn run(
         counter.add_total(survey.bytes);
         record_survey(request, survey, &before, engine);
     };
+    let mut on_taken = |number: usize, info: &SnapshotInfo| {
+        let first_of_source = sources.insert(info.source.clone());
+        let uid = &items[number].uid;
+        report(uid, info, first_of_source, number == 0, &mut taken, &mut first);
+    };
     let done = with_progress(&counter, client, || {
-        repository.survey_and_back_up(&requests, &prepare, &mut |index, info| {
-            let Some((number, request)) = todo.get(index) else {
-                return;
-            };
-            let first_of_source = sources.insert(info.source.clone());
-            report(
-                &request.snapshot_uid,
-                info,
-                first_of_source,
-                *number == 0,
-                &mut taken,
-                &mut first,
+        let mut saved = 0;
+        let done = repository.survey_and_back_up(&requests, &prepare, &mut |index, info| {
+            saved = index + 1;
+            on_taken(todo[index].0, info);
+        });
+        match done {
+            // The backup has come across damage that nobody knew of.
+            Err(error) if error.class() == ErrorClass::Damaged => to_check.extend(todo.drain(saved..)),
+            other => other?,
+        }
+        for (number, request) in &to_check {
+            let check = items[*number].check.as_ref();
+            let intact = check.and_then(|check| before.find(check.intact.as_ref()?));
+            on_taken(
+                *number,
+                &checked_backup::run(repository, request, intact, &prepare)?,
             );
-        })
+        }
+        Ok(())
     });
     // The snapshots are committed, so a failed listing must not fail the backup.
     let vanished = match repository.list_after_backup() {
@@ -157,11 +170,17 @@ fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<Stri
             .any(|now| same(now) && before.find(&now.id).is_none())
     };
     let is_same_source = |s: &&SnapshotInfo| items.iter().any(|item| item.source == s.source);
+    // A checked backup deletes the damaged snapshot of an earlier attempt.
+    let is_own = |s: &SnapshotInfo| {
+        items
+            .iter()
+            .any(|item| s.snapshot_uid.as_ref() == Some(&item.uid))
+    };
     let gone = before
         .snapshots
         .iter()
         .filter(is_same_source)
-        .filter(|s| !after.contains(&s.id) && !renamed(s));
+        .filter(|s| !after.contains(&s.id) && !renamed(s) && !is_own(s));
     gone.map(|s| s.id.clone()).collect()
 }
 
@@ -333,6 +352,7 @@ mod tests {
             description: None,
             options: Default::default(),
             default_user: None,
+            check: None,
         };
         let a = snapshot("a", "/data");
         let renamed = snapshot("b", "/data");
@@ -363,6 +383,7 @@ mod tests {
             description: None,
             options: Default::default(),
             default_user: None,
+            check: None,
         };
         let Ok(result) = run(
             &mut repository,

@@ -1,8 +1,8 @@
 //! The bootstrap operation: applies a newly connected repository's parameters and reports its state.
 
 use crate::run::{Failed, log};
-use holdfast_engine::{EngineError, Listing, Repository, SourceId};
-use holdfast_protocol::outcome::{Expiring, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
+use holdfast_engine::{EngineError, Listing, Maintainer, Repository, SourceId};
+use holdfast_protocol::outcome::{Expiring, MaintenanceOwner, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
 use holdfast_protocol::work::MoverJobSpec;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -32,6 +32,10 @@ pub(crate) fn run(
         snapshots,
         expiring: log_error(expiring(repository, &spec.cluster, &listing)).ok(),
         index_blobs: log_error(repository.index_blobs()).ok().flatten(),
+        maintenance_owner: log_error(repository.maintainer())
+            .ok()
+            .flatten()
+            .and_then(maintenance_owner),
         // Later probes accept this fingerprint, so it must describe the state that the steps above checked.
         fingerprint: fingerprint
             .filter(|before| result.is_ok() && repository.fingerprint().as_ref() == Some(before)),
@@ -43,6 +47,14 @@ pub(crate) fn run(
                 error.to_string()
             })
         }),
+    })
+}
+
+/// `None` if no client has claimed the maintenance.
+fn maintenance_owner(recorded: Maintainer) -> Option<MaintenanceOwner> {
+    (!recorded.name.is_empty() && !recorded.is_default).then(|| MaintenanceOwner {
+        name: shortened(&recorded.name),
+        last_run: recorded.last_run,
     })
 }
 

@@ -9,6 +9,7 @@ mod backup;
 mod block;
 mod bootstrap;
 mod browse;
+mod checked_backup;
 mod delete;
 mod list;
 mod location;

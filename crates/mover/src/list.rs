@@ -62,6 +62,7 @@ fn groups(snapshots: &[SnapshotInfo], by: MeasureBy) -> Vec<Vec<&SnapshotInfo>> 
 pub(crate) fn run(
     repository: &dyn Repository,
     measure: Option<MeasureBy>,
+    size: bool,
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
@@ -116,6 +117,12 @@ pub(crate) fn run(
         snapshots: rows.len() as u64,
         chunks: sent,
         digest: chunks::digest(bodies.iter().map(Vec::as_slice)),
+        // The listing is valid even if the size is unreadable.
+        stored_bytes: if size {
+            repository.stored_bytes().ok()
+        } else {
+            None
+        },
     })
 }
 

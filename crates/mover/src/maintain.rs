@@ -44,10 +44,15 @@ pub fn run(
             repository.set_maintainer(&ownership.owner)?;
         }
         Lease::Yield => {
+            let last_run = recorded.as_ref().and_then(|maintainer| maintainer.last_run);
             let owner = recorded.map(|maintainer| maintainer.name).unwrap_or_default();
             log(&format!("skipping maintenance: the owner is {owner}"));
             let stored_bytes = repository.stored_bytes().ok();
-            return Ok(OperationResult::NotOwner { stored_bytes, owner });
+            return Ok(OperationResult::NotOwner {
+                stored_bytes,
+                owner,
+                last_run,
+            });
         }
     }
     let reclaimed = repository.reclaim(effort, Some(&ownership.owner))?;

@@ -191,7 +191,7 @@ fn plan(
 /// Classifies a failure before this attempt's first write. It is a rejection unless the repository is unavailable, or an
 /// earlier attempt has written.
 fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
-    if failed.failure.class != FailureClass::OperationFailed {
+    if ![FailureClass::OperationFailed, FailureClass::SnapshotsDamaged].contains(&failed.failure.class) {
         return failed;
     }
     if Marker::of(item).exists() {
@@ -395,7 +395,7 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
         skipped.len()
     );
     incomplete(Failure {
-        class: FailureClass::OperationFailed,
+        class: FailureClass::SnapshotsDamaged,
         // The paths come from kopia's error messages, which the tenants of central movers must not read.
         details: Some(format!("{message}. First: {examples:?}")),
         message,
@@ -404,11 +404,13 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
 
 /// A failure that must not be retried, whatever its cause.
 pub(crate) fn incomplete(cause: Failure) -> Failed {
+    let class = if cause.class == FailureClass::SnapshotsDamaged {
+        cause.class
+    } else {
+        FailureClass::OperationFailed
+    };
     Failed {
-        failure: Failure {
-            class: FailureClass::OperationFailed,
-            ..cause
-        },
+        failure: Failure { class, ..cause },
         result: Box::new(OperationResult::Restore(RestoreResult::Incomplete)),
     }
 }

@@ -20,6 +20,11 @@ use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
 use std::io::Write;
 use std::path::Path;
 
+/// The message for a repository that was connected before and is absent now.
+const LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
+    or spec.backend or spec.engine was changed, correct that. Otherwise restore the repository from a copy, or start \
+    again with the commands that `kubectl holdfast doctor` prints.";
+
 /// A failure with the operation's partial result.
 pub(crate) struct Failed {
     pub(crate) failure: Failure,
@@ -51,7 +56,8 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
         ErrorClass::Unreachable => FailureClass::BackendUnreachable,
         ErrorClass::RepositoryFull => FailureClass::RepositoryFull,
         ErrorClass::SourceUnreadable => FailureClass::SourceUnreadable,
-        ErrorClass::TargetUnwritable | ErrorClass::Damaged | ErrorClass::Killed | ErrorClass::Failed => {
+        ErrorClass::Damaged => FailureClass::SnapshotsDamaged,
+        ErrorClass::TargetUnwritable | ErrorClass::Killed | ErrorClass::Failed => {
             FailureClass::OperationFailed
         }
     };
@@ -111,7 +117,10 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
             | OperationResult::Verified(_)
             | OperationResult::NeedsUser { .. }
     );
-    (outcome.error.is_none() && batch) || is_final
+    let class = outcome.error.as_ref().map(|error| error.class);
+    let is_beyond_repair = matches!(outcome.result, OperationResult::BackedUp { .. })
+        && class == Some(FailureClass::SnapshotsDamaged);
+    (class.is_none() && batch) || is_final || is_beyond_repair
 }
 
 /// Reads the mounted job spec, opens the repository, checks its unique id and runs the operation. Every failure becomes
@@ -167,6 +176,10 @@ fn try_perform(
             Err(error) if error.class() == ErrorClass::NotInitialized && may_create(spec) => {
                 (engine.initialize(&at, &password)?, true)
             }
+            Err(error) if error.class() == ErrorClass::NotInitialized && access.unique_id.is_some() => {
+                log(&format!("details: {error}"));
+                return Err(failure(FailureClass::RepositoryNotInitialized, LOST).into());
+            }
             Err(error) => return Err(error.into()),
         };
         dispatch(repository.as_mut(), spec, created, settings, unique_id)
@@ -190,7 +203,8 @@ fn is_full(cache: &Path) -> bool {
 fn engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     // An intact copy in a persistent cache would hide damage in the repository.
-    let checks_data = matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_));
+    let checks_data = matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_))
+        || matches!(&spec.operation, Operation::Backup { items } if items.iter().any(|item| item.check.is_some()));
     let cache = if checks_data { None } else { repository.cache };
     // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp, as it does if
     // the volume is full.
@@ -275,7 +289,9 @@ fn dispatch(
             read_only,
             login,
         } => serve::run(require_kopia(repository)?, address, *read_only, login.as_deref()),
-        Operation::List { measure } => list::run(repository, *measure, spec.results.as_ref(), settings),
+        Operation::List { measure, size } => {
+            list::run(repository, *measure, *size, spec.results.as_ref(), settings)
+        }
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Browse { wanted, session } => {
             browse::run(repository, &spec.cluster, &clusters, wanted, session)

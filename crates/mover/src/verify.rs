@@ -100,7 +100,7 @@ fn report(mut result: Verification, damage: &[Damage]) -> Failed {
     let message = format!("{} of {} snapshots are damaged", result.damaged, result.snapshots);
     Failed {
         failure: Failure {
-            class: FailureClass::OperationFailed,
+            class: FailureClass::SnapshotsDamaged,
             details: damage
                 .first()
                 .map(|newest| format!("{message}. In the newest: {}", newest.reason)),

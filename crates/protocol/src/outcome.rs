@@ -70,6 +70,8 @@ pub enum FailureClass {
     RepositoryFull,
     /// The source of a backup cannot be read.
     SourceUnreadable,
+    /// The storage is reachable, but stored data is corrupt or missing.
+    SnapshotsDamaged,
     /// The job spec is invalid.
     InvalidWork,
     /// The operation itself failed.
@@ -87,6 +89,17 @@ pub struct Expiring {
     pub sources: u64,
     /// The first source as `user@host:path`, truncated to [`SOURCE_LIMIT`] characters.
     pub first: String,
+}
+
+/// The client that a Kopia repository records as its maintenance owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MaintenanceOwner {
+    /// The owner's `user@host`, in at most [`REASON_LIMIT`] characters.
+    pub name: String,
+    /// When any client last collected garbage. Absent if none has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_run: Option<Timestamp>,
 }
 
 /// Maximum characters of a source name in an outcome.
@@ -123,6 +136,9 @@ pub enum OperationResult {
         /// Number of active kopia index blobs, if known.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         index_blobs: Option<u64>,
+        /// Absent if no client has claimed the maintenance, or if the owner is unknown.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        maintenance_owner: Option<MaintenanceOwner>,
         /// The fingerprint of the configuration that this run checked. Absent if the next probe must connect fully.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         fingerprint: Option<String>,
@@ -152,6 +168,7 @@ pub enum OperationResult {
         gid: Option<u32>,
     },
     /// A listing was posted. The operator checks the received chunks against these values.
+    #[serde(rename_all = "camelCase")]
     Listed {
         /// Number of snapshots.
         snapshots: u64,
@@ -159,6 +176,9 @@ pub enum OperationResult {
         chunks: u32,
         /// SHA-256 of all chunk bodies in order, hex.
         digest: String,
+        /// Bytes that the repository occupies in storage, if requested and readable.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stored_bytes: Option<u64>,
     },
     /// Result of a resolve or restore operation.
     Restore(RestoreResult),
@@ -200,6 +220,9 @@ pub enum OperationResult {
         stored_bytes: Option<u64>,
         /// The recorded owner.
         owner: String,
+        /// When any client last collected garbage. Absent if none has.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        last_run: Option<Timestamp>,
     },
     /// Result of a delete batch.
     Batch {
@@ -401,6 +424,7 @@ mod tests {
             unique_id: Some("u".repeat(64)),
             error: None,
             result: OperationResult::Bootstrapped {
+                maintenance_owner: None,
                 created: false,
                 snapshots: u64::MAX,
                 expiring: Some(Expiring {

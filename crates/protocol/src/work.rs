@@ -192,6 +192,9 @@ pub enum Operation {
         /// Also measure the stored bytes of each snapshot, which reads all of their directories.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         measure: Option<MeasureBy>,
+        /// Also measure the whole repository, which lists all of its objects.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        size: bool,
     },
     /// Find the snapshot to restore. Read-only.
     Resolve {
@@ -304,6 +307,18 @@ pub struct BackupItem {
     /// [`crate::outcome::OperationResult::NeedsUser`] when another user may succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_user: Option<u32>,
+    /// Set while the repository is known to be damaged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<BackupCheck>,
+}
+
+/// Makes a backup prove that its snapshot can be restored (`docs/design/engines.md#known-damage`).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct BackupCheck {
+    /// ID of a snapshot that passed this check after the damage was found. Its data must exist, but is not read again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub intact: Option<String>,
 }
 
 /// Backup options from the SnapshotPolicy. Absent fields follow the engine and the repository's policies.

@@ -66,6 +66,25 @@ impl MergePatch {
         })
     }
 
+    /// Also turns a stored object into a new one with this name. Labels, annotations and owners are dropped, so that no
+    /// approval is copied and no GitOps tool prunes the copy.
+    pub fn into_copy_named(mut self, name: &str) -> Self {
+        let dropped = [
+            "annotations",
+            "labels",
+            "ownerReferences",
+            "resourceVersion",
+            "uid",
+        ];
+        let mut metadata: Map<_, _> = dropped
+            .into_iter()
+            .map(|field| (field.to_owned(), Value::Null))
+            .collect();
+        metadata.insert("name".to_owned(), name.into());
+        self.0["metadata"] = metadata.into();
+        self
+    }
+
     fn with_metadata(mut self, metadata: ObjectMeta) -> Self {
         json_patch::merge(&mut self.0, &json!({ "metadata": metadata }));
         self

@@ -78,6 +78,10 @@ pub enum Remedy {
     EnableFeature,
     /// Run one current version of all images.
     Upgrade,
+    /// Correct the location or allow creating the repository. If it was emptied, start again.
+    CreateRepository,
+    /// Back up and verify again. If damage remains, start a new repository.
+    RepairDamage,
     /// Set the reclaim policy of the repository's volume to Retain.
     RetainVolume,
     /// Enable the repository's maintenance.

@@ -127,8 +127,8 @@ reasons! {
             "The repository password is wrong. Correct the Secret; the operator retries as soon as it changes.";
         CredentialsRefused: Error, EditCredentials,
             "The storage rejected the credentials or denied access. Correct the Secret or the permissions. A backup fails after four consecutive attempts.";
-        RepositoryNotInitialized: Error, Edit(Repository, "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository"),
-            "The storage location contains no repository. Set `spec.create.enabled: true` to create one. A previously connected repository is never recreated: restore its data, or create a new object.";
+        RepositoryNotInitialized: Error, CreateRepository,
+            "The storage location contains no repository. Set `spec.create.enabled: true` to create one. If the object has connected before, its backups are gone and Holdfast never recreates the repository: restore the data, or re-create the object to start again.";
         RepositoryReplaced: Error, Edit(Repository, "point spec.backend at the original repository"),
             "The storage location now contains a different repository, which was not modified. Restore the original, or create a new object for the new repository.";
         BackendUnreachable: Error, CHECK_BACKEND, "The storage does not respond, lacks the bucket, fails the TLS handshake, is not writable or cannot be mounted. The message says which. Work resumes once a health probe succeeds.";
@@ -162,7 +162,7 @@ reasons! {
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
         AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
         AdoptionHeld: Error, Scan, "Adoption is paused because the record of retained snapshots is incomplete, or a Snapshot cannot be matched to its data. Fix the cause in the message, and request a scan.";
-        SnapshotsDamaged: Error, ReadLogs, "Snapshot data is missing or corrupt. Replication deletes nothing from its destination until the damage is gone.";
+        SnapshotsDamaged: Error, RepairDamage, "Stored data is missing or corrupt. A new backup uploads the damaged data that it needs again, or fails. If damage remains, start a new repository and keep the old one. Replication deletes nothing from its destination until the damage is gone.";
         StorageClassIgnored: Warning, Edit(This, "set spec.verification.deep.capacity"), "The test restore uses an emptyDir, because `spec.verification.deep.capacity` is not set.";
         WaitingForBackup: Normal, NoCommand, "A backup or its hooks must finish first. A scheduled run is skipped if the previous one has not started, and a BackupJob is rejected if no size is known for its application.";
         ReplacedActiveRun: Normal, NoCommand, "The schedule cancelled the previous backup (`concurrencyPolicy: Replace`).";
@@ -263,7 +263,7 @@ reasons! {
         DuplicateMaintenance: Error, RemoveMaintenance, "An older Maintenance targets the same physical repository, and only one is allowed. Delete one of them.";
         MaintainedElsewhere: Normal, NoCommand, "Another client owns maintenance and `ownership.takeoverPolicy` is Never, so Holdfast skips it. Ownership is checked again at each scheduled run.";
         TakeoverRequired: Error, ForceTakeover,
-            "Another client owns maintenance. If it is no longer in use, set `ownership.takeoverPolicy` to Force; otherwise delete this Maintenance.";
+            "Another client owns maintenance, and either has not run it for two weeks or `takeoverPolicy` is PromptCondition. If that client is no longer in use, set `takeoverPolicy` to Force in the repository's `spec.maintenance`, or in your own Maintenance's `spec.ownership`.";
         MassDeletionHeld: Normal, NoCommand, "A mass deletion is awaiting approval on this repository. To keep accidentally deleted data recoverable, maintenance that reclaims space waits until the deletion is approved or rejected.";
         SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost snapshots that Holdfast did not delete. The destination still has them.";
         DeleteExtraSkipped: Warning, NoCommand, "New data was replicated, but nothing was deleted from the destination. The message gives the cause.";

@@ -90,6 +90,12 @@ pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
             return ErrorClass::TargetUnwritable;
         }
     }
+    // The list of snapshots is damaged, or a command that walks a snapshot met damage.
+    if (has("unable to load manifest contents") || has("unable to iterate snapshots"))
+        && DAMAGE.into_iter().any(has)
+    {
+        return ErrorClass::Damaged;
+    }
     let replaced = match phase {
         CommandPhase::Connecting => None,
         CommandPhase::Working | CommandPhase::BackingUp | CommandPhase::Restoring => {
@@ -202,6 +208,8 @@ pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> Eng
     let is_host_key = class == ErrorClass::CredentialsRefused && stderr.contains("knownhosts: ");
     let remedy = if is_host_key {
         HOST_KEY_ADVICE
+    } else if class == ErrorClass::Damaged && phase != CommandPhase::Restoring {
+        "Restore the repository's missing or corrupt objects from a copy, or start a new repository"
     } else {
         advice(class)
     };

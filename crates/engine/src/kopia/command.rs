@@ -302,6 +302,8 @@ impl Session {
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
             .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")
             .env("KOPIA_USE_KEYRING", "false")
+            // Maintenance would otherwise fail for ever on an unreadable content that no snapshot needs.
+            .env("KOPIA_IGNORE_MAINTENANCE_REWRITE_ERROR", "true")
             .env("KOPIA_SEND_ERROR_NOTIFICATIONS", "never")
             .args(if call.on_progress.is_some() {
                 &progress::ARGUMENTS[..]

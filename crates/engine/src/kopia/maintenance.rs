@@ -7,6 +7,7 @@
 use super::command::{Access, Call};
 use super::{Connection, layout, output};
 use crate::{Effort, EngineError, ErrorClass, Maintainer, Reclaimed};
+use jiff::Timestamp;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -36,6 +37,7 @@ struct Schedule {
 struct Run {
     #[serde(default)]
     success: bool,
+    end: Option<Timestamp>,
     #[serde(default)]
     extra: Vec<Extra>,
 }
@@ -104,7 +106,14 @@ impl Connection {
 
     pub(super) fn recorded_maintainer(&self) -> Result<Maintainer, EngineError> {
         let info = self.info("cannot read the maintenance owner")?;
+        let collections = info
+            .schedule
+            .runs
+            .iter()
+            .filter_map(|runs| runs.get("snapshot-gc"));
+        let succeeded = collections.flatten().filter(|run| run.success);
         Ok(Maintainer {
+            last_run: succeeded.filter_map(|run| run.end).max(),
             is_default: info.owner == CLIENT_NAME,
             name: info.owner,
         })

@@ -30,6 +30,7 @@ mod prefetch;
 mod probe;
 mod progress;
 mod reader;
+mod repair;
 mod replica;
 mod restore;
 mod resume;
@@ -736,6 +737,18 @@ impl Repository for Connection {
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
         self.find_damage(snapshots, read_percent)
+    }
+
+    fn verify_changes(
+        &self,
+        snapshot: &SnapshotInfo,
+        intact: &SnapshotInfo,
+    ) -> Result<Option<Damage>, EngineError> {
+        self.find_damage_in_changes(snapshot, intact)
+    }
+
+    fn repair_index(&self, read_all: bool) -> Result<bool, EngineError> {
+        self.delete_unreadable_contents(read_all).map(|()| true)
     }
 
     fn reclaim(&mut self, effort: Effort, maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {

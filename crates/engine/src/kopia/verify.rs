@@ -12,9 +12,13 @@ use super::{Connection, IDS_PER_CALL, output};
 use crate::{Damage, EngineError, ErrorClass, SnapshotInfo};
 use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::hash::{BuildHasher, RandomState};
 
 const CONTEXT: &str = "cannot verify snapshots";
+
+/// The most files that one `snapshot verify` names.
+const FILES_PER_CALL: usize = 2_000;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -106,6 +110,57 @@ impl Connection {
             })
         });
         Ok(damage.collect())
+    }
+
+    /// Implements [`crate::Repository::verify_changes`].
+    pub(super) fn find_damage_in_changes(
+        &self,
+        snapshot: &SnapshotInfo,
+        intact: &SnapshotInfo,
+    ) -> Result<Option<Damage>, EngineError> {
+        let is_intact = match self.changed_files(snapshot, intact) {
+            Ok(changed) => self.are_readable(&changed)?,
+            Err(error) if error.class() == ErrorClass::Damaged => false,
+            Err(error) => return Err(error),
+        };
+        if is_intact {
+            return Ok(None);
+        }
+        // Only the search of the whole snapshot names the file.
+        Ok(self.find_damage(std::slice::from_ref(snapshot), 100)?.pop())
+    }
+
+    /// The object IDs of the files in `snapshot` that `earlier` does not have.
+    fn changed_files(
+        &self,
+        snapshot: &SnapshotInfo,
+        earlier: &SnapshotInfo,
+    ) -> Result<Vec<String>, EngineError> {
+        // Hashes need a tenth of the memory of IDs.
+        let hasher = RandomState::new();
+        let mut seen = HashSet::new();
+        self.walk_entries(earlier.root.as_deref(), |_, entry| {
+            Ok(seen.insert(hasher.hash_one(&entry.obj)))
+        })?;
+        let mut changed = Vec::new();
+        self.walk_entries(snapshot.root.as_deref(), |_, entry| {
+            let is_new = seen.insert(hasher.hash_one(&entry.obj));
+            if is_new && !entry.obj.is_empty() && !output::is_directory_id(&entry.obj) {
+                changed.push(entry.obj.clone());
+            }
+            Ok(is_new)
+        })?;
+        Ok(changed)
+    }
+
+    fn are_readable(&self, files: &[String]) -> Result<bool, EngineError> {
+        for ids in files.chunks(FILES_PER_CALL) {
+            let ids = ids.iter().map(String::as_str).collect();
+            if !self.damage_errors(&ids, 100)?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The objects with data beyond the end of their pack. `None` if there are some, but only reading every file

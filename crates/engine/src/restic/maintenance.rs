@@ -1,15 +1,15 @@
-//! Prunes a Restic repository.
+//! Prunes a Restic repository, and repairs its index.
 //!
 //! Pruning has two phases so that concurrent backups stay valid: unused packs are marked first, and a later
 //! run deletes them after a safety period.
 
 use super::convert::failed;
 use super::lock::LockPurpose;
-use super::{Connection, Opened};
+use super::{Connection, Opened, catch_panic};
 use crate::{Effort, EngineError, Reclaimed};
 use jiff::Span;
 use rustic_core::repofile::IndexFile;
-use rustic_core::{FileType, Id, LimitOption, PruneOptions, RusticResult};
+use rustic_core::{FileType, Id, LimitOption, PruneOptions, RepairIndexOptions, RusticResult};
 use std::collections::BTreeMap;
 
 /// How long marked packs are kept.
@@ -45,6 +45,40 @@ impl Connection {
             }
         }
         Ok(marked)
+    }
+
+    /// Implements [`crate::Repository::repair_index`], as `restic repair index` does.
+    pub(super) fn remove_missing_packs_from_index(&self) -> Result<bool, EngineError> {
+        const CONTEXT: &str = "cannot repair the repository's index";
+        // Checked first, because the lock waits for every other backup.
+        if catch_panic(CONTEXT, || {
+            self.has_truncated_pack().map_err(|e| failed(CONTEXT, &e))
+        })? {
+            return Ok(false);
+        }
+        self.with_lock(CONTEXT, LockPurpose::Prune, |writer| {
+            self.reopen(writer.clone())
+                .and_then(|writable| writable.repair_index(&RepairIndexOptions::default(), false))
+                .map_err(|e| failed(CONTEXT, &e))?;
+            self.storage.sync(CONTEXT).map(|()| true)
+        })
+    }
+
+    /// Whether a pack of the index is truncated. rustic would remove such a pack from the index, with its readable part.
+    fn has_truncated_pack(&self) -> RusticResult<bool> {
+        let stored = self.packs()?;
+        for file in self.opened.stream_files::<IndexFile>()? {
+            let (_, index) = file?;
+            for pack in index.packs {
+                if stored
+                    .get(&pack.id)
+                    .is_some_and(|length| *length != u64::from(pack.pack_size()))
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Marks unused packs and deletes those whose safety period has passed.

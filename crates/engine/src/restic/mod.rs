@@ -451,8 +451,27 @@ impl Repository for Connection {
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
-        let find_damage = || self.find_damage(snapshots, read_percent);
+        let find_damage = || self.find_damage(snapshots, read_percent, None);
         self.without_lock(verify::CONTEXT, find_damage, Vec::is_empty)
+    }
+
+    fn verify_changes(
+        &self,
+        snapshot: &SnapshotInfo,
+        intact: &SnapshotInfo,
+    ) -> Result<Option<Damage>, EngineError> {
+        let find_damage = || self.find_damage(std::slice::from_ref(snapshot), 100, Some(intact));
+        Ok(self
+            .without_lock(verify::CONTEXT, find_damage, Vec::is_empty)?
+            .pop())
+    }
+
+    fn repair_index(&self, read_all: bool) -> Result<bool, EngineError> {
+        // The index can omit only whole packs, and a corrupt pack also has readable data.
+        if read_all {
+            return Ok(false);
+        }
+        self.remove_missing_packs_from_index()
     }
 
     fn reclaim(&mut self, effort: Effort, _maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {

@@ -21,6 +21,8 @@ struct Verifier {
     /// Sizes of the packs in storage.
     packs: BTreeMap<Id, u64>,
     read_percent: u8,
+    /// Whether blobs count as read without a request.
+    assumes_readable: bool,
     /// Selects the same blobs wherever they are referenced in this run.
     sampler: RandomState,
     trees: BTreeMap<TreeId, Option<String>>,
@@ -28,12 +30,23 @@ struct Verifier {
 }
 
 impl Connection {
+    /// The file contents of the snapshot `intact` must exist, but are not read.
     pub(super) fn find_damage(
         &self,
         snapshots: &[SnapshotInfo],
         read_percent: u8,
+        intact: Option<&SnapshotInfo>,
     ) -> Result<Vec<Damage>, EngineError> {
         let mut verifier = Verifier::new(self, read_percent).map_err(|e| failed(CONTEXT, &e))?;
+        if let Some(intact) = intact
+            && let Ok(file) = self
+                .opened
+                .get_file::<SnapshotFile>(&parse_id(CONTEXT, &intact.id)?)
+        {
+            verifier.assumes_readable = true;
+            verifier.tree(file.tree).map_err(|e| failed(CONTEXT, &e))?;
+            verifier.assumes_readable = false;
+        }
         let mut damage = Vec::new();
         for snapshot in snapshots {
             let file = match self
@@ -73,6 +86,7 @@ impl Verifier {
             indexed,
             packs: connection.packs()?,
             read_percent,
+            assumes_readable: false,
             sampler: RandomState::new(),
             trees: BTreeMap::new(),
             sampled: BTreeMap::new(),
@@ -125,9 +139,11 @@ impl Verifier {
         if let Some(known) = self.sampled.get(&id) {
             return Ok(known.clone());
         }
-        let found = match self.indexed.cat_blob(BlobType::Data, hex.as_str()) {
-            Ok(_) => None,
-            Err(error) => finding(error)?,
+        let found = if self.assumes_readable {
+            None
+        } else {
+            let read = self.indexed.cat_blob(BlobType::Data, hex.as_str());
+            read.map_or_else(finding, |_| Ok(None))?
         };
         self.sampled.insert(id, found.clone());
         Ok(found)

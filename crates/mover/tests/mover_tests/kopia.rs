@@ -94,6 +94,7 @@ fn creates_backs_up_and_deletes() {
     let fixture = fixture();
     let again = fixture.run(Operation::Bootstrap { create: false });
     let empty = OperationResult::Bootstrapped {
+        maintenance_owner: None,
         created: false,
         snapshots: 0,
         expiring: Some(Expiring::default()),
@@ -177,6 +178,7 @@ fn bootstrap_survives_parameter_and_policy_errors() {
     let run = fixture.finish(command);
     assert_eq!((run.code, &run.outcome().error), (Some(0), &None));
     let OperationResult::Bootstrapped {
+        maintenance_owner: None,
         created: false,
         snapshots: 1,
         // Unknown, as opposed to zero sources.

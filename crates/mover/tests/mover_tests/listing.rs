@@ -134,6 +134,7 @@ fn posts_complete_listing() {
     let run = fixture.run_spec(&fixture.with_results(
         Operation::List {
             measure: Some(MeasureBy::Hostname),
+            size: true,
         },
         server.endpoint(),
     ));
@@ -147,6 +148,7 @@ fn posts_complete_listing() {
         snapshots,
         chunks,
         digest,
+        stored_bytes: Some(1..),
     } = &run.outcome().result
     else {
         panic!("{}", run.message)
@@ -190,12 +192,19 @@ fn posts_large_listing_in_chunks() {
     }
     assert_eq!(taken.len(), 200);
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(
+        Operation::List {
+            measure: None,
+            size: false,
+        },
+        server.endpoint(),
+    ));
     assert_eq!(run.code, Some(0), "{}", run.message);
     let OperationResult::Listed {
         snapshots,
         chunks,
         digest,
+        stored_bytes: None,
     } = &run.outcome().result
     else {
         panic!("{}", run.message)
@@ -219,7 +228,13 @@ fn posts_large_listing_in_chunks() {
 fn empty_repository_posts_one_empty_chunk() {
     let fixture = Fixture::new();
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(
+        Operation::List {
+            measure: None,
+            size: false,
+        },
+        server.endpoint(),
+    ));
     assert!(matches!(
         run.outcome().result,
         OperationResult::Listed {
@@ -235,7 +250,13 @@ fn empty_repository_posts_one_empty_chunk() {
 fn transient_error_is_retried_with_fresh_token() {
     let fixture = Fixture::new();
     let server = Server::start(&[503, 401]);
-    let spec = fixture.with_results(Operation::List { measure: None }, server.endpoint());
+    let spec = fixture.with_results(
+        Operation::List {
+            measure: None,
+            size: false,
+        },
+        server.endpoint(),
+    );
     let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
     let first = server.requests.recv_timeout(Duration::from_secs(30)).unwrap();
     fs::write(fixture.path("token"), "renewed").unwrap();
@@ -250,7 +271,13 @@ fn transient_error_is_retried_with_fresh_token() {
 fn permanent_error_is_not_retried() {
     let fixture = Fixture::new();
     let server = Server::start(&[409]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(
+        Operation::List {
+            measure: None,
+            size: false,
+        },
+        server.endpoint(),
+    ));
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::OperationFailed))
@@ -265,7 +292,13 @@ fn nothing_is_sent_to_untrusted_endpoint() {
     let server = Server::start(&[307]);
     let other = Server::start(&[]);
     let run = |endpoint: ResultsEndpoint| {
-        let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, endpoint));
+        let run = fixture.run_spec(&fixture.with_results(
+            Operation::List {
+                measure: None,
+                size: false,
+            },
+            endpoint,
+        ));
         assert_eq!(
             (run.code, run.class()),
             (Some(1), Some(FailureClass::OperationFailed))
@@ -313,7 +346,13 @@ fn nothing_is_sent_to_untrusted_endpoint() {
 fn a_redirect_is_not_followed() {
     let fixture = Fixture::new();
     let server = Server::start(&[307, 307]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(
+        Operation::List {
+            measure: None,
+            size: false,
+        },
+        server.endpoint(),
+    ));
     assert_eq!(run.code, Some(0), "retried until accepted: {}", run.message);
     let lines: Vec<_> = server.requests.try_iter().map(|r| r.line).collect();
     assert_eq!(lines.len(), 3);
@@ -334,7 +373,13 @@ fn unreadable_snapshot_fails_listing() {
     )
     .unwrap();
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(
+        Operation::List {
+            measure: None,
+            size: false,
+        },
+        server.endpoint(),
+    ));
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::OperationFailed))
@@ -351,7 +396,13 @@ fn sigterm_exits_immediately() {
         address: silent.local_addr().unwrap().to_string(),
         ..Server::start(&[]).endpoint()
     };
-    let spec = fixture.with_results(Operation::List { measure: None }, endpoint);
+    let spec = fixture.with_results(
+        Operation::List {
+            measure: None,
+            size: false,
+        },
+        endpoint,
+    );
     let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
     let (_held, _) = silent.accept().unwrap();
     let started = Instant::now();

@@ -7,6 +7,7 @@ mod browse;
 mod bucket;
 mod central;
 mod failed_backups;
+mod known_damage;
 mod kopia;
 mod listing;
 mod object_lock;

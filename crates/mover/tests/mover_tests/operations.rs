@@ -35,6 +35,7 @@ fn bootstrap_creates_once_then_connects() {
     );
     let first = fixture.run(Operation::Bootstrap { create: true });
     let created = OperationResult::Bootstrapped {
+        maintenance_owner: None,
         created: true,
         snapshots: 0,
         expiring: Some(Expiring::default()),
@@ -47,6 +48,7 @@ fn bootstrap_creates_once_then_connects() {
     fixture.back_up_all(&first.outcome().unique_id);
     let second = fixture.run(Operation::Bootstrap { create: true });
     let connected = OperationResult::Bootstrapped {
+        maintenance_owner: None,
         created: false,
         snapshots: 1,
         expiring: Some(Expiring::default()),
@@ -127,7 +129,10 @@ fn replaced_repository_fails_every_operation() {
             items: vec![other.item("uid-9")],
         },
         batch(members),
-        Operation::List { measure: None },
+        Operation::List {
+            measure: None,
+            size: false,
+        },
     ] {
         let run = other.run(operation.clone());
         assert_eq!(
@@ -145,7 +150,10 @@ fn replaced_repository_fails_every_operation() {
 fn invalid_job_spec_is_rejected_with_reason() {
     let fixture = Fixture::new();
     let run = |text: &str| {
-        let spec = fixture.spec(Operation::List { measure: None });
+        let spec = fixture.spec(Operation::List {
+            measure: None,
+            size: false,
+        });
         let mut command = fixture.command(&spec);
         fs::write(fixture.path("work.json"), text).unwrap();
         assert_eq!(command.status().unwrap().code(), Some(1));
@@ -153,7 +161,11 @@ fn invalid_job_spec_is_rejected_with_reason() {
     };
     assert!(run("").contains("InvalidWork"));
     assert!(run("{\"version\":99}").contains("version 99"));
-    let mut value = serde_json::to_value(fixture.spec(Operation::List { measure: None })).unwrap();
+    let mut value = serde_json::to_value(fixture.spec(Operation::List {
+        measure: None,
+        size: false,
+    }))
+    .unwrap();
     value["surprise"] = true.into();
     assert!(run(&value.to_string()).contains("surprise"));
     let mut unidentified = fixture.spec(batch(vec![]));

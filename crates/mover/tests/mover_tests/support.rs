@@ -259,6 +259,7 @@ impl Fixture {
             description: None,
             options: Default::default(),
             default_user: None,
+            check: None,
         }
     }
 

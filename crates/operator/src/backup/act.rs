@@ -12,9 +12,9 @@ use crate::jobs::pod::privileged;
 use crate::jobs::{
     self, BackupVolume, Blocked, Mover, MoverJob, Owner, Progress, StartError, backup, job_name,
 };
-use crate::repository_state::backups;
 use crate::repository_state::prune::missing_deletion_policy;
 use crate::repository_state::snapshot_status::{update, update_conditions};
+use crate::repository_state::{backups, damage};
 use holdfast_api::conditions::{
     self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,
 };
@@ -337,6 +337,7 @@ async fn start(
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
+        check: damage::backup_check(ctx, repository, view, &source),
         source,
         tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),

@@ -103,6 +103,7 @@ fn is_repository_failure(class: FailureClass) -> bool {
         | FailureClass::RepositoryReplaced
         | FailureClass::RepositoryFull
         | FailureClass::Stalled
+        | FailureClass::SnapshotsDamaged
         | FailureClass::BackendUnreachable => true,
         FailureClass::SourceUnreadable
         | FailureClass::InvalidWork

@@ -13,7 +13,9 @@ use crate::repository_state::scan::{self, ScanRequest};
 use crate::repository_state::{access, status};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
-use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats, StoredSize};
+use holdfast_api::repository::{
+    ConnectionStatus, Create, MaintenanceOwner, RepositoryPhase, StorageStats, StoredSize,
+};
 use holdfast_core::repository::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{KopiaFormat, Operation};
@@ -187,6 +189,11 @@ async fn record_connection(
         object_lock::record(status, view, connection.protected_until);
         report::expiring(status, connection.expiring.as_ref(), generation, now);
         report::parameters(status, connection.parameters_error.as_deref(), generation, now);
+        status.maintenance_owner = connection.maintenance_owner.map(|owner| MaintenanceOwner {
+            name: owner.name,
+            last_run_at: owner.last_run,
+            observed_at: health::whole_seconds(now),
+        });
         if connection.created {
             status.stored_size = Some(StoredSize {
                 bytes: 0,
@@ -281,7 +288,13 @@ fn scan_id(facts: &RepositoryFacts, request: &ScanRequest) -> String {
 
 async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanRequest) -> Result<Next, Error> {
     let measure = crate::repository_state::usage::measure_by(ctx, &facts.view);
-    let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List { measure });
+    let size = facts.view.status.stored_size.is_none();
+    let mut mover = mover(
+        ctx,
+        &facts.view,
+        names::OP_LIST,
+        Operation::List { measure, size },
+    );
     mover.active_deadline_seconds = Some(LIST_DEADLINE_SECONDS);
     for (key, value) in [
         (names::SCAN_REQUEST, &request.requested),
@@ -324,6 +337,7 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
                 snapshots,
                 chunks,
                 digest,
+                stored_bytes: _, // Read below.
             },
         )) => ctx
             .results
@@ -338,7 +352,18 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
     let created = job.job.metadata.creation_timestamp.as_ref();
     let started = created.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
     match listing {
-        Ok(snapshots) => catalog::apply_listing(ctx, &facts.view, started, &request, &snapshots).await,
-        Err(cause) => catalog::record_failure(ctx, &facts.view, &request, &cause).await,
+        Ok(snapshots) => catalog::apply_listing(ctx, &facts.view, started, &request, &snapshots).await?,
+        Err(cause) => catalog::record_failure(ctx, &facts.view, &request, &cause).await?,
     }
+    if let Ok(outcome) = job.output.outcome()
+        && let OperationResult::Listed { stored_bytes, .. } = outcome.result
+        && let Some(bytes) = stored_bytes.and_then(|bytes| i64::try_from(bytes).ok())
+    {
+        let size = StoredSize {
+            bytes,
+            measured_at: Some(ctx.clock.now()),
+        };
+        status::update_latest(ctx, &facts.view, |status| status.stored_size = Some(size)).await?;
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use holdfast_api::names;
 use holdfast_api::repository::{Catalog, RepositoryPhase};
 use holdfast_core::backoff;
 use holdfast_core::repository::health::{self, Due};
-use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
+use holdfast_protocol::outcome::{Expiring, FailureClass, MaintenanceOwner, OperationResult};
 use jiff::{SignedDuration, Timestamp};
 
 /// The phase for a reason. `connected_before` is whether a unique ID was ever recorded.
@@ -23,6 +23,7 @@ pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhas
         | RepositoryReason::InvalidPassword
         | RepositoryReason::CredentialsRefused
         | RepositoryReason::RepositoryNotInitialized
+        | RepositoryReason::SnapshotsDamaged
         | RepositoryReason::RepositoryReplaced => RepositoryPhase::Failed,
         // A slow repository gets a longer deadline.
         RepositoryReason::Connecting | RepositoryReason::BootstrapDeadlineExceeded if !connected_before => {
@@ -89,6 +90,7 @@ pub struct Connection {
     /// Set if the Job extended the object locks.
     pub protected_until: Option<Timestamp>,
     pub index_blobs: Option<u64>,
+    pub maintenance_owner: Option<MaintenanceOwner>,
     pub fingerprint: Option<String>,
 }
 
@@ -234,6 +236,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
             parameters_refused,
             protected_until,
             index_blobs,
+            maintenance_owner,
             fingerprint,
         },
         Some(unique_id),
@@ -256,6 +259,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
         parameters_error: parameters_refused,
         protected_until,
         index_blobs,
+        maintenance_owner,
         fingerprint,
     })
 }
@@ -348,6 +352,7 @@ pub fn reason_of(class: FailureClass) -> RepositoryReason {
         FailureClass::RepositoryReplaced => RepositoryReason::RepositoryReplaced,
         FailureClass::BackendUnreachable | FailureClass::Stalled => RepositoryReason::BackendUnreachable,
         FailureClass::RepositoryFull => RepositoryReason::RepositoryFull,
+        FailureClass::SnapshotsDamaged => RepositoryReason::SnapshotsDamaged,
         FailureClass::SourceUnreadable
         | FailureClass::InvalidWork
         | FailureClass::OperationFailed
@@ -362,6 +367,7 @@ pub(super) fn failed_reason(view: &RepositoryView) -> RepositoryReason {
         RepositoryReason::CredentialsRefused,
         RepositoryReason::RepositoryNotInitialized,
         RepositoryReason::RepositoryReplaced,
+        RepositoryReason::SnapshotsDamaged,
         RepositoryReason::BackendUnreachable,
         RepositoryReason::RepositoryFull,
         RepositoryReason::BootstrapDeadlineExceeded,

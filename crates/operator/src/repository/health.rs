@@ -74,6 +74,7 @@ pub fn report_failure(
             ProbeOutcome::Vanished
         }
         RepositoryReason::BootstrapJobFailed
+        | RepositoryReason::SnapshotsDamaged
         | RepositoryReason::Connected
         | RepositoryReason::InvalidSpec
         | RepositoryReason::Suspended

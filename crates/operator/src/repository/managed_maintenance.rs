@@ -7,34 +7,68 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{Owner, job_name, managed_metadata};
-use crate::repository_state::access;
+use crate::repository_state::{access, ownership};
 use holdfast_api::diff;
 use holdfast_api::maintenance::{
     CronSpec, FULL_CRON, Maintenance, MaintenanceSchedule, MaintenanceSpec, Ownership, QUICK_CRON,
     RepositoryMaintenance,
 };
-use holdfast_api::repository::{Engine, ScheduleDefaults};
+use holdfast_api::names;
+use holdfast_api::repository::{Engine, MaintenanceOwner, ScheduleDefaults};
 use holdfast_api::shared::RepositoryRef;
-use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::repository::managed_maintenance::{
     self, ManagedAction, ManagedMaintenanceFacts, ManagedState,
 };
+use holdfast_protocol::work;
 use holdfast_runtime::write::WriteError;
+use jiff::SignedDuration;
 use kube::api::PropagationPolicy;
 use serde_json::json;
 
-/// The content of the repository's `MaintenanceConfigured` condition.
+/// How long another client may leave out full maintenance. kopia runs it daily by default.
+const MAX_IDLE: SignedDuration = SignedDuration::from_hours(14 * 24);
+
+/// The state of a repository's Maintenance object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MaintenanceCondition {
     pub reason: Reason,
     pub message: String,
+    /// The ownership settings of the Maintenance that exists or is about to be created.
+    pub ownership: Option<work::Ownership>,
 }
 
 impl MaintenanceCondition {
+    /// The status, reason and message of `MaintenanceConfigured`, given the owner that the repository records.
     #[must_use]
-    pub fn is_configured(&self) -> bool {
-        self.reason == Reason::MaintenanceConfigured
+    pub fn with_owner(&self, recorded: Option<&MaintenanceOwner>) -> (bool, Reason, String) {
+        let is_foreign = |recorded: &&MaintenanceOwner| {
+            self.ownership.as_ref().is_some_and(|own| {
+                !own.take_over && own.owner != recorded.name && !own.predecessors.contains(&recorded.name)
+            })
+        };
+        let Some(owner) = recorded.filter(is_foreign) else {
+            let is_configured = self.reason == Reason::MaintenanceConfigured;
+            return (is_configured, self.reason, self.message.clone());
+        };
+        let last_run = owner.last_run_at.map_or_else(
+            || "has never run full maintenance".to_owned(),
+            |at| format!("last ran full maintenance on {}", at.strftime("%F")),
+        );
+        let facts = format!(
+            "Holdfast leaves maintenance to its owner {}, which {last_run}.",
+            owner.name
+        );
+        if owner
+            .last_run_at
+            .is_some_and(|at| owner.observed_at.duration_since(at) <= MAX_IDLE)
+        {
+            return (true, Reason::MaintainedElsewhere, facts);
+        }
+        let message = format!(
+            "Nobody maintains the repository, so deleted backups free no space and backups get slower. {facts}"
+        );
+        (false, Reason::TakeoverRequired, message)
     }
 }
 
@@ -83,15 +117,30 @@ pub async fn reconcile(
             Err(error) => return Err(error),
         }
     };
+    let in_effect = other.as_ref().and_then(|other| ctx.cache.maintenance(other));
+    let settings = in_effect.map_or_else(
+        || desired_spec(view).ownership,
+        |other| other.spec.ownership.clone(),
+    );
+    let runs =
+        failure.is_none() && matches!(reason, Reason::MaintenanceConfigured | Reason::MaintenancePending);
+    let ownership = runs.then(|| ownership::of(ctx, settings.as_ref(), view));
     let message = if let Some(cause) = failure {
         reason = Reason::MaintenanceApplyFailed;
         format!("Cannot apply Maintenance {key}: {cause}")
     } else if reason == Reason::MaintenanceConfigured {
-        configured_message(ctx, &other.unwrap_or(key))
+        format!(
+            "Maintenance {} is configured for this repository.",
+            other.unwrap_or(key)
+        )
     } else {
         reason.message()
     };
-    Ok(MaintenanceCondition { reason, message })
+    Ok(MaintenanceCondition {
+        reason,
+        message,
+        ownership,
+    })
 }
 
 /// Returns the key of the managed Maintenance. Deletes any other that was generated for this repository object, such
@@ -117,16 +166,6 @@ async fn select(ctx: &Context, view: &RepositoryView) -> Result<ObjectKey, Error
         }
     }
     Ok(selected)
-}
-
-fn configured_message(ctx: &Context, key: &ObjectKey) -> String {
-    let message = format!("Maintenance {key} is configured for this repository.");
-    let maintenance = ctx.cache.maintenance(key);
-    let status = maintenance.as_ref().and_then(|m| m.status.as_ref());
-    match status.and_then(|s| conditions::get(&s.conditions, conditions::LEASE_OWNED)) {
-        Some(owned) if owned.status == "False" => format!("{message} {}", owned.message),
-        _ => message,
-    }
 }
 
 async fn apply(

@@ -13,6 +13,7 @@ holdfast_core::causes! {
         CredentialsRefused => CredentialsRefused,
         RepositoryNotInitialized => RepositoryNotInitialized,
         RepositoryReplaced => RepositoryReplaced,
+        SnapshotsDamaged => SnapshotsDamaged,
         BackendUnreachable => BackendUnreachable,
         RepositoryFull => RepositoryFull,
         BootstrapDeadlineExceeded => BootstrapDeadlineExceeded,
@@ -61,6 +62,7 @@ impl RepositoryReason {
             | Self::CredentialsRefused
             | Self::RepositoryNotInitialized
             | Self::RepositoryReplaced
+            | Self::SnapshotsDamaged
             | Self::Blocked(_) => false,
         }
     }

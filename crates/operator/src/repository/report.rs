@@ -123,10 +123,8 @@ fn fill(
         list.set(BOOTSTRAPPED, connected, reason.reason(), message);
     }
     if connected_before {
-        let maintenance = &facts.maintenance;
-        let reason = facts.maintenance.reason;
-        let configured = maintenance.is_configured();
-        list.set(MAINTENANCE_CONFIGURED, configured, reason, &maintenance.message);
+        let (configured, reason, message) = facts.maintenance.with_owner(status.maintenance_owner.as_ref());
+        list.set(MAINTENANCE_CONFIGURED, configured, reason, &message);
     }
     if let Some(volume) = &facts.volume_at_risk {
         let message = format!(

@@ -46,6 +46,7 @@ fn facts(spec: Value, status: Value) -> RepositoryFacts {
         volume_at_risk: None,
         overlaps: Vec::new(),
         maintenance: MaintenanceCondition {
+            ownership: None,
             reason: Reason::MaintenanceDisabled,
             message: String::new(),
         },
@@ -69,6 +70,7 @@ fn job(state: JobState, inputs: &str, output: Output) -> MoverJob {
 fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
     let result = match error {
         None => OperationResult::Bootstrapped {
+            maintenance_owner: None,
             created: true,
             snapshots: 3,
             expiring: None,

@@ -11,6 +11,7 @@ use super::{finish, job, start, status};
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
 use crate::jobs::{self, MoverJob, Owner, StartError};
+use crate::repository_state::damage;
 use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
@@ -29,6 +30,15 @@ pub async fn apply(
     now: Timestamp,
 ) -> Result<Next, Error> {
     tracing::debug_span!("restore", stage = %log::variant_name(&facts.stage())).in_scope(|| log::step(&step));
+    if matches!(step, RestoreStep::Fail(..) | RestoreStep::Salvaged(_))
+        && facts
+            .job
+            .as_ref()
+            .is_some_and(|job| damage::is_reported(&job.output))
+        && let Some(repository) = facts.repository_key()
+    {
+        damage::record(ctx, &repository).await?;
+    }
     let target = Target::of(&facts.restore);
     match step {
         RestoreStep::Idle(delay) => {

@@ -111,6 +111,7 @@ impl RestoreStep {
             | FailureClass::RepositoryNotInitialized
             | FailureClass::RepositoryFull
             | FailureClass::SourceUnreadable
+            | FailureClass::SnapshotsDamaged
             | FailureClass::InvalidWork
             | FailureClass::OperationFailed
             | FailureClass::Unknown => Self::Fail(RestoreReason::RestoreFailed, message),

@@ -230,6 +230,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                     description: None,
                     options: Default::default(),
                     default_user: None,
+                    check: None,
                 })
                 .collect(),
         },

@@ -330,6 +330,9 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
             // These conditions name only one PVC. Each PVC is reported from its failed Snapshot or by the module `stale`.
             conditions.retain(|x| x.reason != Reason::BackupFailed && x.reason != Reason::BackupsOverdue);
         }
+        if fixes.unverified_policies(object).is_empty() {
+            conditions.retain(|x| x.type_ != c::DAMAGE_FOUND);
+        }
         if is_read_only(object) {
             conditions.retain(|x| x.type_ != c::MAINTENANCE_CONFIGURED);
         }

@@ -4,23 +4,26 @@
 //! The commands therefore never contain text from a message. Apart from object metadata, which the API server
 //! validates, every variable part passes [`word`], or is replaced by an uppercase placeholder.
 
+mod repository;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::backend::Storage;
-use holdfast_api::maintenance::{RepositoryMaintenance, TakeoverPolicy};
+use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::names::GROUP;
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{
-    BackupStore, ClusterRepository, Maintenance, MaintenanceSpec, RepositoryReplication, RepositorySpec,
-    Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, conditions as c, names,
+    BackupStore, ClusterRepository, Maintenance, RepositoryReplication, RepositorySpec, Restore, Snapshot,
+    SnapshotPolicy, SnapshotPolicySpec, conditions as c, names,
 };
 use holdfast_core::command::Command;
 use holdfast_core::reasons::{Reason, Remedy, Target};
 use k8s_openapi::api::core::v1::{PersistentVolumeSpec, ResourceQuota};
 use kube::{Resource, ResourceExt as _};
 
+pub use self::repository::take_over;
 use super::Finding;
 use crate::client::MANAGER;
 use crate::client::any_object::AnyObject;
@@ -40,6 +43,7 @@ const STOPS_SESSIONS: &str = "stops browse sessions, whose nodes would keep the 
 /// The facts that commands need beyond the object with the problem.
 pub struct Fixes<'a> {
     operator_namespace: &'a str,
+    objects: &'a [AnyObject],
     /// The policies and repositories, by their kubectl arguments.
     referents: BTreeMap<String, &'a AnyObject>,
     quotas: &'a [ResourceQuota],
@@ -56,6 +60,7 @@ impl<'a> Fixes<'a> {
             .collect();
         Self {
             operator_namespace,
+            objects: &inventory.objects,
             referents,
             quotas: &inventory.quotas,
         }
@@ -226,7 +231,12 @@ impl Problem<'_> {
         } else {
             None
         };
-        let next = next.filter(|next| !commands.contains(next));
+        let without_comment = |command: &str| command.split("  # ").next().map(str::to_owned);
+        let next = next.filter(|next| {
+            commands
+                .iter()
+                .all(|own| without_comment(own) != without_comment(next))
+        });
         commands.extend(next);
         commands
     }
@@ -328,19 +338,9 @@ impl Problem<'_> {
                 });
                 vec![patch(this, &enable, "only if no other client maintains the repository")]
             }
-            Remedy::ForceTakeover if self.object.get().is_some_and(Maintenance::is_managed) => {
-                let before = RepositorySpec { maintenance: Some(RepositoryMaintenance::default()), ..Default::default() };
-                let force = MergePatch::of_spec(&before, |spec| {
-                    spec.maintenance.get_or_insert_default().takeover_policy = Some(TakeoverPolicy::Force);
-                });
-                vec![patch(&self.repository(), &force, "only if the other client no longer exists")]
-            }
-            Remedy::ForceTakeover => {
-                let force = MergePatch::of_spec(&MaintenanceSpec::default(), |spec| {
-                    spec.ownership.get_or_insert_default().takeover_policy = TakeoverPolicy::Force;
-                });
-                vec![patch(this, &force, "only if the other client no longer exists")]
-            }
+            Remedy::ForceTakeover => vec![self.force_takeover()],
+            Remedy::CreateRepository => self.create_repository(),
+            Remedy::RepairDamage => self.repair_damage(),
             Remedy::ReadLiveVolume => vec![self.read_live_volume()],
             Remedy::FreeName => vec![
                 format!("kubectl describe KIND/NAME -n {namespace}  # check that the object in the message is not needed"),

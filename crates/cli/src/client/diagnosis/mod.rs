@@ -14,7 +14,7 @@ use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use serde::Serialize;
 
-pub use self::fixes::DELETES;
+pub use self::fixes::{DELETES, take_over};
 
 /// How urgent a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

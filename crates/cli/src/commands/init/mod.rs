@@ -29,6 +29,7 @@ use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
 use crate::client::connect::Connection;
+use crate::client::diagnosis;
 use crate::client::kinds::kubectl_argument;
 use crate::client::manifest::Manifest;
 use crate::client::mover_resources;
@@ -218,6 +219,10 @@ async fn report(
     if let Some(risk) = at_risk.filter(|risk| risk.status == "True") {
         flags.say(&format!("Warning: {}\n", printable(&risk.message)))?;
     }
+    let argument = target.object(&repository)?.argument();
+    if let Some(note) = foreign_owner(repository.conditions(), &argument) {
+        flags.say(&note)?;
+    }
     let namespace = connection.namespace.as_str();
     flags.say(&summary(&repository, namespace))?;
     flags.say(&match target {
@@ -241,6 +246,18 @@ async fn report(
         return flags.output.serialize(&target.object(&repository)?);
     }
     Ok(String::new())
+}
+
+/// Names the other client that owns the maintenance of `repository`, which is given as kubectl arguments.
+fn foreign_owner(all: &[Condition], repository: &str) -> Option<String> {
+    let found = conditions::get(all, conditions::MAINTENANCE_CONFIGURED)?;
+    (found.reason == Reason::MaintainedElsewhere || found.reason == Reason::TakeoverRequired).then(|| {
+        format!(
+            "{} To take over:\n    {}\n",
+            printable(&found.message),
+            diagnosis::take_over(repository)
+        )
+    })
 }
 
 fn has_connected(repository: &Repository) -> bool {

@@ -681,7 +681,8 @@ pub fn only_owner_runs_maintenance(engine: &dyn Engine) {
         Some(maintainer) => {
             assert!(maintainer.is_default, "{maintainer:?}");
             let is_default = false;
-            assert_eq!(again.maintainer().unwrap(), Some(Maintainer { name, is_default }));
+            let found: Maintainer = again.maintainer().unwrap().unwrap();
+            assert_eq!((found.name, found.is_default), (name, is_default));
             for other in [None, Some("cluster-b/vault")] {
                 let rejected = again.reclaim(Effort::Quick, other).unwrap_err();
                 assert_eq!(rejected.class(), ErrorClass::Failed);

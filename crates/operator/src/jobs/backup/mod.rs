@@ -16,7 +16,7 @@ use super::{BackupVolume, MoverJob, Output, Owner, UNEXPECTED_RESULT, job_name};
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
-use crate::repository_state::{access, snapshot_status};
+use crate::repository_state::{access, damage, snapshot_status};
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::snapshot::{
     FailurePolicy, Interrupted, RecordedSnapshot, RunFailure, Snapshot, SnapshotPhase, Stats, Timing,
@@ -210,6 +210,7 @@ pub async fn record(
         if retry.is_none() || failure.reason != Reason::PodNotStarted {
             Box::pin(request_scan(ctx, job)).await;
         }
+        Box::pin(report_to_repository(ctx, view, failure, now)).await?;
     }
     // Clean up first, because the Job is not reconciled again. A failure must not cost the result.
     let released = Box::pin(super::central::source::release(ctx, job)).await;
@@ -269,6 +270,26 @@ pub async fn record(
         set_job_ttl(ctx, job).await?;
     }
     publish_result(ctx, view, &outcome).await;
+    Ok(())
+}
+
+/// Passes on a failure that concerns every user of the repository.
+async fn report_to_repository(
+    ctx: &Context,
+    view: &SnapshotView,
+    failure: &Failure,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let Some(repository) = view.recorded_repository() else {
+        return Ok(());
+    };
+    // A backup that fails every hour must not make the other sources read all of their data every hour.
+    if failure.reason == Reason::SnapshotsDamaged && damage::found_at(ctx, &repository).is_none() {
+        damage::record(ctx, &repository).await?;
+    }
+    if [Reason::RepositoryNotInitialized, Reason::SnapshotsDamaged].contains(&failure.reason) {
+        access::request_probe(ctx, &repository, now).await?;
+    }
     Ok(())
 }
 

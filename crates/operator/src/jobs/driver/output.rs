@@ -105,6 +105,7 @@ pub fn failure_reason(class: FailureClass) -> Reason {
         FailureClass::Stalled => Reason::JobStalled,
         FailureClass::RepositoryFull => Reason::RepositoryFull,
         FailureClass::SourceUnreadable => Reason::SourceUnreadable,
+        FailureClass::SnapshotsDamaged => Reason::SnapshotsDamaged,
         FailureClass::InvalidWork | FailureClass::Unknown => Reason::VersionMismatch,
         FailureClass::OperationFailed => Reason::OperationFailed,
     }

@@ -9,7 +9,7 @@ use crate::metrics::{MaintenanceMode, MaintenanceResult};
 use crate::periodic::driver::handled_request;
 use crate::repository_state::status::update_latest;
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
-use holdfast_api::repository::StoredSize;
+use holdfast_api::repository::{MaintenanceOwner, StoredSize};
 use holdfast_api::{Maintenance, conditions, names};
 use holdfast_core::periodic::maintenance::Effort;
 use holdfast_core::reasons::Reason;
@@ -52,7 +52,7 @@ fn parse_result(job: &MoverJob) -> RunResult {
             OperationResult::Maintained {
                 freed_bytes,
                 marked_bytes,
-                stored_bytes: _, // Read by `record_size`.
+                stored_bytes: _, // Read by `record_in_repository`.
                 owner,
             },
         ) => RunResult::Succeeded {
@@ -214,7 +214,7 @@ pub async fn record(
         Some(false) => list.set(conditions::LEASE_OWNED, false, reason, &message),
         None => {}
     }
-    record_size(ctx, repository, job).await?;
+    record_in_repository(ctx, repository, job).await?;
     report::write(ctx, maintenance, status, reason, &message).await?;
     if let Some(repository) = repository {
         record_metrics(ctx, repository, &parameters, &run_result);
@@ -235,25 +235,54 @@ pub async fn record(
     Ok(())
 }
 
-/// Sets the repository's `status.storedSize`, if the Job measured it.
-async fn record_size(
+/// Sets the repository's `status.storedSize` and `status.maintenanceOwner` to what the Job found.
+async fn record_in_repository(
     ctx: &Context,
     repository: Option<&RepositoryView>,
     job: &MoverJob,
 ) -> Result<(), Error> {
-    if let Some(repository) = repository
-        && let Ok(outcome) = job.output.outcome()
-        && let OperationResult::Maintained { stored_bytes, .. }
-        | OperationResult::NotOwner { stored_bytes, .. } = outcome.result
-        && let Some(bytes) = stored_bytes.and_then(|bytes| i64::try_from(bytes).ok())
+    let (Some(repository), Ok(outcome)) = (repository, job.output.outcome()) else {
+        return Ok(());
+    };
+    let now = ctx.clock.now();
+    let (stored_bytes, name, last_run_at) = if let OperationResult::NotOwner {
+        stored_bytes,
+        owner,
+        last_run,
+    } = &outcome.result
     {
-        let size = StoredSize {
-            bytes,
-            measured_at: Some(ctx.clock.now()),
+        (stored_bytes, Some(owner), *last_run)
+    } else if let OperationResult::Maintained {
+        stored_bytes, owner, ..
+    } = &outcome.result
+    {
+        let last_run = match RunParameters::of(job).effort {
+            Effort::Full => Some(now),
+            Effort::Quick => repository
+                .status
+                .maintenance_owner
+                .as_ref()
+                .and_then(|known| known.last_run_at),
         };
-        update_latest(ctx, repository, |status| status.stored_size = Some(size)).await?;
-    }
-    Ok(())
+        (stored_bytes, owner.as_ref(), last_run)
+    } else {
+        return Ok(());
+    };
+    let size = stored_bytes
+        .and_then(|bytes| i64::try_from(bytes).ok())
+        .map(|bytes| StoredSize {
+            bytes,
+            measured_at: Some(now),
+        });
+    update_latest(ctx, repository, |status| {
+        status.stored_size = size.or(status.stored_size);
+        status.maintenance_owner = name.map(|name| MaintenanceOwner {
+            name: name.clone(),
+            last_run_at,
+            observed_at: now,
+        });
+    })
+    .await
 }
 
 fn record_metrics(

@@ -1,6 +1,6 @@
 //! Describes the Job that verifies a SnapshotPolicy's backups.
 
-use super::{Mode, last_run, projects_credentials};
+use super::{Mode, known_damage, last_run, projects_credentials};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
@@ -49,7 +49,9 @@ pub(super) async fn mover(
     let damaged = [Mode::Quick, Mode::Deep]
         .into_iter()
         .filter_map(|mode| last_run(target, mode))
-        .any(|run| run.damage.is_some());
+        .any(|run| run.damage.is_some())
+        || known_damage::found_at(ctx, target)
+            .is_some_and(|at| !known_damage::has_passed(target.policy.status.as_ref(), target, at));
     let percent = spec.verify_files_percent.unwrap_or(DEFAULT_READ_PERCENT);
     let operation = Operation::Verify {
         source: identity::source_of(resolved.in_force.named(), policy),

@@ -5,6 +5,7 @@
 //! Each combination of a source and a repository is checked separately.
 
 mod job;
+mod known_damage;
 mod report;
 
 use super::driver::{self, Activity, PeriodicJob};

@@ -1,10 +1,11 @@
 //! Reports the results of backup verification in a SnapshotPolicy's status, events and metrics.
 
-use super::{Mode, last_run, modes, run_in, run_key, target_of};
+use super::{Mode, known_damage, last_run, modes, run_in, run_key, target_of};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
 use crate::periodic::driver::handled_request;
+use crate::repository_state::damage;
 use crate::targets;
 use holdfast_api::conditions::VERIFIED;
 use holdfast_api::diff;
@@ -39,6 +40,14 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
     };
     let last = last_run(&target, mode);
     let verdict = parse_result(ctx, policy, job, mode);
+    // First, so that a backup that a user starts after seeing the result is checked.
+    if let (Ok(VerificationVerdict::Damaged(_)), Some(repository)) = (&verdict, target.repository_key()) {
+        damage::record(ctx, &repository).await?;
+    }
+    // A Job that started before the damage was found read only a sample, so its success must not count as later.
+    let created = job.job.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let found_at = known_damage::found_at(ctx, &target);
+    let passed_at = created.filter(|at| Some(*at) < found_at).unwrap_or(now);
     // Only a run without a verdict is retried. Another attempt would find the same damage.
     let failures = match verdict {
         Ok(_) => 0,
@@ -64,7 +73,7 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
     let run = VerificationRun {
         finished_at: now,
         last_success_at: match warning {
-            None => Some(now),
+            None => Some(passed_at),
             Some(_) => last.and_then(|run| run.last_success_at),
         },
         job_uid: job.job.uid().to_owned(),
@@ -102,6 +111,9 @@ fn parse_result(
         (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(
             VerificationVerdict::Damaged(describe_damage(ctx, policy, result, &detail.unwrap_or_default())),
         ),
+        (_, Some(error)) if damage::is_reported(&job.output) => Ok(VerificationVerdict::Damaged(format!(
+            "The repository is damaged: {error}"
+        ))),
         (_, Some(error)) => Err(error),
         (OperationResult::Verified(result), None) if result.snapshots > 0 => {
             Ok(apply_success_expr(policy, result, mode))
@@ -200,5 +212,5 @@ pub async fn write(
     let key = ObjectKey::of(&**policy);
     ctx.metrics
         .verification(&key.namespace, &key.name, status.last_verified, problem.is_some());
-    Ok(())
+    known_damage::clear_if_verified(ctx, policy, &status).await
 }

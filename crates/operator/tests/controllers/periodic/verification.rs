@@ -431,3 +431,56 @@ async fn result_is_recorded_once_if_the_job_cannot_be_deleted() {
     let policy = fixture.server.get(&policy_path()).unwrap();
     assert_eq!(policy["status"]["quickVerification"]["failures"], 1);
 }
+
+/// Requests a check of a policy, and returns the percentage that it read.
+async fn verify_now(fixture: &Fixture, policy: &str, result: &str) -> Value {
+    let path = policy_path().replace("policies/p", &format!("policies/{policy}"));
+    fixture.server.edit(&path, |object| {
+        let request = object["metadata"]["resourceVersion"].clone();
+        object["metadata"]["annotations"][names::RUN_REQUESTED] = request;
+    });
+    let key = ObjectKey::new("backup", policy);
+    let reconcile = async || {
+        Box::pin(verification::reconcile(&fixture.ctx, &key))
+            .await
+            .unwrap()
+    };
+    reconcile().await;
+    let mut jobs = fixture.server.under(JOBS).into_iter();
+    let (path, job) = jobs.find(|(path, _)| path.contains("vfy")).expect("a Job");
+    fixture.server.set_created(&path, fixture.ctx.clock.now());
+    fixture.end(&path, result, true);
+    reconcile().await;
+    work(&job)["operation"]["verify"]["readPercent"].take()
+}
+
+#[tokio::test]
+async fn backups_are_checked_until_every_policy_has_passed_since_the_damage() {
+    let mut fixture = verifying(json!({ "quick": {} }));
+    let mut other = fixture.server.get(&policy_path()).unwrap();
+    other["metadata"] = json!({ "name": "q", "namespace": "backup", "uid": "uid-q" });
+    fixture
+        .server
+        .put(&policy_path().replace("policies/p", "policies/q"), other);
+    let is_known = |fixture: &Fixture| {
+        let repository = fixture.server.get(&repository_path()).unwrap();
+        repository["status"].to_string().contains("DamageFound")
+    };
+    assert_eq!(verify_now(&fixture, "p", &checked(1, &[])).await, 1);
+    crate::periodic::advance_clock(&mut fixture, 3);
+    assert_eq!(verify_now(&fixture, "q", &checked(1, &["id"])).await, 1);
+    assert!(is_known(&fixture));
+
+    fixture.runs("a").await;
+    let backup = fixture.job_of("a").expect("damage blocks no backup");
+    assert_eq!(
+        work(&backup)["operation"]["backup"]["items"][0]["check"],
+        json!({})
+    );
+
+    assert_eq!(verify_now(&fixture, "q", &checked(1, &[])).await, 100);
+    assert!(is_known(&fixture), "policy p last passed before the damage");
+    assert_eq!(verify_now(&fixture, "p", &checked(1, &[])).await, 100);
+    assert!(!is_known(&fixture));
+    assert_eq!(verify_now(&fixture, "p", &checked(1, &[])).await, 1);
+}

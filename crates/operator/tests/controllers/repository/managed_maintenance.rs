@@ -334,3 +334,26 @@ async fn maintenance_generated_by_kopiur_follows_the_repository_spec() {
     assert!(maintenances(&fixture).is_empty());
     assert_eq!(fixture.server.under(IN_OPERATOR_NAMESPACE).len(), 1);
 }
+
+#[tokio::test]
+async fn foreign_owner_is_a_problem_once_it_stops_running_maintenance() {
+    for (takeover, last_run, status, reason) in [
+        (
+            "Never",
+            Some("2026-02-28T00:00:00Z"),
+            "True",
+            "MaintainedElsewhere",
+        ),
+        ("Never", Some("2026-02-01T00:00:00Z"), "False", "TakeoverRequired"),
+        ("Never", None, "False", "TakeoverRequired"),
+        ("Force", None, "True", "MaintenanceConfigured"),
+    ] {
+        let fixture = kopia(json!({ "takeoverPolicy": takeover }));
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["maintenanceOwner"] =
+                json!({ "name": "ann@laptop", "lastRunAt": last_run, "observedAt": "2026-03-01T00:00:00Z" });
+        });
+        reconcile(&fixture, &nas()).await;
+        assert_configured(&fixture, status, reason);
+    }
+}

@@ -38,7 +38,7 @@ async fn end_job(fixture: &Fixture, end: End) {
     let message = match end {
         End::Outage => failure("BackendUnreachable").to_string(),
         End::Stall => failure("Stalled").to_string(),
-        End::Damage => failure("OperationFailed").to_string(),
+        End::Damage => failure("SnapshotsDamaged").to_string(),
         End::Eviction | End::NodePressure | End::NodeRestart | End::OutOfMemory => String::new(),
     };
     fixture.end(&job, &message, false);
@@ -171,6 +171,8 @@ async fn failure_that_a_retry_cannot_fix_is_final() {
     let (fixture, _) = rolling_back().await;
     end_job(&fixture, End::Damage).await;
     fixture.assert_cause(&restore(&fixture), "Stalled", "OperationFailed", "from the mover");
+    let repository = fixture.server.get(&crate::fixture::repository_path()).unwrap();
+    assert_eq!(fixture.condition(&repository, "DamageFound").0, "True");
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 //! with the caller's RBAC permissions.
 
 mod daily;
+mod damage;
 mod first_use;
 mod lost_namespace;
 mod obstacles;

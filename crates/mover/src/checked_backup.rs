@@ -1,0 +1,117 @@
+//! Takes a backup in a repository that is known to be damaged (`docs/design/engines.md#known-damage`).
+//!
+//! Both engines reuse stored data without looking at it. This module therefore checks the new snapshot. If it is
+//! damaged, the module deletes it, has the engine forget the unreadable data, and takes it again.
+
+use crate::run::log;
+use holdfast_engine::survey::Survey;
+use holdfast_engine::{BackupRequest, Damage, EngineError, ErrorClass, Repository, SnapshotInfo};
+
+type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey);
+
+/// Returns a snapshot that can be restored, which may be that of an earlier attempt. The data of `intact` is not read.
+///
+/// # Errors
+/// [`ErrorClass::Damaged`] if the snapshot needs damaged data that cannot be replaced. The snapshot is then deleted.
+/// After another error, an unchecked snapshot may remain for the next attempt.
+pub(crate) fn run(
+    repository: &mut dyn Repository,
+    request: &BackupRequest,
+    intact: Option<&SnapshotInfo>,
+    prepare: Prepare<'_>,
+) -> Result<SnapshotInfo, EngineError> {
+    let mut snapshot = match find(repository, request)? {
+        Some(earlier) => earlier,
+        None => take(repository, request, prepare)?,
+    };
+    // Missing data is cheap to find and to repair, so it is dealt with before any file is downloaded.
+    for reads_data in [false, true] {
+        let Some(damage) = delete_if_damaged(repository, &snapshot, intact, reads_data)? else {
+            continue;
+        };
+        if !repository.repair_index(reads_data)? {
+            return Err(beyond_repair(&damage));
+        }
+        log("backing up again, to upload the damaged data");
+        snapshot = take(repository, request, &|request, survey| {
+            prepare(request, survey);
+            request.options.force_hash_percent = Some(100);
+        })?;
+        if let Some(damage) = delete_if_damaged(repository, &snapshot, intact, reads_data)? {
+            return Err(beyond_repair(&damage));
+        }
+    }
+    log("the new snapshot is intact");
+    Ok(snapshot)
+}
+
+/// The oldest snapshot of the request.
+fn find(repository: &dyn Repository, request: &BackupRequest) -> Result<Option<SnapshotInfo>, EngineError> {
+    let own = repository.list()?.snapshots.into_iter().filter(|snapshot| {
+        snapshot.cluster.as_ref() == Some(&request.cluster)
+            && snapshot.snapshot_uid.as_ref() == Some(&request.snapshot_uid)
+    });
+    Ok(own.min_by_key(|snapshot| snapshot.start))
+}
+
+fn take(
+    repository: &mut dyn Repository,
+    request: &BackupRequest,
+    prepare: Prepare<'_>,
+) -> Result<SnapshotInfo, EngineError> {
+    let mut taken = None;
+    let done = repository.survey_and_back_up(std::slice::from_ref(request), prepare, &mut |_, snapshot| {
+        taken = Some(snapshot.clone());
+    });
+    match done {
+        // Measuring the saved snapshot also reads its predecessor, which may stay damaged.
+        Err(error) if error.class() == ErrorClass::Damaged => find(repository, request)?.ok_or(error),
+        Err(error) => Err(error),
+        Ok(()) => taken.ok_or_else(|| {
+            let why = "the engine reported no snapshot";
+            EngineError::new(
+                ErrorClass::Failed,
+                "the backup failed",
+                why,
+                "Please report this bug",
+            )
+        }),
+    }
+}
+
+fn delete_if_damaged(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    intact: Option<&SnapshotInfo>,
+    reads_data: bool,
+) -> Result<Option<Damage>, EngineError> {
+    let snapshots = std::slice::from_ref(snapshot);
+    let found = match (reads_data, intact) {
+        (false, _) => repository.verify(snapshots, 0).map(|mut all| all.pop()),
+        (true, None) => repository.verify(snapshots, 100).map(|mut all| all.pop()),
+        (true, Some(intact)) => repository.verify_changes(snapshot, intact),
+    };
+    let damage = match found {
+        Err(error) if error.class() == ErrorClass::Damaged => Some(Damage {
+            id: snapshot.id.clone(),
+            reason: error.why().to_owned(),
+        }),
+        other => other?,
+    };
+    if let Some(Damage { id, reason }) = &damage {
+        log(&format!(
+            "deleting the new snapshot {id}, which reuses damaged data: {reason}"
+        ));
+        repository.delete(std::slice::from_ref(id))?;
+    }
+    Ok(damage)
+}
+
+fn beyond_repair(damage: &Damage) -> EngineError {
+    EngineError::new(
+        ErrorClass::Damaged,
+        "the backup needs damaged data that cannot be uploaded again",
+        &damage.reason,
+        "No snapshot was saved. Start a new repository with the commands that `kubectl holdfast doctor` prints",
+    )
+}

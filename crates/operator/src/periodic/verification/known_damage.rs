@@ -1,0 +1,71 @@
+//! Decides when a repository's known damage is gone: once each source with backups in it has passed a later check.
+//!
+//! One policy's result is not enough, because all sources share their data, and a check reads only its own source.
+
+use super::{Mode, modes, run_in};
+use crate::cache::keys::ObjectKey;
+use crate::context::{Context, Error};
+use crate::repository_state::damage;
+use crate::targets::{self, Target};
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::policy::SnapshotPolicyStatus;
+use jiff::Timestamp;
+use std::sync::Arc;
+
+/// When damage was last found in the target's repository. `None` unless damage is known.
+pub(super) fn found_at(ctx: &Context, target: &Target) -> Option<Timestamp> {
+    damage::found_at(ctx, &target.repository_key()?)
+}
+
+/// Whether a check of the target passed after `found_at`, and no other check reports damage.
+pub(super) fn has_passed(
+    status: Option<&SnapshotPolicyStatus>,
+    target: &Target,
+    found_at: Timestamp,
+) -> bool {
+    let run = |mode: Mode| run_in(status?, target, mode);
+    let mut configured = modes(&target.policy)
+        .into_iter()
+        .filter_map(|(mode, _)| run(mode));
+    let mut all = [Mode::Quick, Mode::Deep].into_iter().filter_map(run);
+    configured.all(|run| run.damage.is_none()) && all.any(|run| run.last_success_at >= Some(found_at))
+}
+
+/// Clears the damage of the policy's repositories if no source is left to check. `status` is newer than the cache.
+pub(super) async fn clear_if_verified(
+    ctx: &Context,
+    policy: &Arc<SnapshotPolicy>,
+    status: &SnapshotPolicyStatus,
+) -> Result<(), Error> {
+    let mut targets = targets::of(&ctx.cache, policy);
+    targets.retain(|own| found_at(ctx, own).is_some_and(|at| has_passed(Some(status), own, at)));
+    let mut repositories: Vec<_> = targets.iter().filter_map(Target::repository_key).collect();
+    repositories.dedup();
+    for repository in repositories {
+        let Some(found_at) = damage::found_at(ctx, &repository) else {
+            continue;
+        };
+        let queue = ctx.cache.queue_of(&repository);
+        let is_settled = |target: &Target| {
+            let is_own = ObjectKey::of(&*target.policy) == ObjectKey::of(&**policy);
+            let status = if is_own {
+                Some(status)
+            } else {
+                target.policy.status.as_ref()
+            };
+            target
+                .repository_key()
+                .is_none_or(|key| ctx.cache.queue_of(&key) != queue)
+                || has_passed(status, target, found_at)
+                || target.last_success(&ctx.cache).is_none()
+        };
+        let policies = ctx.cache.policies_of(&queue);
+        if policies
+            .iter()
+            .all(|other| targets::of(&ctx.cache, other).iter().all(is_settled))
+        {
+            damage::clear(ctx, &repository, found_at).await?;
+        }
+    }
+    Ok(())
+}

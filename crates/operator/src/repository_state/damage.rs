@@ -1,0 +1,97 @@
+//! Records that a repository has missing or corrupt data, which makes its backups check the data that they reuse
+//! (`docs/design/engines.md#known-damage`).
+//!
+//! The record is the repository's `DamageFound` condition. It only adds checks and never blocks anything, so it accepts
+//! the result of any Job that may use the repository, although a tenant can forge such a result.
+
+use super::status::{update, update_latest};
+use crate::cache::keys::RepositoryKey;
+use crate::cache::retention;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::jobs::Output;
+use holdfast_api::conditions::{self, DAMAGE_FOUND};
+use holdfast_api::names;
+use holdfast_api::shared::Origin;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::outcome::FailureClass;
+use holdfast_protocol::work::{BackupCheck, SourceId};
+use holdfast_runtime::condition_set::ConditionSet;
+use jiff::Timestamp;
+
+/// When damage was last found through any object for the same storage, in whole seconds. `None` unless damage is known.
+#[must_use]
+pub fn found_at(ctx: &Context, repository: &RepositoryKey) -> Option<Timestamp> {
+    let objects = ctx.cache.repositories_of(&ctx.cache.queue_of(repository));
+    objects.iter().filter_map(|view| recorded_in(view)).max()
+}
+
+fn recorded_in(view: &RepositoryView) -> Option<Timestamp> {
+    conditions::get(&view.status.conditions, DAMAGE_FOUND).map(|found| found.last_transition_time.0)
+}
+
+/// Whether a Job failed because of damage.
+#[must_use]
+pub fn is_reported(output: &Output) -> bool {
+    let failure = output.outcome().ok().and_then(|outcome| outcome.error.as_ref());
+    failure.is_some_and(|failure| failure.class == FailureClass::SnapshotsDamaged)
+}
+
+/// Records that damage was found now. Earlier checks no longer count.
+pub async fn record(ctx: &Context, repository: &RepositoryKey) -> Result<(), Error> {
+    let Some(view) = ctx.cache.repository(repository) else {
+        return Ok(());
+    };
+    // Every tenant of a ClusterRepository may read the message, so it names no object.
+    let message = "The repository has missing or corrupt data. Each backup checks the data that it reuses, until every \
+        policy of the repository has passed a new verification.";
+    update_latest(ctx, &view, |status| {
+        let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
+        list.clear(DAMAGE_FOUND);
+        list.set(DAMAGE_FOUND, true, Reason::SnapshotsDamaged, message);
+    })
+    .await
+}
+
+/// Forgets the damage that was found until `found_at`. Fails with a conflict if the cache may lack a newer finding.
+pub async fn clear(ctx: &Context, repository: &RepositoryKey, found_at: Timestamp) -> Result<(), Error> {
+    for view in ctx.cache.repositories_of(&ctx.cache.queue_of(repository)) {
+        if recorded_in(&view).is_some_and(|at| at <= found_at) {
+            update(ctx, &view, |status| {
+                _ = conditions::clear(&mut status.conditions, DAMAGE_FOUND)
+            })
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// The check for the backup `view` of `source`. `None` unless damage is known.
+#[must_use]
+pub fn backup_check(
+    ctx: &Context,
+    repository: &RepositoryView,
+    view: &SnapshotView,
+    source: &SourceId,
+) -> Option<BackupCheck> {
+    let found_at = found_at(ctx, &repository.key)?;
+    let checked_at = |other: &SnapshotView| {
+        let created = other.metadata.creation_timestamp.as_ref()?.0;
+        let started = other.status.as_ref()?.timing.as_ref()?.start_time?;
+        // Nothing proves that the data of an adopted Snapshot was checked.
+        let was_checked = created.min(started) > found_at
+            && other.label(names::ORIGIN_LABEL).map(Origin::parse) != Some(Origin::Adopted)
+            && retention::counts(other)
+            && other.recorded_unique_id() == repository.unique_id()
+            && other.source().as_ref() == Some(source);
+        was_checked.then_some(started)
+    };
+    let siblings = view.policy().map(|key| ctx.cache.snapshots_of_policy(&key));
+    let checked = siblings
+        .iter()
+        .flatten()
+        .filter_map(|other| Some((checked_at(other)?, other.snapshot_id()?)));
+    Some(BackupCheck {
+        intact: checked.max().map(|(_, id)| id.to_owned()),
+    })
+}
