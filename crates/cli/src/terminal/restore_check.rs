@@ -52,7 +52,7 @@ impl BlockedTime {
     /// outage of the storage is not such a problem, because the operator retries.
     pub fn needs_fix(&mut self, run: &impl Run) -> bool {
         let is_blocked = runs::obstacle(run.conditions()).is_some()
-            && !runs::has_reason(run, &[Reason::BackendUnreachable]);
+            && !runs::has_reason(run, &[Reason::BackendUnreachable, Reason::JobStalled]);
         self.is_exceeded(is_blocked)
     }
 

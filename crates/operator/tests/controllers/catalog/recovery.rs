@@ -83,3 +83,23 @@ async fn scan_reports_missing_namespaces_without_the_commands_of_hooks() {
         record.to_string()
     );
 }
+
+#[tokio::test]
+async fn second_repository_names_the_namespace_that_has_the_snapshots() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot_in("first", "a");
+    let path = format!("{}/snapshots/a", BASE.replace("/backup", "/first"));
+    fixture.server.edit(&path, |s| {
+        s["metadata"]["deletionTimestamp"] = Value::Null;
+        s["status"]["resolved"]["uniqueId"] = json!("id");
+        s["status"]["resolved"]["repository"]["namespace"] = json!("first");
+    });
+    let stored = || fixture.server.get(&repository_path()).unwrap();
+    let view = RepositoryView::namespaced(serde_json::from_value(stored()).unwrap());
+    scan(&fixture, view, &[listed("a")]).await;
+    let owner = stored()["status"]["catalog"]["unplaced"][0].take();
+    assert_eq!(
+        json!([owner["namespace"], owner["policy"], owner["pvc"]]),
+        json!(["first", "p", "data"])
+    );
+}

@@ -10,6 +10,7 @@ use crate::client::diagnosis::checks;
 use crate::client::inventory::tests::now;
 use crate::client::pvc_group::Group;
 use crate::client::restore_test::RestoreTest;
+use crate::client::restore_test::subject::Subject;
 use crate::commands::protect::{plan, tests as fixture};
 
 fn deploy(state: &mut NamespaceState, pod: &Value) {
@@ -285,4 +286,24 @@ fn doctor_reports_a_new_pvc_that_no_test_restores() {
             .any(|one| one.message == "No restore test covers PVC db-1."),
         "{found:?}"
     );
+}
+
+#[test]
+fn noted_test_yields_the_same_pod_without_the_application() {
+    let mut state = fixture::state();
+    deploy(&mut state, &simple_pod("wiki:1"));
+    let plan = planned(&state, &["photos"], "--test check$$").unwrap();
+    let note = plan.notes["app"].as_ref().unwrap();
+    assert_eq!(
+        (note.script.as_str(), note.container.as_str()),
+        ("check$$", "wiki")
+    );
+    let subject = Subject::new(note.pods[0].clone(), None, |name| state.pvc(name)).unwrap();
+    let rebuilt = pod::build(
+        &subject,
+        "app-restore-test",
+        &pod::shell_command(&note.script),
+        None,
+    );
+    assert_eq!(json!(rebuilt), pod_of(&plan.tests[0]));
 }
