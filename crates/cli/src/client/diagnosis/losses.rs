@@ -386,7 +386,7 @@ pub mod tests {
         let recreated = |day| Some((Reason::PvcRecreated, day));
         let shrank = |day| Some((Reason::SourceShrank, day));
         let full = Backup(1000);
-        let cases: &[(&[Event], Option<(Reason, u8)>)] = &[
+        let cases: &[(&[Event], _)] = &[
             (&[full, Backup(100)], None),
             (&[full, Recreate], recreated(2)),
             (&[Backup(0), Recreate], None),
