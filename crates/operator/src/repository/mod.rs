@@ -43,7 +43,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     object_lock::export_metrics(ctx, &view);
     let overlaps = observe::overlaps(ctx, &view);
     let maintenance = managed_maintenance::reconcile(ctx, &view, !overlaps.is_empty()).await?;
-    let configured = maintenance.is_configured();
+    let (configured, ..) = maintenance.with_owner(view.status.maintenance_owner.as_ref());
     ctx.metrics.maintenance_configured(key, configured);
     let rejected = maintenance.reason == Reason::MaintenanceApplyFailed;
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
