@@ -340,9 +340,10 @@ impl SnapshotStatus {
     /// The failure of an unfinished backup that is being retried. See [`Interrupted::reported_failure`].
     #[must_use]
     pub fn retried_failure(&self) -> Option<&RunFailure> {
-        match self.phase? {
-            SnapshotPhase::Pending | SnapshotPhase::Running => self.interrupted.as_ref()?.reported_failure(),
-            _ => None,
+        if matches!(self.phase?, SnapshotPhase::Pending | SnapshotPhase::Running) {
+            self.interrupted.as_ref()?.reported_failure()
+        } else {
+            None
         }
     }
 

@@ -308,9 +308,10 @@ impl SnapshotView {
     /// When the retries end, if this is a scheduled backup that is between two attempts.
     #[must_use]
     pub fn awaits_retry_until(&self) -> Option<jiff::Timestamp> {
-        match self.phase()? {
-            SnapshotPhase::Pending => self.interrupted()?.retry_until,
-            _ => None,
+        if self.phase()? == SnapshotPhase::Pending {
+            self.interrupted()?.retry_until
+        } else {
+            None
         }
     }
 

@@ -104,15 +104,12 @@ fn parse_error(line: &str) -> Option<String> {
         .chain(line.split_whitespace())
         .collect();
     let error = Cli::try_parse_from(&words).err()?;
-    let is_expected = match error.kind() {
-        // A sentence can name a command without its arguments.
-        ErrorKind::MissingRequiredArgument => words.len() == 2,
-        ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
-            error.to_string().contains(&format!("'{VALUE}'"))
-        }
-        ErrorKind::DisplayHelp => true,
-        _ => false,
-    };
+    let kind = error.kind();
+    // A sentence can name a command without its arguments.
+    let is_name = kind == ErrorKind::MissingRequiredArgument && words.len() == 2;
+    let is_placeholder = matches!(kind, ErrorKind::ValueValidation | ErrorKind::InvalidValue)
+        && error.to_string().contains(&format!("'{VALUE}'"));
+    let is_expected = is_name || is_placeholder || kind == ErrorKind::DisplayHelp;
     (!is_expected).then(|| format!("{line}: {error}"))
 }
 

@@ -125,7 +125,8 @@ impl Reconciler<'_> {
                  including {}. To list the snapshots and undelete them: {}",
                 sources.len(),
                 named.collect::<Vec<_>>().join(", "),
-                list_command(view))
+                list_command(view)
+            )
         })
     }
 }

@@ -26,6 +26,10 @@ pub enum Obstacle {
 
 impl Obstacle {
     /// The obstacle that a failure with this reason stands for. `None` if another attempt would fail too.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "most reasons are not failures of a Job"
+    )]
     pub fn of(reason: Reason) -> Option<Self> {
         match reason {
             Reason::BackendUnreachable | Reason::JobStalled => Some(Self::Outage),
