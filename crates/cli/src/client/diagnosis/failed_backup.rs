@@ -9,10 +9,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use crate::client::any_object::AnyObject;
 
 /// The reasons that a Snapshot's `Ready` condition has while its attempts fail.
-pub const ATTEMPT_REASONS: [Reason; 6] = [
+pub const ATTEMPT_REASONS: [Reason; 7] = [
     Reason::ApiRequestRejected,
     Reason::PodNotStarted,
     Reason::JobInterrupted,
+    Reason::JobStalled,
     Reason::BackendUnreachable,
     Reason::CredentialsRefused,
     Reason::RepositoryFull,

@@ -75,6 +75,31 @@ fn message_at(hour: i64, state: &mut State, check: &Check) -> Option<String> {
 }
 
 #[test]
+fn retried_backup_is_sent_once() {
+    let mut state = State::default();
+    let failure = json!({ "kopiaErrorClass": "PodNotStarted", "message": "No room." });
+    let retry = json!({ "jobUid": "j", "attempts": 1, "nextAttemptAt": now(), "failure": failure });
+    let steps = [
+        ("Running", "ApiRequestRejected", json!(null)),
+        ("Pending", "PodNotStarted", retry.clone()),
+        ("Running", "Running", retry),
+        ("Failed", "SnapshotFailed", json!(null)),
+    ];
+    for (hour, (phase, reason, interrupted)) in (0..).zip(steps) {
+        let mut inventory = Inventory::default();
+        inventory.insert_policy(&["db"]);
+        inventory.insert_backup("db", 1, false);
+        let conditions = [condition("Ready", "False", reason, "No room.")];
+        let status = json!({ "phase": phase, "interrupted": interrupted, "conditions": conditions });
+        let backup = inventory.objects.last_mut().unwrap();
+        backup.edit(|backup| json_patch::merge(&mut backup["status"], &status));
+        let message = message_at(hour, &mut state, &check_of(&inventory));
+        assert_eq!(message.is_some(), hour == 0, "{message:?}");
+        assert_eq!(state.errors.len(), 1);
+    }
+}
+
+#[test]
 fn failure_is_sent_once_then_daily_until_a_backup_succeeds() {
     let mut state = State::default();
     for (hour, results, expected) in [

@@ -3,6 +3,8 @@
 use super::{due, named, schedule_path};
 use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use crate::jobs::stuck_jobs::reject_pods;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::retention;
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -90,6 +92,14 @@ async fn same_snapshot_is_retried_until_the_obstacle_is_gone_and_reported_once()
             );
         }
         assert_eq!(fixture.event_count(reason), 1);
+        let policy = ObjectKey::new("backup", "web");
+        settle(&fixture, async || {
+            retention::reconcile(&fixture.ctx, &policy).await.unwrap()
+        })
+        .await;
+        let failures =
+            r#"kopiur_snapshot_consecutive_failures{namespace="backup",name="web",policy="web"} 1"#;
+        assert!(fixture.ctx.metrics.runtime.text().contains(failures));
         fixture.complete_backup(&name).await;
         assert_eq!(run(&fixture, &name).await["phase"], "Succeeded");
         assert_eq!(fixture.schedule_condition("Ready").0, "True");
