@@ -75,6 +75,7 @@ const ORIGINS: [(Origin, &[Reason]); 4] = [
             Reason::RepositoryNotInitialized,
             Reason::RepositoryReplaced,
             Reason::RepositoryFull,
+            Reason::SnapshotVanished,
             Reason::NamespaceNotAllowed,
             Reason::BackendUnreachable,
             Reason::InvalidPassword,
@@ -92,6 +93,7 @@ const ORIGINS: [(Origin, &[Reason]); 4] = [
         &[
             Reason::PolicyNotReady,
             Reason::SourcePvcMissing,
+            Reason::SnapshotsDamaged,
             Reason::IdentityInvalid,
             Reason::IdentityConflict,
             Reason::StagingFailed,
@@ -281,7 +283,7 @@ impl<'a> Subject<'a> {
                 [stopped, no_operator]
             }
             Some(Reason::PolicyNotReady) => [self.policy.clone().map(Fact::NotReady), None],
-            Some(Reason::RepositoryNotReady | Reason::MaintenancePending) => {
+            Some(Reason::RepositoryNotReady | Reason::MaintenancePending | Reason::SnapshotVanished) => {
                 [self.repository.clone().map(Fact::NotReady), None]
             }
             Some(Reason::Suspended) if self.is::<Snapshot>() || self.is::<Maintenance>() => {
@@ -440,6 +442,21 @@ mod tests {
         let findings = checks::all(&inventory, "ops", now());
         assert_eq!(errors(&findings), ["snapshot/one-run QuotaExceeded +4"]);
         assert_eq!(findings.len(), 1, "{findings:?}");
+    }
+
+    #[test]
+    fn vanished_snapshots_of_a_repository_are_one_error_with_a_command_that_ends_it() {
+        let mut inventory = Inventory::default();
+        inventory.insert_policy(&["db", "web"]);
+        for pvc in ["db", "web"] {
+            inventory.insert_backup(pvc, 2, true);
+            let vanished = json!([condition("Vanished", "True", "SnapshotVanished", pvc)]);
+            let added = inventory.objects.last_mut().unwrap();
+            added.edit(|backup| backup["status"]["conditions"] = vanished);
+        }
+        let findings = checks::all(&inventory, "ops", now());
+        assert_eq!(errors(&findings), ["snapshot/db-2 Vanished +1"]);
+        assert!(findings[0].commands[1].contains("xargs -r kubectl delete kopiasnap -n shop"));
     }
 
     #[test]

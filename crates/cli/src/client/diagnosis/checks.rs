@@ -623,7 +623,7 @@ mod tests {
                 "False",
                 "SnapshotsDamaged",
                 "",
-                Some((Error, "kubectl holdfast logs")),
+                Some((Error, "kubectl holdfast backup")),
             ),
         ] {
             let mut spec = policy.clone();

@@ -224,6 +224,8 @@ impl Problem<'_> {
             Some(format!(
                 "kubectl delete {this}  # clears this error and keeps the PVC"
             ))
+        } else if cause == Some(Reason::SnapshotVanished) {
+            Some(self.delete_vanished())
         } else if self.is_obsolete(cause) {
             Some(format!(
                 "kubectl delete {this}  # clears this error; the object never ran"
@@ -239,6 +241,17 @@ impl Problem<'_> {
         });
         commands.extend(next);
         commands
+    }
+
+    /// The command that deletes the namespace's vanished Snapshots, whose error outlasts a new backup.
+    fn delete_vanished(&self) -> String {
+        let namespace = self.namespace;
+        let columns = r#"{range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Vanished")].status}{"\n"}{end}"#;
+        format!(
+            "kubectl get kopiasnap -n {namespace} -o jsonpath='{columns}' | sed -n 's/ True$//p' \
+             | xargs -r kubectl delete kopiasnap -n {namespace} --wait=false  \
+             # {DELETES} clears this error, only if the backups are gone for good"
+        )
     }
 
     /// Whether the object is a backup or restore that can never start, so that its error outlasts a new run.
@@ -745,6 +758,8 @@ mod tests {
                 Reason::RollbackUnfinished,
                 Reason::RestoreTestFailed,
                 Reason::RestoreTestOverdue,
+                Reason::SourceShrank,
+                Reason::PvcRecreated,
             ];
             if is_error && !exempt.contains(&reason) {
                 assert_ne!(reason.remedy(), Remedy::NoCommand, "{reason}");
