@@ -239,7 +239,8 @@ pub trait Repository: Send {
     /// Lists all snapshots without caching, and checks the repository's unique id.
     ///
     /// # Errors
-    /// [`ErrorClass::Unreachable`] if any part cannot be listed, [`ErrorClass::Replaced`] if the unique id
+    /// [`ErrorClass::Unreachable`] or [`ErrorClass::Damaged`] if any part cannot be listed,
+    /// [`ErrorClass::Replaced`] if the unique id
     /// changed.
     fn list(&self) -> Result<Listing, EngineError>;
 

@@ -96,6 +96,9 @@ pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
     {
         return ErrorClass::Damaged;
     }
+    if has("error loading index blob ") && has(": decrypt blob: ") {
+        return ErrorClass::Damaged;
+    }
     let replaced = match phase {
         CommandPhase::Connecting => None,
         CommandPhase::Working | CommandPhase::BackingUp | CommandPhase::Restoring => {

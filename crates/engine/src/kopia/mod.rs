@@ -198,7 +198,7 @@ fn check_directory(context: &str, path: &Path) -> Result<(), EngineError> {
             "Check spec.engine and spec.backend. A new repository needs an empty directory",
         )),
         Contents::LostFormat => Err(EngineError::new(
-            ErrorClass::Failed,
+            ErrorClass::Damaged,
             context,
             "the directory has repository data but `kopia.repository.f` is missing",
             "Restore that file from a copy of the repository",
@@ -368,7 +368,7 @@ impl Connection {
             return Ok(());
         }
         Err(EngineError::new(
-            ErrorClass::Unreachable,
+            ErrorClass::Damaged,
             context,
             format!("the repository's indexes are empty although {packs} data files (packs) exist"),
             "Check that the storage is fully mounted, or restore the index directory `x` from a copy",

@@ -56,7 +56,7 @@ impl Connection {
                     None => self
                         .reopen(writer.clone())
                         .and_then(|opened| opened.to_indexed_ids())
-                        .map_err(|e| failed(CONTEXT, &e))?,
+                        .map_err(|e| convert::index_failed(CONTEXT, &e))?,
                 };
                 let file = back_up_directory(writer, request, &ready, newest.get(&key).map(|(_, id)| id))?;
                 // The in-memory index omits newly added blobs, so reuse it only if there are none.

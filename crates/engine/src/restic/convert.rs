@@ -72,6 +72,15 @@ pub(super) fn failed(context: &str, error: &RusticError) -> EngineError {
     EngineError::new(class, context, reason(error), advice)
 }
 
+/// Wraps a failure to load the index, which is damage if an index file cannot be decrypted or parsed.
+pub(super) fn index_failed(context: &str, error: &RusticError) -> EngineError {
+    if classify(error) != ErrorClass::Failed {
+        return failed(context, error);
+    }
+    let advice = "Run `restic repair index`, or start a new repository";
+    EngineError::new(ErrorClass::Damaged, context, reason(error), advice)
+}
+
 /// Builds the metadata of a new snapshot.
 pub(super) fn snapshot_file(request: &BackupRequest, start: Timestamp) -> Result<SnapshotFile, EngineError> {
     request::check(request, '=')?;

@@ -101,7 +101,7 @@ impl Engine for Restic {
                 }
                 Contents::LostConfig => {
                     return Err(EngineError::new(
-                        ErrorClass::Failed,
+                        ErrorClass::Damaged,
                         CONTEXT,
                         "the location has repository data but `config` is missing",
                         "Restore that file from a copy of the repository",
@@ -115,7 +115,7 @@ impl Engine for Restic {
                 .is_empty()
             {
                 return Err(EngineError::new(
-                    ErrorClass::Failed,
+                    ErrorClass::Damaged,
                     CONTEXT,
                     "the repository has no key files",
                     "Restore the `keys` directory from a copy of the repository",

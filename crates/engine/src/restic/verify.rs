@@ -37,7 +37,8 @@ impl Connection {
         read_percent: u8,
         intact: Option<&SnapshotInfo>,
     ) -> Result<Vec<Damage>, EngineError> {
-        let mut verifier = Verifier::new(self, read_percent).map_err(|e| failed(CONTEXT, &e))?;
+        let mut verifier =
+            Verifier::new(self, read_percent).map_err(|e| convert::index_failed(CONTEXT, &e))?;
         if let Some(intact) = intact
             && let Ok(file) = self
                 .opened

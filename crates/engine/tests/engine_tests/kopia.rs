@@ -459,7 +459,7 @@ fn missing_format_file_blocks_creation() {
     fs::remove_file(root.join("kopia.repository.f")).unwrap();
     assert_eq!(
         class(Kopia::default().connect(&root, &password())),
-        ErrorClass::Failed
+        ErrorClass::Damaged
     );
     assert_eq!(
         class(Kopia::default().create(&root, &password())),

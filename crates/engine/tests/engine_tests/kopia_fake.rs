@@ -294,7 +294,7 @@ fn empty_listing_is_verified() {
         let listed = fake.connect().unwrap().list();
         match accepted {
             true => assert!(listed.unwrap().snapshots.is_empty()),
-            false => assert_eq!(listed.unwrap_err().class(), ErrorClass::Unreachable),
+            false => assert_eq!(listed.unwrap_err().class(), ErrorClass::Damaged),
         }
     }
 }

@@ -70,7 +70,7 @@ fn missing_config_blocks_creation() {
     fs::remove_file(root.join("config")).unwrap();
     assert_eq!(
         Restic.connect(&root, &password()).err().unwrap().class(),
-        ErrorClass::Failed
+        ErrorClass::Damaged
     );
     assert_eq!(
         Restic.create(&root, &password()).err().unwrap().class(),

@@ -249,6 +249,30 @@ fn kopia_lost_list_of_snapshots_is_damage() {
     }
 }
 
+fn corrupt_index_is_damage(engine: EngineKind, directory: &str) {
+    let (fixture, ..) = with_large_file(engine);
+    let files = walk(&fixture.path(directory)).into_iter();
+    corrupt(&largest(files.filter(|path| path.is_file())), 30);
+    let run = back_up(&fixture, fixture.item("new"));
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::SnapshotsDamaged),
+        "{}",
+        run.message
+    );
+}
+
+#[test]
+fn restic_corrupt_index_is_damage() {
+    corrupt_index_is_damage(EngineKind::Restic, "repository/index");
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_corrupt_index_is_damage() {
+    corrupt_index_is_damage(EngineKind::Kopia, "repository/x");
+}
+
 fn emptied_repository_is_reported_as_lost(engine: EngineKind) {
     let fixture = Fixture::with(engine);
     fs::remove_dir_all(fixture.path("repository")).unwrap();

@@ -354,7 +354,7 @@ fn failures_are_classified_without_leaking_password() {
     let run = fixture.run(batch(taken.iter().map(member).collect()));
     assert_eq!(
         (run.code, run.class()),
-        (Some(1), Some(FailureClass::BackendUnreachable))
+        (Some(1), Some(FailureClass::SnapshotsDamaged))
     );
     assert_eq!(
         run.outcome().result,
