@@ -63,10 +63,22 @@ pub struct NamespaceObjects {
 }
 
 impl NamespaceObjects {
+    /// The policies that name or select the PVC. Their status may not list a PVC that was just restored.
+    fn policies_of(&self, pvc: &str) -> impl Iterator<Item = &SnapshotPolicy> {
+        let labels = self
+            .pvcs
+            .iter()
+            .find(|own| own.name_any() == pvc)
+            .map(|own| own.labels());
+        self.policies.iter().filter(move |policy| {
+            policy.reported_pvcs().contains(&pvc)
+                || labels.is_some_and(|labels| policy.spec.selector_of(labels).is_some())
+        })
+    }
+
     /// Whether a policy names or selects the PVC.
     pub fn is_protected(&self, pvc: &str) -> bool {
-        let mut policies = self.policies.iter();
-        policies.any(|policy| policy.reported_pvcs().contains(&pvc))
+        self.policies_of(pvc).next().is_some()
     }
 }
 
@@ -109,11 +121,10 @@ pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<
         let Some(record) = record_of(choice, &objects.snapshots) else {
             continue;
         };
-        let mut others = objects
-            .policies
-            .iter()
-            .filter(|own| own.name_any() != record.policy);
-        if !others.any(|other| other.reported_pvcs().contains(&choice.pvc)) {
+        if objects
+            .policies_of(choice.pvc)
+            .all(|own| own.name_any() == record.policy)
+        {
             let entry = by_name.entry(record.policy.clone());
             let (_, backups) = entry.or_insert_with(|| (record, BTreeMap::new()));
             backups.insert(choice.pvc, choice.snapshot);
