@@ -64,7 +64,10 @@ spec:
                 nullable: true
                 properties:
                   activeDeadlineSeconds:
-                    description: Seconds after which the Job is terminated. Defaults to 48 hours.
+                    description: >-
+                      Seconds after which the Job is terminated and fails. Backups and restores have
+                      no limit by default, except 48 hours for a backup that keeps its application
+                      paused. Maintenance defaults to 1 hour for a quick run and 6 for a full run.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 1.0
@@ -81,6 +84,15 @@ spec:
                     description: >-
                       Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
                       backups and maintenance, and to no limit for restores.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  progressDeadlineSeconds:
+                    description: >-
+                      Seconds without progress after which the Job's pod fails and is retried.
+                      Transferring data, scanning files and waiting for a lock are progress. Defaults to 1800.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 1.0

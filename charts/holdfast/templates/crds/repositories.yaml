@@ -847,7 +847,10 @@ spec:
                     nullable: true
                     properties:
                       activeDeadlineSeconds:
-                        description: Seconds after which the Job is terminated. Defaults to 48 hours.
+                        description: >-
+                          Seconds after which the Job is terminated and fails. Backups and restores have
+                          no limit by default, except 48 hours for a backup that keeps its application
+                          paused. Maintenance defaults to 1 hour for a quick run and 6 for a full run.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 1.0
@@ -864,6 +867,15 @@ spec:
                         description: >-
                           Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
                           backups and maintenance, and to no limit for restores.
+                        format: int64
+                        maximum: 2147483647.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      progressDeadlineSeconds:
+                        description: >-
+                          Seconds without progress after which the Job's pod fails and is retried.
+                          Transferring data, scanning files and waiting for a lock are progress. Defaults to 1800.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 1.0
@@ -2668,6 +2680,53 @@ spec:
                     description: Last handled value of the `catalog-scan-requested-at` annotation.
                     nullable: true
                     type: string
+                  unplaced:
+                    description: >-
+                      PVCs whose backups have no Snapshot objects for this repository, at most the
+                      500 with the newest backups. For a ClusterRepository, their namespace does not
+                      exist. For a Repository, another namespace has the objects.
+                    items:
+                      description: The newest backup of a PVC that has no Snapshot objects.
+                      properties:
+                        namespace:
+                          description: Namespace that the backup belongs to.
+                          type: string
+                        needsRoot:
+                          description: The backup ran as root, or only root can restore it.
+                          type: boolean
+                        policy:
+                          description: SnapshotPolicy that manages the backup in that namespace.
+                          nullable: true
+                          type: string
+                        previousStartTime:
+                          description: Start of the backup before it.
+                          format: date-time
+                          nullable: true
+                          type: string
+                        protection:
+                          description: >-
+                            Settings of the policy that took the backup, as JSON, without the commands of
+                            hooks and tests.
+                          nullable: true
+                          type: string
+                        pvc:
+                          description: Name of the PVC.
+                          type: string
+                        sizeBytes:
+                          description: Logical size in bytes.
+                          format: int64
+                          nullable: true
+                          type: integer
+                        startTime:
+                          description: Start of the backup.
+                          format: date-time
+                          type: string
+                      required:
+                      - namespace
+                      - pvc
+                      - startTime
+                      type: object
+                    type: array
                   withoutNamespaceCount:
                     description: >-
                       Snapshots that have no object because their namespace is missing or may not use
@@ -2884,6 +2943,28 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              maintenanceOwner:
+                description: >-
+                  The maintenance owner that a Kopia repository recorded at the last full
+                  connection or maintenance run.
+                nullable: true
+                properties:
+                  lastRunAt:
+                    description: Time of the last full maintenance run by any client. Unset if there was none.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  name:
+                    description: Name of the client, as user@host.
+                    type: string
+                  observedAt:
+                    description: Time of the observation.
+                    format: date-time
+                    type: string
+                required:
+                - name
+                - observedAt
+                type: object
               observedGeneration:
                 description: Generation most recently observed by the operator.
                 format: int64
@@ -2958,7 +3039,9 @@ spec:
                     type: integer
                 type: object
               storedSize:
-                description: Space that the repository occupies in storage. Each maintenance run measures it.
+                description: >-
+                  Space that the repository occupies in storage. The first scan and each
+                  maintenance run measure it.
                 nullable: true
                 properties:
                   bytes:

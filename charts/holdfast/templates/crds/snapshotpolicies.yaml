@@ -171,6 +171,48 @@ spec:
                 items:
                   type: string
                 type: array
+              failurePolicy:
+                description: >-
+                  Retry limit and deadlines of backup Jobs. `progressDeadlineSeconds` also
+                  applies to verification.
+                nullable: true
+                properties:
+                  activeDeadlineSeconds:
+                    description: >-
+                      Seconds after which the Job is terminated and fails. Backups and restores have
+                      no limit by default, except 48 hours for a backup that keeps its application
+                      paused. Maintenance defaults to 1 hour for a quick run and 6 for a full run.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  backoffLimit:
+                    description: Number of retries before the Job fails. Defaults to 2.
+                    format: int32
+                    maximum: 20.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  podStartupDeadlineSeconds:
+                    description: >-
+                      Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
+                      backups and maintenance, and to no limit for restores.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  progressDeadlineSeconds:
+                    description: >-
+                      Seconds without progress after which the Job's pod fails and is retried.
+                      Transferring data, scanning files and waiting for a lock are progress. Defaults to 1800.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                type: object
               files:
                 description: Files to exclude from backups.
                 nullable: true
@@ -1314,7 +1356,8 @@ spec:
                   timeout:
                     description: >-
                       Time allowed for the VolumeSnapshot to become ready, and again for the PVC to
-                      be provisioned. Defaults to 10m; "0" is unlimited.
+                      be provisioned. "0" is unlimited. Defaults to 10m, and to 24h for a VolumeSnapshot
+                      that the driver has already cut.
                     maxLength: 16
                     nullable: true
                     pattern: ^(0|([0-9]{1,6}(s|m|h))+)$

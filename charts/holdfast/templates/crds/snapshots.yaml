@@ -86,11 +86,16 @@ spec:
                 nullable: true
                 type: string
               failurePolicy:
-                description: Retry limit and deadline of the Job.
+                description: >-
+                  Retry limit and deadlines of the Job. Each field overrides the policy's
+                  `failurePolicy`.
                 nullable: true
                 properties:
                   activeDeadlineSeconds:
-                    description: Seconds after which the Job is terminated. Defaults to 48 hours.
+                    description: >-
+                      Seconds after which the Job is terminated and fails. Backups and restores have
+                      no limit by default, except 48 hours for a backup that keeps its application
+                      paused. Maintenance defaults to 1 hour for a quick run and 6 for a full run.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 1.0
@@ -107,6 +112,15 @@ spec:
                     description: >-
                       Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
                       backups and maintenance, and to no limit for restores.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  progressDeadlineSeconds:
+                    description: >-
+                      Seconds without progress after which the Job's pod fails and is retried.
+                      Transferring data, scanning files and waiting for a lock are progress. Defaults to 1800.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 1.0
@@ -307,6 +321,12 @@ spec:
                     description: ID of the cluster that took the snapshot, unless that is this cluster.
                     nullable: true
                     type: string
+                  protection:
+                    description: >-
+                      Settings of the policy that took the backup, as JSON. Only the newest backups
+                      of a source show them.
+                    nullable: true
+                    type: string
                   storageClassName:
                     description: StorageClass of the PVC that was backed up.
                     nullable: true
@@ -480,20 +500,41 @@ spec:
                 type: object
               interrupted:
                 description: >-
-                  Retry state of a backup that could not reach the repository, or that needs
-                  another user.
+                  Retry state of a backup that met a temporary obstacle, or that needs another
+                  user.
                 nullable: true
                 properties:
                   attempts:
                     description: Consecutive interrupted attempts.
                     minimum: 0.0
                     type: integer
+                  failure:
+                    description: Why the last attempt failed. Unset if the backup only needed another user.
+                    nullable: true
+                    properties:
+                      kopiaErrorClass:
+                        description: Machine-readable error class, also used in conditions and metrics.
+                        type: string
+                      message:
+                        description: Human-readable cause and remedy.
+                        type: string
+                    required:
+                    - kopiaErrorClass
+                    - message
+                    type: object
                   jobUid:
                     description: UID of the interrupted Job, whose result has been handled.
                     type: string
                   nextAttemptAt:
                     description: Earliest time of the next retry.
                     format: date-time
+                    type: string
+                  retryUntil:
+                    description: >-
+                      Time after which a scheduled backup is no longer retried. The retries also end
+                      when the next backup is due.
+                    format: date-time
+                    nullable: true
                     type: string
                   user:
                     description: User that the retries run as, because the first user lacked permissions.
