@@ -1080,7 +1080,8 @@ async fn restore_into_another_namespace_is_created_there_and_names_the_source() 
     test.expect(line, "kubectl wait kopiarepo/theirs -n test", "")
         .await;
     in_target("b");
-    test.expect(line, "mode: ReadOnly", "").await;
+    test.expect(line, "--existing --password-file FILE -n test", "")
+        .await;
     in_target("a");
     let (output, _) = test.run(line).await;
     let restore: Value = serde_json::from_str(&output).expect(&output);

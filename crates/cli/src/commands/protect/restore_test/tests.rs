@@ -305,5 +305,6 @@ fn noted_test_yields_the_same_pod_without_the_application() {
         &pod::shell_command(&note.script),
         None,
     );
-    assert_eq!(json!(rebuilt), pod_of(&plan.tests[0]));
+    let rebuilt = PlannedTest::new(&crate::fixtures::policy(), "app-restore-test", &rebuilt, None).unwrap();
+    assert_eq!(pod_of(&rebuilt), pod_of(&plan.tests[0]));
 }

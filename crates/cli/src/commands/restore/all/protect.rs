@@ -304,6 +304,7 @@ impl Report {
         let list = |values: &[&str]| (!values.is_empty()).then(|| values.join(","));
         let is_cluster = args.namespaces.all_namespaces;
         let command = repeat(args)
+            .flag_if("--yes", args.yes)
             .flag("--original-gone")
             .flag_if(
                 "--system-namespaces",

@@ -56,10 +56,13 @@ pub fn choose_namespaces(
 ) -> Result<()> {
     let names = recoveries.iter().map(NamespaceRecovery::name);
     let flags = &args.namespaces;
-    let mut excluded = flags.excluded_system_namespaces(names, "Restore", args.yes, &args.flags)?;
-    if !can_ask(args) && flags.system_namespaces.is_none() {
-        for name in &excluded {
+    let mut excluded = BTreeSet::new();
+    if can_ask(args) || flags.system_namespaces.is_some() {
+        excluded = flags.excluded_system_namespaces(names, "Restore", args.yes, &args.flags)?;
+    } else {
+        for name in names.filter(|name| namespaces::is_system(name)) {
             problems.add(name, left_out("It is a system namespace", args, name));
+            excluded.insert(name.to_owned());
         }
     }
     let specs = backups
@@ -91,8 +94,10 @@ pub fn choose_namespaces(
 }
 
 fn left_out(reason: &str, args: &Args, namespace: &str) -> String {
-    let command = repeat(args).flag_if("--yes", args.yes).namespace(namespace);
-    let command = command.flag_if("--original-gone", args.original_gone);
+    let mut allowed = args.namespaces.allow_root.iter();
+    let command =
+        with_answers(repeat(args), args).options("--allow-root", allowed.find(|name| *name == namespace));
+    let command = command.namespace(namespace);
     format!("{reason}, so it was left out. To restore it:\n    {command}")
 }
 
@@ -150,7 +155,11 @@ pub fn allow_root(
     if let Some(first) = left_out.first() {
         let mut allowed = args.namespaces.allow_root.clone();
         allowed.extend(left_out.iter().map(|name| (*name).to_owned()));
-        let command = with_answers(repeat(args), args).option("--allow-root", allowed.join(","));
+        let system = args.namespaces.system_namespaces;
+        let command = with_answers(repeat(args), args)
+            .flag_if("--system-namespaces", system == Some(true))
+            .flag_if("--system-namespaces=false", system == Some(false))
+            .option("--allow-root", allowed.join(","));
         let message = format!(
             "The backups need root, so nothing was restored. {} To allow root:\n    {}\nTo restore without root, \
              create the namespace, and repeat the command.",
@@ -181,15 +190,12 @@ pub fn allow_root(
         .collect())
 }
 
-/// Adds the flags with which the user has answered questions other than that about root.
+/// Adds the flags with which the user has answered questions other than those about root and system namespaces.
 fn with_answers(command: Command, args: &Args) -> Command {
     let settings = args.confirm.iter().map(|setting| setting.name());
-    let system = args.namespaces.system_namespaces;
     command
         .flag_if("--yes", args.yes)
         .flag_if("--original-gone", args.original_gone)
-        .flag_if("--system-namespaces", system == Some(true))
-        .flag_if("--system-namespaces=false", system == Some(false))
         .options("--confirm", settings)
 }
 

@@ -167,7 +167,7 @@ impl Test {
         let repository = json!({
             "apiVersion": names::API_VERSION, "kind": "ClusterRepository", "metadata": { "name": "shared" },
             "spec": {
-                "backend": { "s3": { "bucket": "b" } }, "encryption": { "passwordSecretRef": { "name": "x" } },
+                "backend": { "s3": { "bucket": "b", "auth": {} } }, "encryption": { "passwordSecretRef": { "name": "x" } },
                 "allowedNamespaces": { "all": true }, "credentialProjection": { "allowed": true },
             },
             "status": { "catalog": cluster.scan() },
