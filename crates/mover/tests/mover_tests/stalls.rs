@@ -171,7 +171,7 @@ fn waiting_for_a_lock_is_not_a_stall() {
     // An unreadable lock file may be that of a prune.
     let lock = fixture.path("repository/locks").join("a".repeat(64));
     fs::create_dir_all(lock.parent().unwrap()).unwrap();
-    fs::write(&lock, "").unwrap();
+    fs::write(&lock, "unreadable").unwrap();
     let mut command = scaled_down(fixture.command(&fixture.spec(backup_of_new_data(&fixture, "a"))));
     let mut mover = command
         .stdout(Stdio::null())

@@ -118,6 +118,5 @@ fn snapshot_that_is_pruned_during_the_run_is_not_damaged() {
     };
     let run = fixture.run_wrapped(&prune, verify);
     assert!(!fixture.path("pruned").exists());
-    let is_damaged = matches!(&run.outcome().result, OperationResult::Verified(result) if result.damaged > 0);
-    assert!(!is_damaged, "{}", run.message);
+    assert_eq!(run.class(), None, "{}", run.message);
 }

@@ -123,12 +123,13 @@ async fn find(lab: &Lab, identity: &str) -> Result<Leader> {
     Ok(Leader {
         pod,
         identity: identity.to_owned(),
-        process: process_of(id),
+        process: process_of(id, "holdfast-operat"),
     })
 }
 
-/// The PID of the operator in the container with this ID, if the container runs on the local host.
-fn process_of(container: &str) -> Option<i32> {
+/// The PID of the process with this name in the container with this ID, if the container runs on the local host.
+#[must_use]
+pub fn process_of(container: &str, name: &str) -> Option<i32> {
     if container.len() < 32 {
         return None;
     }
@@ -136,7 +137,7 @@ fn process_of(container: &str) -> Option<i32> {
         let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
         let groups = fs::read_to_string(entry.path().join("cgroup")).ok()?;
         let program = fs::read_to_string(entry.path().join("comm")).ok()?;
-        (groups.contains(container) && program.starts_with("holdfast-operat")).then_some(pid)
+        (groups.contains(container) && program.starts_with(name)).then_some(pid)
     })
 }
 

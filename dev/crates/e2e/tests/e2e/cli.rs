@@ -9,6 +9,7 @@ mod obstacles;
 mod progress;
 mod protect;
 mod rollback;
+mod time_limits;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};
