@@ -42,7 +42,7 @@ async fn time_limit_of_a_policy_is_obeyed_and_named() -> Result<()> {
 async fn frozen_mover_is_reported_and_finishes_once_it_continues() -> Result<()> {
     let scenario = slow_backups("frozen").await?;
     let user = User::new(&scenario)?;
-    user.expect("backup data --no-wait", 0, "").await?;
+    user.expect("backup data --wait=false", 0, "").await?;
     let mover = eventually("the mover to pass its readiness probe", || async {
         let ready = "{.items[*].status.containerStatuses[?(@.ready==true)].containerID}";
         let container = scenario
