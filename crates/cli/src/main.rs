@@ -196,6 +196,20 @@ mod tests {
     }
 
     #[test]
+    fn only_all_can_cover_every_namespace() {
+        for command in ["protect", "restore"] {
+            for (line, is_valid) in [
+                ("--all -A", true),
+                ("wiki -A", false),
+                ("wiki --system-namespaces", false),
+            ] {
+                let parsed = Cli::try_parse_from(format!("kubectl-holdfast {command} {line}").split(' '));
+                assert_eq!(parsed.is_ok(), is_valid, "{command} {line}");
+            }
+        }
+    }
+
+    #[test]
     fn all_namespaces_is_accepted_with_a_namespace() {
         for command in ["deletions", "quota", "status", "snapshots", "doctor"] {
             let parsed = Cli::try_parse_from(["kubectl-holdfast", command, "-n", "a", "-A"]);

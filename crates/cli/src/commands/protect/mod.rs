@@ -49,7 +49,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// A PVC, or a deployment, statefulset, daemonset or pod as KIND/NAME.
-    #[arg(value_name = "PVC|KIND/NAME", required_unless_present = "all")]
+    #[arg(value_name = "PVC|KIND/NAME", required_unless_present = "all", conflicts_with_all = ["all_namespaces", "system_namespaces"])]
     targets: Vec<String>,
     /// Protect each PVC that no policy backs up, with a policy for each workload. Skips PVCs with the label
     /// kopiur.home-operations.com/unprotected=true.

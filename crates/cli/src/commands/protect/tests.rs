@@ -300,7 +300,11 @@ fn frequent_kopia_backups_to_remote_storage_get_a_persistent_cache() {
         state
             .inventory
             .insert("ClusterRepository", "all", 1, central, json!({}));
-        let plan = plan_photos(&state, "--schedule @hourly --repository clusterrepository/all").unwrap();
+        let plan = plan_photos(
+            &state,
+            "--schedule @hourly --copy-method snapshot --repository clusterrepository/all",
+        )
+        .unwrap();
         assert!(plan.policy.object.spec.mover.is_none());
         assert!(plan.summary.contains("uses central movers"), "{}", plan.summary);
 

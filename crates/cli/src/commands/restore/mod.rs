@@ -93,6 +93,7 @@ fn optional_with_all(source: clap::Arg) -> clap::Arg {
     source
         .required(false)
         .required_unless_present("all")
+        .conflicts_with_all(["all_namespaces", "system_namespaces"])
         .default_value_if("all", "true", "")
 }
 

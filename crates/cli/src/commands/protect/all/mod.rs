@@ -57,17 +57,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if !notes.is_empty() {
         flags.say(&format!("{notes}\n"))?;
     }
-    let mut with_root = BTreeSet::new();
+    let mut output = String::new();
     if count(&plans) > 0 {
         flags.say(&format!("{}\n{settings}\n", plan::describe(&plans).trim_end()))?;
-        with_root = settle_root(args, &mut plans)?;
-    }
-    let mut output = String::new();
-    if flags.dry_run.is_some() {
-        output = preview(connection, &plans, flags).await?;
-    } else if count(&plans) > 0 {
-        confirm(args, &plans)?;
-        Box::pin(apply(connection, &mut plans, &with_root, flags)).await?;
+        let with_root = settle_root(args, &mut plans)?;
+        if flags.dry_run.is_some() {
+            output = preview(connection, &plans, flags).await?;
+        } else if count(&plans) > 0 {
+            confirm(args, &plans)?;
+            Box::pin(apply(connection, &mut plans, &with_root, flags)).await?;
+        }
     }
     let planned = plans.iter().map(|plan| (plan.namespace(), &plan.problems));
     let problems = by_message(planned.chain(problems.iter().map(|(name, all)| (name.as_str(), all))));
