@@ -263,7 +263,7 @@ impl Target {
         }
     }
 
-    /// The end of the target's last successful backup.
+    /// The end of the target's last successful backup, other than a safety backup.
     #[must_use]
     pub fn last_success(&self, cache: &Cache) -> Option<Timestamp> {
         if self.is_whole_policy() {
@@ -272,7 +272,7 @@ impl Target {
         let snapshots = cache.snapshots_of_policy(&ObjectKey::of(&*self.policy));
         let own = snapshots
             .iter()
-            .filter(|view| retention::counts(view) && self.covers(view));
+            .filter(|view| retention::counts(view) && self.covers(view) && !view.is_safety_backup());
         own.filter_map(|view| view.status.as_ref()?.timing.as_ref()?.end_time)
             .max()
     }

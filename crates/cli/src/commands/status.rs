@@ -405,7 +405,7 @@ fn policy_rows(
             let last_good = regular
                 .filter(|s| !loss.is_some_and(|loss| loss.affects(s)))
                 .max_by_key(|s| snapshots::policy(s).is_some());
-            let failed = own.filter(|s| {
+            let failed = own.filter(|s| !snapshots::is_safety_backup(s)).filter(|s| {
                 let mut status = s.status.iter();
                 status.any(|s| s.phase == Some(SnapshotPhase::Failed) || s.retried_failure().is_some())
             });

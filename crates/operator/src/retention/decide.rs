@@ -175,7 +175,9 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
     let policy = &facts.policy;
     let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
     let last_success = |facts: &TargetFacts| {
-        let own = active.iter().filter(|s| facts.target.covers(s));
+        let own = active
+            .iter()
+            .filter(|s| facts.target.covers(s) && !s.is_safety_backup());
         own.filter_map(|s| ended_at(s, now)).max()
     };
     let stored = policy

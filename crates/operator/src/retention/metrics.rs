@@ -25,7 +25,9 @@ pub(super) fn summarize(facts: &PolicyFacts) -> PolicySummary {
     };
     for target in facts.targets.iter().map(|facts| &facts.target) {
         let own = succeeded.iter().copied().filter(|view| target.covers(view));
-        let newest = own.max_by_key(|view| started(view));
+        let newest = own
+            .filter(|view| !view.is_safety_backup())
+            .max_by_key(|view| started(view));
         let since = newest.and_then(started);
         let failures = failed
             .iter()

@@ -104,6 +104,10 @@ fn safety_backup_displaces_no_backup_and_is_kept_for_a_week() {
         pruned(vec![safety(1), safety(recent), snapshot(recent + 1, |_| {})]),
         ["s1"]
     );
+    let last_success = |all| decide(&facts(json!({}), all), now()).last_success;
+    let regular = last_success(vec![snapshot(1, |_| {})]);
+    assert!(regular.is_some());
+    assert_eq!(last_success(vec![snapshot(1, |_| {}), safety(recent)]), regular);
 }
 
 #[test]

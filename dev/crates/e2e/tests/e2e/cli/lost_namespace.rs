@@ -147,9 +147,12 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     )
     .await?;
     assert_eq!(restored.trim(), "good\ngood");
+    let findings = user.expect("doctor", 0, "PvcNotProtected").await?;
+    assert!(!findings.contains("purge"), "{findings}");
     user.expect(protect, 0, "backs up PVC index, pages again").await?;
     let cron = kubectl(&scenario, "get kopiasched/wiki -o jsonpath={.spec.schedule.cron}").await?;
     assert_eq!(cron.trim(), "@yearly");
+    user.expect("doctor", 0, "No problems found").await?;
     user.expect("backup wiki --timeout 5m", 0, "succeeded").await?;
     let lab = scenario.lab.clone();
     scenario.end().await?;
