@@ -1,6 +1,6 @@
 //! Tests that a scheduled backup is tried again after a temporary obstacle, until the next one is due.
 
-use super::{due, named, schedule_path};
+use super::{GROUP, due, named, schedule_path};
 use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use crate::jobs::stuck_jobs::reject_pods;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -19,10 +19,15 @@ async fn started(concurrency: &str) -> (Fixture, String) {
         .as_str()
         .unwrap()
         .to_owned();
-    fixture.server.set_created(
-        &snapshot_path(&name),
-        Timestamp::now() - SignedDuration::from_secs(20),
-    );
+    // The Snapshot of the next run must be newer.
+    let created = Timestamp::now() - SignedDuration::from_secs(20);
+    for path in [
+        format!("{GROUP}/snapshotpolicies/web"),
+        schedule_path(),
+        snapshot_path(&name),
+    ] {
+        fixture.server.set_created(&path, created);
+    }
     run(&fixture, &name).await;
     (fixture, name)
 }
