@@ -71,9 +71,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let created = create_namespaces(connection, args, &backups, &recoveries, &consent, &mut problems).await?;
     recoveries.retain(|recovery| recovery.unplaced.is_empty());
     recoveries.extend(plan_created(&created, args, &mut problems)?);
-    if consent.is_original_gone {
-        consent.settings = questions::confirm_settings(&recoveries, args)?;
-    }
+    consent.settings = questions::confirm_settings(&recoveries, &created, consent.is_original_gone, args)?;
     let report = Box::pin(restore(connection, args, &recoveries, &consent, &mut problems)).await?;
 
     let mut paragraphs = report.describe(connection, args).await;

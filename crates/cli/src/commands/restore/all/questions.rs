@@ -13,7 +13,7 @@ use super::plan::Action;
 use super::read::Backups;
 use super::{Problems, repeat};
 use crate::client::recovery;
-use crate::client::recovery::protection::{self, Setting};
+use crate::client::recovery::protection::{self, NamespaceObjects, Setting};
 use crate::commands::restore::Args;
 use crate::terminal::{namespaces, prompt, scan, transcript};
 
@@ -244,9 +244,16 @@ pub fn confirm_plan(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Result
     prompt::confirm(&question, args.yes || new.is_empty())
 }
 
-/// Shows the recorded hooks, restore tests and pruning retention in full, and asks about each kind once. Returns the
-/// confirmed kinds.
-pub fn confirm_settings(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Result<BTreeSet<Setting>> {
+/// Asks once about the recorded hooks, the restore tests and the retention that prunes, and returns the confirmed kinds.
+///
+/// Each question shows the settings in full. Without a question, this shows what the plan could not: the number of pruned
+/// backups, and the commands of the `created` namespaces.
+pub fn confirm_settings(
+    recoveries: &[NamespaceRecovery<'_>],
+    created: &[NamespaceObjects],
+    is_original_gone: bool,
+    args: &Args,
+) -> Result<BTreeSet<Setting>> {
     let questions = [
         (Setting::Hooks, "Run these hooks in your pods?"),
         (Setting::Tests, "Run these restore tests?"),
@@ -261,8 +268,12 @@ pub fn confirm_settings(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Re
         .collect();
     let mut confirmed: BTreeSet<_> = args.confirm.iter().copied().collect();
     for (setting, question) in questions {
+        let asks = is_original_gone && can_ask(args) && !confirmed.contains(&setting);
+        let shown = lost.iter().filter(|(namespace, _)| {
+            asks || setting == Setting::Pruning || created.iter().any(|own| own.namespace == *namespace)
+        });
         let mut text = String::new();
-        for (namespace, policies) in &lost {
+        for (namespace, policies) in shown {
             for policy in policies.iter().filter(|policy| policy.needs.contains(&setting)) {
                 let heading = format!("Policy {}:", title(args, namespace, &policy.record.policy));
                 text.push_str(&protection::paragraph(
@@ -274,10 +285,10 @@ pub fn confirm_settings(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Re
         if text.is_empty() {
             continue;
         }
-        if can_ask(args) && !confirmed.contains(&setting) {
-            args.flags.say(&format!(
-                "\n{text}Anyone who has the repository's keys could have written this."
-            ))?;
+        args.flags.say(text.trim_end())?;
+        if asks {
+            args.flags
+                .say("Anyone who has the repository's keys could have written this.")?;
             confirmed.extend(prompt::ask(question)?.then_some(setting));
         }
     }
