@@ -69,7 +69,8 @@ spec:
         && !['command', 'args', 'lifecycle', 'livenessProbe', 'startupProbe']
         .exists(field, field in variables.container)
         && (!has(variables.container.readinessProbe) || (has(variables.container.readinessProbe.tcpSocket)
-        && !has(variables.container.readinessProbe.tcpSocket.host)))
+        && !has(variables.container.readinessProbe.tcpSocket.host))
+        || variables.container.readinessProbe.?exec.?command.orValue([]) == ['holdfast-mover', '--probe'])
       reason: Forbidden
       message: the operator may run only the mover image
       messageExpression: >-
@@ -82,7 +83,7 @@ spec:
     - expression: >-
         !has(variables.container.envFrom)
         && variables.container.?env.orValue([]).all(variable,
-        variable.name.matches('^((?i:(http|https|all|no)_proxy)|HOLDFAST_TEST_CONNECT_DELAY_SECONDS)$'))
+        variable.name.matches('^((?i:(http|https|all|no)_proxy)|HOLDFAST_(PROGRESS_DEADLINE|TEST_CONNECT_DELAY)_SECONDS)$'))
         && variables.container.?volumeMounts.orValue([]).all(mount,
         mount.mountPath in ['/cache', '/destination', '/repository', '/restore/target', '/tmp', '/var/run/secrets/holdfast']
         || mount.mountPath.matches('^/(data|etc/holdfast)/[-a-z0-9]+$')
