@@ -6,6 +6,7 @@ pub mod approval;
 pub mod backup_source;
 pub mod browse;
 pub mod budget;
+pub mod catalog;
 pub mod connect;
 pub mod deletions;
 pub mod diagnosis;

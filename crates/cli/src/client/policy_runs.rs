@@ -8,7 +8,9 @@ use holdfast_core::restore::{Backup, Chosen, choose};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
+use crate::client::catalog::{catalog, imminent_request};
 use crate::client::connect::Connection;
+use crate::client::kinds::Kind;
 use crate::client::source::{SelectedBackup, Selection};
 use crate::client::{objects, snapshots};
 
@@ -69,6 +71,9 @@ pub async fn prefer_snapshot(
     if !is_in_time || !matches!(origin, Some(Origin::Scheduled | Origin::Manual)) {
         return Ok(());
     }
+    if awaits_scan(connection, snapshot).await {
+        return Ok(());
+    }
     check_chosen(&chosen, selection)?;
     source.spec.source = RestoreSource {
         snapshot_ref: Some(SnapshotRef {
@@ -79,6 +84,16 @@ pub async fn prefer_snapshot(
     };
     source.spec.repository = None;
     Ok(())
+}
+
+/// Whether the Snapshot's repository is known to be due for a scan, and can therefore have backups without a Snapshot.
+async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
+    let view = snapshots::view_of(snapshot).ok();
+    let Some(key) = view.and_then(|view| view.recorded_repository()) else {
+        return false;
+    };
+    let repository = Kind::get(connection, &format!("{}/{}", key.kind(), key.name())).await;
+    repository.is_ok_and(|repository| imminent_request(&catalog(&repository), Timestamp::now()).is_some())
 }
 
 /// Applies [`check_shrinkage`], unless the user has chosen a time.

@@ -7,19 +7,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::{Repository, names};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
+use crate::client::catalog::{catalog, imminent_request};
 use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
 use crate::client::runs;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
-
-/// The operator schedules a scan within this time when it removes a Snapshot and keeps the data. A later scan only
-/// follows up on deleted data, and no command waits for it.
-const IMMINENT: SignedDuration = SignedDuration::from_mins(2);
 
 /// Calls [`wait_for`] for a Repository.
 pub async fn wait(connection: &Connection, repository: Repository, deadline: Option<Instant>) -> Result<()> {
@@ -111,20 +108,6 @@ pub async fn request(
         tokio::time::sleep(Duration::from_secs(1)).await;
         current = kind.object(connection, &name).await?;
     }
-}
-
-/// The value of the repository's `status.catalog`.
-pub fn catalog(repository: &AnyObject) -> CatalogStatus {
-    let catalog = repository
-        .repository_status()
-        .and_then(|status| status.catalog.clone());
-    catalog.unwrap_or_default()
-}
-
-/// When the operator requested the scan that is running or about to start, if there is one.
-fn imminent_request(catalog: &CatalogStatus, now: Timestamp) -> Option<Timestamp> {
-    let due = catalog.scan_due.as_ref()?;
-    (due.at.duration_since(now) <= IMMINENT).then_some(due.since)
 }
 
 /// Whether a scan has completed, and one that was requested at `requested_at` is no longer needed. Later requests do not

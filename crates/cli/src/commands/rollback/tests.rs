@@ -708,6 +708,25 @@ async fn whole_volume_is_restored_from_its_snapshot_if_this_cluster_took_it() {
 }
 
 #[tokio::test]
+async fn repository_is_searched_while_a_retained_backup_may_lack_its_snapshot() {
+    let test = Test::new(|cluster| {
+        cluster.add_backup("data", 1);
+        let now = jiff::Timestamp::now();
+        let spec = json!({
+            "backend": { "s3": { "bucket": "b" } }, "encryption": { "passwordSecretRef": { "name": "p" } },
+        });
+        let status = json!({ "catalog": { "scanDue": { "since": now, "at": now } } });
+        cluster.put("repositories/nas", json!({ "spec": spec, "status": status }));
+    });
+    let (output, _) = test.run("restore wiki --to copy").await;
+    let cluster = test.cluster();
+    assert!(
+        cluster.only("restores/")["spec"]["source"]["fromPolicy"].is_object(),
+        "{output}"
+    );
+}
+
+#[tokio::test]
 async fn empty_newest_backup_is_restored_only_on_request() {
     for line in ["rollback wiki", "restore wiki --to copy"] {
         let test = Test::new(|cluster| {

@@ -12,10 +12,11 @@ use super::namespace::{NamespaceRecovery, title};
 use super::plan::Action;
 use super::read::Backups;
 use super::{Problems, repeat};
+use crate::client::catalog::catalog;
 use crate::client::recovery;
 use crate::client::recovery::protection::{self, NamespaceObjects, Setting};
 use crate::commands::restore::Args;
-use crate::terminal::{namespaces, prompt, scan, transcript};
+use crate::terminal::{namespaces, prompt, transcript};
 
 /// What the user has confirmed.
 #[derive(Debug, Default)]
@@ -111,9 +112,7 @@ pub fn is_original_gone(
         return Ok(args.original_gone);
     }
     let repositories = backups.repositories.iter();
-    let clusters: BTreeSet<_> = repositories
-        .flat_map(|own| scan::catalog(own).other_clusters)
-        .collect();
+    let clusters: BTreeSet<_> = repositories.flat_map(|own| catalog(own).other_clusters).collect();
     let mut text =
         "If the original is permanently gone, the restored PVCs get these settings, and their schedules \
                     start. In a rehearsal or for a copy, answer no."

@@ -11,6 +11,7 @@ use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, ResourceExt as _};
 
 use crate::client::any_object::AnyObject;
+use crate::client::catalog::catalog;
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::failure::is_forbidden;
 use crate::client::recovery::elsewhere;
@@ -45,7 +46,7 @@ impl Backups {
         }
         if is_stale || (this.snapshots.is_empty() && this.unplaced.is_empty()) {
             this.scan(connection, args, |repository| {
-                let catalog = scan::catalog(repository);
+                let catalog = catalog(repository);
                 !catalog.unplaced.is_empty() || catalog.without_namespace_count.is_some()
             })
             .await?;
@@ -91,7 +92,7 @@ impl Backups {
         let shared = repositories
             .iter()
             .filter(|own| own.kind.is::<ClusterRepository>());
-        for pvc in shared.flat_map(|repository| scan::catalog(repository).unplaced) {
+        for pvc in shared.flat_map(|repository| catalog(repository).unplaced) {
             if scope.is_none_or(|namespace| namespace == pvc.namespace) {
                 unplaced.entry(pvc.namespace.clone()).or_default().push(pvc);
             }
@@ -131,7 +132,7 @@ impl Backups {
         namespaces: &BTreeSet<String>,
     ) -> Result<()> {
         let has_backups = |repository: &AnyObject| {
-            let mut unplaced = scan::catalog(repository).unplaced.into_iter();
+            let mut unplaced = catalog(repository).unplaced.into_iter();
             unplaced.any(|pvc| namespaces.contains(&pvc.namespace))
         };
         self.scan(connection, args, has_backups).await
@@ -147,9 +148,7 @@ impl Backups {
             (format!("namespace {namespace}"), init.namespace(namespace))
         };
         let own = self.repositories.iter().filter(|own| own.kind.is::<Repository>());
-        let unplaced: Vec<_> = own
-            .flat_map(|repository| scan::catalog(repository).unplaced)
-            .collect();
+        let unplaced: Vec<_> = own.flat_map(|repository| catalog(repository).unplaced).collect();
         let advice = match elsewhere::describe(connection, &unplaced).await {
             Some(owners) => owners,
             None if self.repositories.is_empty() => format!("To connect to a repository:\n    {init}"),
