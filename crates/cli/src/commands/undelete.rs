@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use holdfast_api::bin::Cause;
 use holdfast_api::{Snapshot, names};
 use holdfast_core::command::Command;
 use jiff::SignedDuration;
@@ -93,11 +94,14 @@ struct Failed {
 /// limits that the user cannot read are skipped.
 async fn confirm_quota(
     connection: &Connection,
-    namespace: Option<&str>,
+    (namespace, listing): (Option<&str>, &Listing),
     selected: &[&Deletion],
     yes: bool,
 ) -> Result<()> {
-    let limits = quota::limits(connection, namespace).await.unwrap_or_default();
+    let mut limits = quota::limits(connection, namespace).await.unwrap_or_default();
+    for limit in &mut limits {
+        update_count(limit, listing);
+    }
     let warnings = quota_warnings(&limits, selected);
     if warnings.is_empty() {
         return Ok(());
@@ -114,6 +118,23 @@ async fn confirm_quota(
         transcript::warn(&warning);
     }
     prompt::confirm("Undeleting can stop new backups.", yes)
+}
+
+/// Brings a count up to date. The operator publishes it some seconds after a backup or a deletion.
+fn update_count(limit: &mut Limit, listing: &Listing) {
+    if limit.resource != names::QUOTA_COUNT {
+        return;
+    }
+    let live = listing.snapshots.iter().filter(|snapshot| {
+        snapshot.metadata.namespace.as_ref() == Some(&limit.namespace)
+            && snapshots::is_restore_point(snapshot)
+    });
+    let binned = listing.entries.iter().filter(|entry| {
+        entry.spec.snapshot.namespace == limit.namespace && entry.spec.cause != Cause::Routine
+    });
+    let [live, binned] = [live.count(), binned.count()].map(|count| i64::try_from(count).unwrap_or(0));
+    limit.binned = limit.binned.max(binned);
+    limit.used = limit.used.max(Some(live + limit.binned));
 }
 
 /// One warning for each limit that the backups can exceed once they have left the recycle bin.
@@ -165,7 +186,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     // Newest first, and one at a time, so that no undeleted Snapshot displaces one that came back before it.
     let mut selected: Vec<&Deletion> = selected.into_values().collect();
     selected.sort_by_key(|one| std::cmp::Reverse(one.started_at));
-    confirm_quota(connection, namespace, &selected, args.yes).await?;
+    confirm_quota(connection, (namespace, &listing), &selected, args.yes).await?;
 
     let mut report = Report::default();
     let mut requested = Vec::new();
@@ -436,21 +457,30 @@ mod tests {
     }
 
     #[test]
-    fn undeleting_asks_only_if_the_backups_outside_the_bin_would_exceed_the_limit() {
-        let all = listing().deletions();
-        for (hard, asks) in [(3, true), (4, false)] {
-            let limit = Limit {
+    fn undeleting_asks_only_if_it_exceeds_the_limit_even_before_the_usage_is_published() {
+        for (live, (used, binned), asks) in [
+            (3, (4, 1), true),
+            (3, (3, 1), true),
+            (2, (3, 1), false),
+            (2, (3, 0), false),
+        ] {
+            let listing = Listing {
+                snapshots: (0..live)
+                    .map(|n| of_pvc(&format!("live-{n}"), "data", None))
+                    .collect(),
+                entries: vec![crate::fixtures::entry("one", 1, |_| {})],
+            };
+            let mut limit = Limit {
                 namespace: "a".to_owned(),
                 name: "cap".to_owned(),
                 resource: names::QUOTA_COUNT,
-                used: Some(4),
-                binned: 1,
-                hard,
+                used: Some(used),
+                binned,
+                hard: 3,
             };
-            assert_eq!(
-                quota_warnings(&[limit], &[&all[0]]).concat().contains("pins"),
-                asks
-            );
+            update_count(&mut limit, &listing);
+            let warnings = quota_warnings(&[limit], &[&listing.deletions()[0]]);
+            assert_eq!(warnings.concat().contains("pins"), asks, "{live} {used} {binned}");
         }
     }
 
