@@ -88,7 +88,7 @@ async fn doctor_repairs_missing_data_and_else_starts_a_new_repository() -> Resul
     assert_healthy_and_restorable(&reader, "repaired").await?;
 
     // The PVC no longer has the lost file, so the earlier backups stay damaged.
-    on_pvc(&reader, "pages", "rm large && echo new > small").await?;
+    on_pvc(&reader, "pages", "head -c 3000000 /dev/urandom > large").await?;
     on_pvc(&reader, "vault", lose_data).await?;
     reader.run(&format!("! {VERIFY}")).await?;
     reader.run(BACKUP).await?;
