@@ -135,7 +135,7 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     .await?;
     assert_eq!(kubectl(&scenario, "get pvc -o name").await?, "");
 
-    let protect = "restore --all --original-gone";
+    let protect = "restore --all --yes --original-gone";
     user.expect("restore --all --yes --timeout 5m", 0, protect)
         .await?;
     assert_eq!(kubectl(&scenario, "get kopiasp,kopiasched -o name").await?, "");
