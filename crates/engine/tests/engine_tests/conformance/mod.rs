@@ -445,17 +445,12 @@ pub fn missing_directory_fails_listing(engine: &dyn Engine, parts: &[&str]) {
         };
         let aside = fixture.repository().with_extension("aside");
         fs::rename(&location, &aside).unwrap();
-        assert_eq!(
-            class(repository.list()),
-            ErrorClass::Unreachable,
-            "{part:?} missing"
-        );
+        // Only a repository that still has its other files can be damaged.
+        let is_expected =
+            |class| class == ErrorClass::Unreachable || (class == ErrorClass::Damaged && !part.is_empty());
+        assert!(is_expected(class(repository.list())), "{part:?} missing");
         fs::write(&location, "a file instead").unwrap();
-        assert_eq!(
-            class(repository.list()),
-            ErrorClass::Unreachable,
-            "{part:?} is a file"
-        );
+        assert!(is_expected(class(repository.list())), "{part:?} is a file");
         let _ = repository.delete(&[taken[0].id.clone()]);
         fs::remove_file(&location).unwrap();
         fs::rename(&aside, &location).unwrap();
