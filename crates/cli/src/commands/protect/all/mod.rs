@@ -59,7 +59,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     let mut output = String::new();
     if count(&plans) > 0 {
-        flags.say(&format!("{}\n{settings}\n", plan::describe(&plans).trim_end()))?;
+        flags.say(&format!("{}\n\n{settings}\n", plan::describe(&plans).trim_end()))?;
         let with_root = settle_root(args, &mut plans)?;
         if flags.dry_run.is_some() {
             output = preview(connection, &plans, flags).await?;
@@ -76,7 +76,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         (0, false) => bail!("no PVC was protected.\n{problems}"),
         (_, false) => {
             print(&output)?;
-            let message = format!("some PVCs have no backup. You can repeat the command.\n{problems}");
+            let message = format!("some PVCs stay without a backup. You can repeat the command.\n{problems}");
             Err(failure(Code::Partial, message))
         }
     }

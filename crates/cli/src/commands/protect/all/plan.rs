@@ -174,13 +174,16 @@ fn groups(state: &NamespaceState, workloads: &[Group]) -> Vec<Group> {
     groups
 }
 
-/// Whether the policy is in the state that an interrupted or failed `protect` leaves behind.
+/// Whether the policy is in the state that an interrupted or failed `protect` leaves behind. If its PVCs have earlier
+/// backups, a recovery may be in progress, and a backup of an empty volume would become the newest.
 fn lacks_first_backup(state: &NamespaceState, policy: &SnapshotPolicy) -> bool {
+    let pvcs: Vec<_> = policy.reported_pvcs().into_iter().map(str::to_owned).collect();
     !state.has_backups(&policy.name_any())
         && !policy.spec.suspend
         && policy.metadata.deletion_timestamp.is_none()
         && Manager::of(&policy.metadata).is_none()
-        && policy.reported_pvcs().iter().any(|pvc| state.pvc(pvc).is_some())
+        && pvcs.iter().any(|pvc| state.pvc(pvc).is_some())
+        && state.earlier_backups(&pvcs) == 0
 }
 
 /// Plans the first backup of an existing policy, and its schedule if it has none. The policy does not change.

@@ -123,6 +123,14 @@ fn repeated_command_completes_an_interrupted_one_and_changes_no_policy() {
     let plan = NamespacePlan::new(running, Vec::new(), &args(""));
     assert!(plan.policies.is_empty() && plan.notes[0].contains("has not finished"));
 
+    let mut recovering = interrupted();
+    recovering.inventory.insert_discovered("photos", 2);
+    assert!(
+        NamespacePlan::new(recovering, Vec::new(), &args(""))
+            .policies
+            .is_empty()
+    );
+
     let mut done = interrupted();
     done.inventory.insert_backup("photos", 2, true);
     assert!(
