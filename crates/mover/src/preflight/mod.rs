@@ -159,7 +159,7 @@ fn no_room(needed: u64, free: u64, engine: EngineKind) -> Failed {
     let message = format!(
         "the target volume has too little room: the restore needs {} more than it frees, but only {} is \
          available.{note} Nothing was written. Expand the PVC by at least {}Mi, or restore into a larger one with \
-         `kubectl holdfast restore --to` (spec.target.pvc)",
+         `kubectl holdfast restore NAME --to NEW-PVC` (spec.target.pvc)",
         units::bytes(needed),
         units::bytes(free),
         (needed - free).div_ceil(1 << 20)
@@ -171,7 +171,7 @@ fn no_inodes(needed: u64, free: u64) -> Failed {
     let message = format!(
         "the target volume has too few inodes: the restore needs {needed} more than it frees, but only {free} are \
          available. Nothing was written. Expand the PVC, or restore into a larger one with `kubectl holdfast restore \
-         --to` (spec.target.pvc)"
+         NAME --to NEW-PVC` (spec.target.pvc)"
     );
     rejected(Rejection::TargetUnsuitable, message)
 }

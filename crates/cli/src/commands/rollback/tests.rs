@@ -712,9 +712,7 @@ async fn repository_is_searched_while_a_retained_backup_may_lack_its_snapshot() 
     let test = Test::new(|cluster| {
         cluster.add_backup("data", 1);
         let now = jiff::Timestamp::now();
-        let spec = json!({
-            "backend": { "s3": { "bucket": "b" } }, "encryption": { "passwordSecretRef": { "name": "p" } },
-        });
+        let spec = json!({ "backend": {}, "encryption": { "passwordSecretRef": { "name": "p" } } });
         let status = json!({ "catalog": { "scanDue": { "since": now, "at": now } } });
         cluster.put("repositories/nas", json!({ "spec": spec, "status": status }));
     });

@@ -4,6 +4,7 @@ use crate::restore::facts::RestoreFacts;
 use holdfast_api::approval::Approval;
 use holdfast_api::conditions;
 use holdfast_api::reference::name_or_placeholder;
+use holdfast_core::command::Command;
 use holdfast_core::restore::RestoreReason;
 
 /// The waits that the annotation ends.
@@ -33,11 +34,13 @@ pub fn command(facts: &RestoreFacts) -> String {
 /// Explains the wait of a `fromPolicy` Restore whose source has snapshots only in the recycle bin.
 pub fn only_binned_message(facts: &RestoreFacts) -> String {
     let from = facts.restore.spec.source.from_policy.as_ref();
+    let policy = name_or_placeholder(from.map_or("", |from| &from.name));
+    let undelete = Command::new("undelete")
+        .arg(format!("policy/{policy}"))
+        .namespace(name_or_placeholder(facts.source_namespace()));
     format!(
-        "All snapshots of the source are in the recycle bin. The Restore continues when they are back: kubectl \
-         holdfast undelete policy/{} -n {}. To ignore them, run: {}",
-        name_or_placeholder(from.map_or("", |from| &from.name)),
-        name_or_placeholder(facts.source_namespace()),
+        "All snapshots of the source are in the recycle bin. The Restore continues when they are back: {undelete}. \
+         To ignore them, run: {}",
         command(facts)
     )
 }

@@ -203,7 +203,7 @@ impl Target<'_> {
             let message = format!(
                 "spec.target.pvcRef is not available with central movers, which cannot mount the existing PVC {}. \
                  Nothing was written. Restore into a new PVC with spec.target.pvc, or with `kubectl holdfast restore \
-                 --to NEW-NAME`.",
+                 NAME --to NEW-PVC`.",
                 existing.name
             );
             return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
