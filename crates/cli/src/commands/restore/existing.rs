@@ -140,7 +140,7 @@ impl ExistingPvc<'_> {
         };
         tell!(
             "This restores {part} from {} into the existing PVC {}/{name}.\n  {} To leave the PVC unchanged, use --to \
-             NEW-NAME.",
+             NEW-PVC.",
             source.description,
             self.connection.namespace,
             mode.effect(is_block(&self.pvc))
@@ -162,7 +162,7 @@ impl ExistingPvc<'_> {
         } else {
             "stop its pods and add --delete-extra.".to_owned()
         };
-        format!("To restore into a new PVC, use --to NEW-NAME. To replace the data in this PVC, {replace}")
+        format!("To restore into a new PVC, use --to NEW-PVC. To replace the data in this PVC, {replace}")
     }
 
     /// Names the pods to restart: a restore replaces a file, but a `subPath` mount stays attached to the old file.

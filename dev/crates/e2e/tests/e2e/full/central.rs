@@ -423,7 +423,7 @@ async fn unsupported_requests_name_the_alternative() -> Result<()> {
         alice
             .restore("over", json!({ "pvcRef": { "name": "disk" } }), |_| {})
             .await?;
-        alice.restore_reports("over", "--to NEW-NAME").await?;
+        alice.restore_reports("over", "--to NEW-PVC").await?;
         assert_fails(
             alice.run("kubectl holdfast logs snapshot/one").await,
             "uses central movers",
@@ -443,7 +443,7 @@ async fn unsupported_requests_name_the_alternative() -> Result<()> {
             alice
                 .run("kubectl holdfast rollback disk --yes --timeout 4m")
                 .await,
-            "--to NEW-NAME",
+            "--to NEW-PVC",
         );
         alice.assert_has_no_keys().await?;
         bob.assert_has_no_keys().await
