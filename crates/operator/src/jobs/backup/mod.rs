@@ -485,6 +485,10 @@ async fn next_attempt(
 
 /// The limits that a user has set for the backup. The cache does not hold them.
 async fn failure_policy(ctx: &Context, view: &SnapshotView) -> Result<FailurePolicy, Error> {
+    // The plugin, not a user, limits a safety backup to one pod. A short outage must not end the rollback.
+    if view.is_safety_backup() {
+        return Ok(FailurePolicy::default());
+    }
     let key = view.key();
     let snapshot = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&key.namespace), &key.name).await?;
     let spec = snapshot.ok_or(Error::Conflict)?.spec;
