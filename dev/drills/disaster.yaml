@@ -121,6 +121,7 @@ spec:
   template:
     metadata: {labels: {app: share}}
     spec:
+      securityContext: {runAsUser: 0, runAsGroup: 0}
       containers:
         - name: share
           image: localhost/holdfast-databases:dev
