@@ -9,12 +9,11 @@ use crate::cache::keys::RepositoryKey;
 use crate::cache::retention;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::jobs::Output;
 use holdfast_api::conditions::{self, DAMAGE_FOUND};
 use holdfast_api::names;
 use holdfast_api::shared::Origin;
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::outcome::FailureClass;
+
 use holdfast_protocol::work::{BackupCheck, SourceId};
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
@@ -28,13 +27,6 @@ pub fn found_at(ctx: &Context, repository: &RepositoryKey) -> Option<Timestamp> 
 
 fn recorded_in(view: &RepositoryView) -> Option<Timestamp> {
     conditions::get(&view.status.conditions, DAMAGE_FOUND).map(|found| found.last_transition_time.0)
-}
-
-/// Whether a Job failed because of damage.
-#[must_use]
-pub fn is_reported(output: &Output) -> bool {
-    let failure = output.outcome().ok().and_then(|outcome| outcome.error.as_ref());
-    failure.is_some_and(|failure| failure.class == FailureClass::SnapshotsDamaged)
 }
 
 /// Records that damage was found now. Earlier checks no longer count.

@@ -31,10 +31,7 @@ pub async fn apply(
 ) -> Result<Next, Error> {
     tracing::debug_span!("restore", stage = %log::variant_name(&facts.stage())).in_scope(|| log::step(&step));
     if matches!(step, RestoreStep::Fail(..) | RestoreStep::Salvaged(_))
-        && facts
-            .job
-            .as_ref()
-            .is_some_and(|job| damage::is_reported(&job.output))
+        && facts.job.as_ref().is_some_and(|job| job.output.reports_damage())
         && let Some(repository) = facts.repository_key()
     {
         damage::record(ctx, &repository).await?;

@@ -47,6 +47,13 @@ impl Output {
             Self::Missing(cause) => Err(cause),
         }
     }
+
+    /// Whether the Job failed because stored data is missing or corrupt.
+    #[must_use]
+    pub fn reports_damage(&self) -> bool {
+        let failure = self.outcome().ok().and_then(|outcome| outcome.error.as_ref());
+        failure.is_some_and(|failure| failure.class == FailureClass::SnapshotsDamaged)
+    }
 }
 
 /// Why a Job has no result. The strings are details for users.

@@ -111,7 +111,7 @@ fn parse_result(
         (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(
             VerificationVerdict::Damaged(describe_damage(ctx, policy, result, &detail.unwrap_or_default())),
         ),
-        (_, Some(error)) if damage::is_reported(&job.output) => Ok(VerificationVerdict::Damaged(format!(
+        (_, Some(error)) if job.output.reports_damage() => Ok(VerificationVerdict::Damaged(format!(
             "The repository is damaged: {error}"
         ))),
         (_, Some(error)) => Err(error),

@@ -81,6 +81,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "backup::exec::HookRunner"),
     ("context", "jobs::driver::limits::WaitList"),
     ("context", "jobs::driver::last_success::LastSuccess"),
+    ("context", "jobs::volumes::persistent_cache::SkippedCaches"),
     ("context", "recycle_bin::Review"),
     // The bin and the delete Jobs are stages of one reconcile, whose state is in `deletion`.
     ("deletion", "purge"),
