@@ -104,7 +104,7 @@ impl NamespaceFlags {
             return Ok(consent);
         }
         flags.say(&format!(
-            "These namespaces may have files of root or of several users: {}. {ROOT_CONSEQUENCES}",
+            "Namespaces that may have files of root or of several users: {}. {ROOT_CONSEQUENCES}",
             list(&open)
         ))?;
         if prompt::ask("Allow root in these namespaces?")? {

@@ -203,11 +203,12 @@ impl<'a> History<'a> {
         let is_recreated = |backup: &Snapshot| was_empty && started(backup) < created;
         let mut lost = self.exempt;
         lost.retain(|old| !has_recovered(size(old), size(newest), is_recreated(old)));
-        // Retention compares only a policy's own backups, and only once the new PVC has one.
+        // Retention compares only a policy's own backups, and reports its result shortly after the new PVC's first one.
+        let is_first = self.backups.iter().filter(|s| started(s) >= created).count() == 1;
+        let is_uncompared = |backup: &Snapshot| is_first || snapshots::policy(backup).is_none();
         if let Some(&last) = self.backups.iter().rfind(|s| is_recreated(s))
             && snapshots::size(last) != Some(0)
-            && (!has_backup
-                || (snapshots::policy(last).is_none() && !has_recovered(size(last), size(newest), false)))
+            && (!has_backup || (is_uncompared(last) && !has_recovered(size(last), size(newest), false)))
         {
             lost.push(last);
         }
@@ -376,6 +377,13 @@ pub mod tests {
             inventory.objects[0].edit(|policy| policy["status"]["retention"] = retention);
         }
         inventory
+    }
+
+    #[test]
+    fn loss_is_an_error_before_retention_has_seen_the_first_backup() {
+        let mut inventory = after(&[Event::Backup(1000), Event::Recreate, Event::Backup(0)]);
+        inventory.objects[0].edit(|policy| policy["status"]["retention"] = json!({}));
+        assert_eq!(find(&inventory).len(), 1);
     }
 
     #[test]

@@ -339,7 +339,7 @@ impl<'a> LostPolicy<'a> {
             Setting::Tests => record.test.iter().flat_map(describe_test).collect(),
             Setting::Root => vec![describe_user(record)],
             Setting::Pruning => vec![format!(
-                "{}. Existing backups that these rules prune: {}",
+                "{}. Existing backups that these rules do not keep: {}",
                 describe_retention(record),
                 self.pruned
             )],

@@ -249,7 +249,7 @@ impl Problem<'_> {
         });
         let renamed = changes.into_copy_named(&name);
         let mut commands = vec![format!(
-            "{} | kubectl apply -f -  # starts a new repository and keeps the old one. If backups succeed, you can instead wait for retention",
+            "{} | kubectl apply -f -  # starts a new repository and keeps the old one. Record the new location, because a recovery needs it",
             copy(&from, &renamed)
         )];
         let once_ready = format!("kubectl wait {to} --for=condition=Ready --timeout=5m &&");

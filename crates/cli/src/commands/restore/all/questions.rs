@@ -15,6 +15,7 @@ use super::{Problems, repeat};
 use crate::client::catalog::catalog;
 use crate::client::recovery;
 use crate::client::recovery::protection::{self, NamespaceObjects, Setting};
+use crate::client::text::printable;
 use crate::commands::restore::Args;
 use crate::terminal::{namespaces, prompt, transcript};
 
@@ -124,7 +125,7 @@ pub fn is_original_gone(
         ));
     }
     args.flags.say(&text)?;
-    prompt::ask("Is the original permanently gone?")
+    prompt::ask("Is the original namespace or cluster permanently gone?")
 }
 
 /// Asks one question about all namespaces that need root, and returns those in which it is allowed.
@@ -213,6 +214,11 @@ pub fn resolve_doubts(recoveries: &mut [NamespaceRecovery<'_>], args: &Args) -> 
         {
             let pvc = title(args, namespace, step.choice.pvc);
             let backup = recovery::describe(step.choice.snapshot);
+            // Other questions have come between the plan and this one.
+            args.flags.say(&printable(&format!(
+                "PVC {pvc}: {}",
+                step.choice.remarks().join(" ")
+            )))?;
             step.action = match prompt::ask(&format!("Restore PVC {pvc} from {backup} anyway?"))? {
                 true => Action::Restore,
                 false => Action::Declined,
@@ -287,7 +293,7 @@ pub fn confirm_settings(
         args.flags.say(text.trim_end())?;
         if asks {
             args.flags
-                .say("Anyone who has the repository's keys could have written this.")?;
+                .say("Anyone who has the repository's keys could have written these settings.")?;
             confirmed.extend(prompt::ask(question)?.then_some(setting));
         }
     }
