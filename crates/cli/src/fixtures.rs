@@ -4,7 +4,7 @@ use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, names};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::client::deletions::Listing;
+use crate::backups::deletions::Listing;
 
 pub fn now() -> Timestamp {
     "2026-01-02T03:04:05Z".parse().unwrap()

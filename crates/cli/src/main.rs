@@ -3,17 +3,24 @@
 //!
 //! The plugin uses only the user's kubeconfig credentials, and asks before any write that can destroy data.
 //!
-//! Each layer imports only those before it: [`client`], [`terminal`], [`commands`], [`console`].
+//! Each layer imports only those before it: [`client`], [`workloads`], [`backups`], [`rollbacks`], [`protection`],
+//! [`recovery`], [`diagnosis`], [`terminal`], [`commands`], [`console`].
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod backups;
 mod client;
 mod commands;
 mod console;
+mod diagnosis;
 #[cfg(test)]
 mod fixtures;
 #[cfg(test)]
 mod printed_commands;
+mod protection;
+mod recovery;
+mod rollbacks;
 mod terminal;
+mod workloads;
 
 use std::process::ExitCode;
 

@@ -8,12 +8,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use crate::backups::choice;
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::diagnosis::losses;
-use crate::client::inventory::Inventory;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::MergePatch;
-use crate::client::{recovery, snapshots};
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::losses;
 
 const EXAMPLES: &str = "Deletes nothing. A later loss is reported again, unless you add --always.
 
@@ -82,7 +83,7 @@ fn accept(
             .insert(names::LOSS_ACCEPTED.to_owned(), value);
         lines.push(format!(
             "Accepted the loss of data in PVC {name}. Nothing was deleted. The last backup with that data is {}.",
-            recovery::describe(loss.last_good)
+            choice::describe(loss.last_good)
         ));
     }
     let label = if always {

@@ -3,9 +3,9 @@
 use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicy;
 
+use crate::backups::policy_target::PolicyTarget;
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
-use crate::client::policy_target::PolicyTarget;
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::quota;
 use crate::terminal::submit::Flags;

@@ -9,9 +9,9 @@ use holdfast_core::command::Command;
 use jiff::Timestamp;
 use serde_json::json;
 
+use crate::backups::deletions::{Deletion, Listing, State, argument};
+use crate::backups::policy_target::BackupFilter;
 use crate::client::connect::Connection;
-use crate::client::deletions::{Deletion, Listing, State, argument};
-use crate::client::policy_target::BackupFilter;
 use crate::terminal::output::{Output, cell, table, wrap};
 use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};

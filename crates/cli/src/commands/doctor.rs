@@ -8,13 +8,13 @@ use holdfast_core::units;
 use jiff::Timestamp;
 use serde_json::json;
 
+use crate::backups::snapshots;
 use crate::client::connect::{self, RequestInfo};
-use crate::client::diagnosis::{DELETES, Finding, Severity, checks, manifests};
 use crate::client::failure::{Code, failure};
-use crate::client::inventory::Inventory;
 use crate::client::objects::{self, Scope};
-use crate::client::snapshots;
 use crate::client::text::printable;
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::{DELETES, Finding, Severity, checks, manifests};
 use crate::terminal::findings::{affected, by_reason, count, headline, summary};
 use crate::terminal::output::{Output, print, wrap};
 use crate::terminal::restore_test::last_pass;
@@ -163,7 +163,7 @@ fn render(findings: &[Finding], notes: &[String], is_complete: bool, style: Styl
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::inventory::tests::{condition, now};
+    use crate::diagnosis::inventory::tests::{condition, now};
 
     #[test]
     fn errors_come_first_and_warnings_are_summarized() {

@@ -7,9 +7,10 @@ use holdfast_api::policy::Retention;
 use jiff::Timestamp;
 use serde_json::json;
 
+use crate::backups::policy_target::PolicyTarget;
+use crate::backups::retention;
 use crate::client::connect::Connection;
-use crate::client::policy_target::PolicyTarget;
-use crate::client::{objects, retention};
+use crate::client::objects;
 use crate::terminal::output::{Output, cell, table};
 
 #[derive(Debug, clap::Subcommand)]

@@ -8,13 +8,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::LogParams;
 
+use crate::backups::policy_target::{BackupFilter, PolicyTarget};
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
-use crate::client::pods::{newest_pod, read_log};
-use crate::client::policy_target::{BackupFilter, PolicyTarget};
+use crate::client::objects;
 use crate::client::text::printable;
-use crate::client::{objects, snapshots};
 use crate::terminal::output::print;
+use crate::workloads::pods::{newest_pod, read_log};
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast logs photos -f    # the policy's latest backup or verification

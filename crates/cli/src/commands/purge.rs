@@ -9,10 +9,11 @@ use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 use serde_json::json;
 
+use crate::backups::approval;
+use crate::backups::deletions::{self, Deletion, Listing, State};
+use crate::backups::snapshots::view_of;
 use crate::client::connect::Connection;
-use crate::client::deletions::{self, Deletion, Listing, State};
-use crate::client::snapshots::view_of;
-use crate::client::{approval, target};
+use crate::client::target;
 use crate::terminal::output::Output;
 use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};

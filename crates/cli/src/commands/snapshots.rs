@@ -6,12 +6,12 @@ use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
-use crate::client::connect::Connection;
-use crate::client::objects::Scope;
-use crate::client::policy_target::BackupFilter;
-use crate::client::snapshots::{
+use crate::backups::policy_target::BackupFilter;
+use crate::backups::snapshots::{
     is_incomplete, is_inconsistent, is_safety_backup, policy, pvc, repository, started,
 };
+use crate::client::connect::Connection;
+use crate::client::objects::Scope;
 use crate::terminal::output::{self, Output, cell, table};
 use crate::terminal::style::bytes;
 

@@ -16,18 +16,20 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
+use crate::backups::choice;
+use crate::backups::progress::Running;
+use crate::backups::quota::Limit;
+use crate::backups::snapshots;
+use crate::backups::stored_size::Growth;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
-use crate::client::diagnosis::losses::{self, Loss};
-use crate::client::diagnosis::{Finding, Severity, checks, stale};
-use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
-use crate::client::progress::Running;
-use crate::client::quota::Limit;
-use crate::client::recovery::missing::MissingPvc;
-use crate::client::restore_test::RestoreTest;
-use crate::client::stored_size::Growth;
-use crate::client::{recovery, snapshots};
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::losses::{self, Loss};
+use crate::diagnosis::{Finding, Severity, checks, stale};
+use crate::protection::restore_test::RestoreTest;
+use crate::protection::schedule;
+use crate::recovery::missing::MissingPvc;
 use crate::terminal::findings::{by_reason, count, summary};
 use crate::terminal::output::{self, Output, cell, table};
 use crate::terminal::restore_test::age_and_duration;
@@ -368,7 +370,7 @@ fn policy_rows(
     let status = policy.status.clone().unwrap_or_default();
     let active = schedules
         .iter()
-        .filter(|s| checks::schedules(s, policy) && !s.spec.schedule.suspend && !policy.spec.suspend);
+        .filter(|s| schedule::schedules(s, policy) && !s.spec.schedule.suspend && !policy.spec.suspend);
     let next = active
         .filter_map(|s| Some(s.status.as_ref()?.next_schedule.as_ref()?.at))
         .min();
@@ -395,7 +397,7 @@ fn policy_rows(
             let found = unmanaged
                 .iter()
                 .filter(is_of_row)
-                .filter(|s| recovery::has_own_hostname(s));
+                .filter(|s| choice::has_own_hostname(s));
             let mut points: Vec<&Snapshot> = own.clone().chain(found).collect();
             points.retain(|s| snapshots::is_restore_point(s));
             points.sort_by_key(|s| snapshots::started(s));
@@ -508,7 +510,7 @@ impl PolicyRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::inventory::tests::{condition, now};
+    use crate::diagnosis::inventory::tests::{condition, now};
     use serde_json::json;
 
     #[test]

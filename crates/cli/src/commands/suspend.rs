@@ -8,12 +8,12 @@ use holdfast_api::{
 use kube::api::ListParams;
 use kube::{Resource as _, ResourceExt as _};
 
+use crate::backups::policy_target::PolicyTarget;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::MergePatch;
-use crate::client::policy_target::PolicyTarget;
 use crate::terminal::output::{self, Output, print};
 
 const EXAMPLES: &str = "Examples:

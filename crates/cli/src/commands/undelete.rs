@@ -15,14 +15,15 @@ use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
+use crate::backups::deletions::{Deletion, Listing, State};
+use crate::backups::policy_target::{BackupFilter, PolicyTarget};
+use crate::backups::quota::Limit;
+use crate::backups::{quota, snapshots};
 use crate::client::connect::{Connection, scoped};
-use crate::client::deletions::{Deletion, Listing, State};
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
-use crate::client::policy_target::{BackupFilter, PolicyTarget};
-use crate::client::quota::Limit;
+use crate::client::target;
 use crate::client::text::printable;
-use crate::client::{quota, snapshots, target};
 use crate::terminal::output::{Output, print};
 use crate::terminal::{prompt, submit, transcript};
 

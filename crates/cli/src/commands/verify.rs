@@ -9,10 +9,10 @@ use holdfast_core::command::Command;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
+use crate::backups::policy_target::PolicyTarget;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
-use crate::client::policy_target::PolicyTarget;
 use crate::client::text::printable;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;

@@ -17,14 +17,15 @@ use super::Console;
 use super::http::{Params, Reply};
 use super::render::{Page, paged};
 use super::task::Task;
+use crate::backups::runs;
+use crate::backups::source::Selection;
 use crate::client::connect::Connection;
-use crate::client::pods::pods_using;
-use crate::client::source::Selection;
-use crate::client::workload::{self, Workload};
-use crate::client::{failure, objects, runs};
+use crate::client::{failure, objects};
 use crate::commands::{backup, protect, quota, restore, rollback, undelete};
+use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check;
 use crate::terminal::style::Style;
+use crate::workloads::pods::pods_using;
 
 /// How long a request waits for its action, so that a quick one needs no second request.
 const QUICK: Duration = Duration::from_millis(500);

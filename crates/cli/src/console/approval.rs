@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use super::http::{Params, Reply};
 use super::render::Page;
 use super::{Console, actions};
-use crate::client::approval::{self, Review};
+use crate::backups::approval::{self, Review};
+use crate::backups::deletions::{Deletion, Listing};
 use crate::client::connect::Connection;
-use crate::client::deletions::{Deletion, Listing};
 use crate::terminal::review;
 
 const VERBS: [&str; 2] = ["acknowledge", "patch"];

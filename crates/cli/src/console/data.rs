@@ -10,11 +10,11 @@ use kube::ResourceExt as _;
 
 use super::Console;
 use super::http::Params;
-use crate::client::deletions::Listing;
-use crate::client::inventory::Inventory;
+use crate::backups::deletions::Listing;
+use crate::backups::snapshots;
 use crate::client::objects::Scope;
-use crate::client::snapshots;
 use crate::commands::{init, status};
+use crate::diagnosis::inventory::Inventory;
 
 /// A scope with more objects than this is reused for [`MAX_AGE`], so that paging does not list it again.
 const LARGE: usize = 1_000;

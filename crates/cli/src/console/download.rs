@@ -15,7 +15,7 @@ use holdfast_protocol::browse::{Backup, File, Kind};
 use super::http::{Params, Reply};
 use super::render::is_deceptive;
 use super::{Console, files};
-use crate::client::browse::protocol::{Client, Sink};
+use crate::backups::browse::protocol::{Client, Sink};
 
 /// Sends the regular file that the request names.
 pub async fn respond(console: &Console, params: &Params) -> Result<Reply> {

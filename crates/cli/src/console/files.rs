@@ -15,9 +15,9 @@ use super::data::Readable;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::task::Task;
-use crate::client::browse::protocol::{Client, Sink, Versions, path_of};
-use crate::client::browse::session::Sessions;
-use crate::client::source::Selection;
+use crate::backups::browse::protocol::{Client, Sink, Versions, path_of};
+use crate::backups::browse::session::Sessions;
+use crate::backups::source::Selection;
 use crate::commands::browse::render::{change_row, kind};
 use crate::terminal::transcript;
 

@@ -14,14 +14,16 @@ use super::data::Data;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
-use crate::client::deletions::{Deletion, State};
-use crate::client::diagnosis::{Finding, Severity, checks, first_sentence};
-use crate::client::recovery::{self, missing::MissingPvc};
-use crate::client::retention::SAFETY_BACKUP_RETENTION;
-use crate::client::runs::{self, Run as _};
-use crate::client::snapshots::{self, size};
+use crate::backups::choice;
+use crate::backups::deletions::{Deletion, State};
+use crate::backups::retention::SAFETY_BACKUP_RETENTION;
+use crate::backups::runs::{self, Run as _};
+use crate::backups::snapshots::{self, size};
 use crate::commands::status::PolicyRow;
 use crate::commands::{protect, undelete};
+use crate::diagnosis::{Finding, Severity, checks, first_sentence};
+use crate::protection::schedule;
+use crate::recovery::missing::MissingPvc;
 use crate::terminal::findings;
 
 /// Maximum problems on a page.
@@ -304,7 +306,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
     let pvc = params.get("pvc").or(pvcs.first().copied());
     let own = data.listing.snapshots.iter().filter(|s| match snapshots::pvc(s) {
         Some(source) if Some(source) != pvc => false,
-        Some(_) if snapshots::policy(s).is_none() && recovery::has_own_hostname(s) => true,
+        Some(_) if snapshots::policy(s).is_none() && choice::has_own_hostname(s) => true,
         // A backup that has not started has no PVC yet.
         Some(_) | None => snapshots::policy(s) == name,
     });
@@ -331,7 +333,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         let schedules = data
             .schedules
             .iter()
-            .filter(|schedule| checks::schedules(schedule, policy));
+            .filter(|schedule| schedule::schedules(schedule, policy));
         let schedules = schedules.map(|schedule| {
             let next = schedule
                 .status

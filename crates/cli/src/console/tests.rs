@@ -12,8 +12,8 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 
 use super::*;
-use crate::client::browse::protocol::{Client, Versions};
-use crate::client::inventory::tests::condition;
+use crate::backups::browse::protocol::{Client, Versions};
+use crate::diagnosis::inventory::tests::condition;
 use crate::fixtures::{discovered, listing, of_pvc, policy, snapshot};
 use crate::terminal::submit;
 use crate::terminal::transcript::{SharedTranscript, recording};

@@ -12,12 +12,13 @@ use indicatif::ProgressDrawTarget;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
+use crate::backups::runs::{self, Run as _};
+use crate::backups::{retention, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, scoped};
 use crate::client::kinds::Kind;
-use crate::client::runs::{self, Run as _};
+use crate::client::objects;
 use crate::client::text::printable;
-use crate::client::{objects, retention, snapshots};
 use crate::terminal::output::cell;
 use crate::terminal::submit::{self, Flags};
 use crate::terminal::transcript;

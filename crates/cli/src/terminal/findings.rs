@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use holdfast_core::units;
 
-use crate::client::diagnosis::{Finding, Severity};
 use crate::client::text::printable;
+use crate::diagnosis::{Finding, Severity};
 use crate::terminal::style::Style;
 
 /// Maximum objects that a line names.

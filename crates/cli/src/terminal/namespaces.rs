@@ -33,7 +33,7 @@ pub struct NamespaceFlags {
 /// The answer to the question about root. The three sets are disjoint.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RootConsent {
-    /// The caller annotates these namespaces, with [`crate::client::restore_user::allow_root`].
+    /// The caller annotates these namespaces, with [`crate::backups::restore_user::allow_root`].
     pub allowed: BTreeSet<String>,
     /// The user chose to continue without root.
     pub declined: BTreeSet<String>,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-use crate::client::progress::Progress;
+use crate::backups::progress::Progress;
 use crate::terminal::transcript;
 
 /// Minimum time between two lines of progress in a log.

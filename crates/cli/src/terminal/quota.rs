@@ -9,9 +9,10 @@ use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use crate::backups::quota::{self, Limit};
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::quota::{self, Limit};
-use crate::client::{objects, snapshots};
+use crate::client::objects;
 use crate::terminal::transcript;
 
 /// Prints a warning for each limit that backups of these policies can exceed. The policies need not exist yet. Only the

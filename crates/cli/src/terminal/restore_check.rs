@@ -8,10 +8,10 @@ use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
+use crate::backups::runs::{self, Run};
+use crate::backups::source::SelectedBackup;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
-use crate::client::runs::{self, Run};
-use crate::client::source::SelectedBackup;
 use crate::client::text::printable;
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::submit::{self, PollErrors};

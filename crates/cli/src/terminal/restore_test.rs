@@ -14,8 +14,8 @@ use kube::ResourceExt as _;
 use crate::client::budget::Budget;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::restore_test::{self, RestoreTest};
 use crate::client::text::printable;
+use crate::protection::restore_test::{self, RestoreTest};
 use crate::terminal::style::ago;
 use crate::terminal::submit::PollErrors;
 

@@ -6,8 +6,8 @@ use holdfast_api::Snapshot;
 use jiff::Timestamp;
 use serde::Serialize;
 
-use crate::client::deletions::Deletion;
-use crate::client::snapshots::is_restore_point;
+use crate::backups::deletions::Deletion;
+use crate::backups::snapshots::is_restore_point;
 use crate::terminal::output::{cell, table, wrap};
 use crate::terminal::style::{Style, bytes};
 

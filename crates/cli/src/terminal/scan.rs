@@ -10,11 +10,11 @@ use holdfast_api::{Repository, names};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
+use crate::backups::catalog::{catalog, imminent_request};
+use crate::backups::runs;
 use crate::client::any_object::AnyObject;
-use crate::client::catalog::{catalog, imminent_request};
 use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
-use crate::client::runs;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
 

@@ -11,10 +11,10 @@ use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 use serde::Serialize;
 
+use crate::backups::runs::{Run, create, message, needs_quota, title, validate};
 use crate::client::connect::{Connection, scoped};
 use crate::client::manifest::Manifest;
 use crate::client::objects;
-use crate::client::runs::{Run, create, message, needs_quota, title, validate};
 use crate::client::text::printable;
 use crate::terminal::output::{self, Output, print};
 use crate::terminal::progress::ProgressDisplay;

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::client::progress::Progress;
+use crate::backups::progress::Progress;
 
 /// Maximum lines of a transcript. The oldest are dropped.
 const MAX_LINES: usize = 100;

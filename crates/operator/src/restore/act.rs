@@ -1,12 +1,12 @@
 //! Carries out one step for a Restore.
 
 use super::cleanup::{self, delete_job, delete_jobs, release_job};
+use super::destination::prime::{self, Rebind};
+use super::destination::{Target, new_pvc};
 use super::facts::RestoreFacts;
 use super::pvcs::Pvc;
 use super::stage::Stage;
 use super::step::{PROGRESS_INTERVAL, RestoreStep};
-use super::target::prime::{self, Rebind};
-use super::target::{Target, new_pvc};
 use super::{finish, job, start, status};
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;

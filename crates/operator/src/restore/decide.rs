@@ -1,9 +1,9 @@
 //! Chooses the next step for a Restore. Performs no I/O.
 
+use super::destination::Target;
 use super::facts::RestoreFacts;
 use super::stage::Stage;
 use super::step::RestoreStep;
-use super::target::Target;
 use super::{finish, select, write};
 use holdfast_api::names;
 use holdfast_api::one_time::Start;

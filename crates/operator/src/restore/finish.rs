@@ -1,9 +1,9 @@
 //! Completes a Restore: records its statistics and reports the result.
 
 use super::cleanup::{delete_job, delete_jobs, release_job};
+use super::destination::{Target, new_pvc};
 use super::facts::RestoreFacts;
 use super::step::Written;
-use super::target::{Target, new_pvc};
 use super::{status, write};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Owner};

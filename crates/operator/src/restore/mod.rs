@@ -2,7 +2,7 @@
 //! (`docs/design/backups.md#restores`).
 //!
 //! A reconcile gathers the facts in `observe`, chooses one step in `decide`, and carries it out in `act`. Start with
-//! [`Stage`]. `select` and `write` choose the steps of their stages, and `target` has everything that differs between a
+//! [`Stage`]. `select` and `write` choose the steps of their stages, and `destination` has everything that differs between a
 //! new PVC, an existing PVC and a volume populator.
 //!
 //! - The snapshot is recorded in the status before any data is written, so every attempt restores the same one.
@@ -16,6 +16,7 @@ mod abandoned_check;
 mod act;
 mod cleanup;
 mod decide;
+mod destination;
 mod facts;
 mod finish;
 mod job;
@@ -26,7 +27,6 @@ mod stage;
 mod start;
 mod status;
 mod step;
-mod target;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -46,12 +46,12 @@ pub(crate) use status::update as update_status;
 pub(crate) use step::RestoreStep;
 
 use crate::context::{Context, Error};
+use destination::Target;
 use holdfast_api::one_time::Start;
 use holdfast_api::{Restore, names};
 use holdfast_runtime::queue::Next;
 use serde_json::json;
 use std::sync::Arc;
-use target::Target;
 
 /// Advances a Restore by one step. Call [`record_uid`] first.
 pub(crate) async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Error> {

@@ -1,9 +1,9 @@
 //! Gathers the source, PVCs, Jobs and pods of a Restore, reading only what its current stage needs.
 
+use super::destination::{Target, prime};
 use super::facts::{RestoreFacts, SourceLookup};
 use super::select::{access, source};
 use super::stage::Stage;
-use super::target::{Target, prime};
 use super::{job, pvcs};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};

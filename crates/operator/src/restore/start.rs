@@ -1,9 +1,9 @@
 //! Starts the Jobs of a Restore. One reconcile records a Job in the status and the next one creates it, so that a crash
 //! never leaves an unrecorded Job.
 
+use super::destination::Target;
 use super::facts::{Query, RestoreFacts};
 use super::step::{POLL_INTERVAL, PROGRESS_INTERVAL};
-use super::target::Target;
 use super::write::{request, user};
 use super::{finish, job, status};
 use crate::cache::views::RepositoryView;

@@ -11,12 +11,12 @@ use holdfast_core::deletion::RepositoryKey;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use crate::client::approval::{self, Review};
+use crate::backups::approval::{self, Review};
+use crate::backups::deletions::{Listing, argument};
+use crate::backups::policy_target::PolicyTarget;
 use crate::client::connect::{Connection, RequestInfo, list};
-use crate::client::deletions::{Listing, argument};
 use crate::client::kinds::Kind;
 use crate::client::objects;
-use crate::client::policy_target::PolicyTarget;
 use crate::terminal::output::Output;
 use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};

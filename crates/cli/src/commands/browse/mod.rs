@@ -16,13 +16,13 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 
-use crate::client::browse::download::Download;
-use crate::client::browse::protocol::{Client, Missing, Sink};
-use crate::client::browse::session::{self, Sessions};
+use crate::backups::browse::download::Download;
+use crate::backups::browse::protocol::{Client, Missing, Sink};
+use crate::backups::browse::session::{self, Sessions};
+use crate::backups::source::{SelectedBackup, Selection, parse_at};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::objects;
-use crate::client::source::{SelectedBackup, Selection, parse_at};
 use crate::client::text::printable;
 use crate::terminal::output::{Output, print};
 use crate::terminal::style::bytes;

@@ -7,7 +7,7 @@ use holdfast_protocol::browse::{Backup, Change, File, Kind};
 use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
 
-use crate::client::browse::protocol::path_of;
+use crate::backups::browse::protocol::path_of;
 use crate::terminal::output::{Output, cell, table};
 use crate::terminal::style::bytes;
 

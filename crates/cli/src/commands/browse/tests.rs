@@ -11,8 +11,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::only_path;
 use super::render::{self, Names};
-use crate::client::browse::download::{Download, Summary};
-use crate::client::browse::protocol::{Client, Disconnected};
+use crate::backups::browse::download::{Download, Summary};
+use crate::backups::browse::protocol::{Client, Disconnected};
 use crate::terminal::output::Output;
 
 fn file(path: &str, kind: Kind, contents: &str) -> File {

@@ -13,7 +13,8 @@ use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
-use crate::client::{objects, operator, recovery};
+use crate::client::{objects, operator};
+use crate::recovery;
 
 pub const DEFAULT_NAME: &str = "shared";
 /// `protect --all -A` starts a backup of every PVC at once, and their schedules share one hour.

@@ -28,16 +28,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
+use crate::backups::runs::{self, Run};
 use crate::client::connect::Connection;
-use crate::client::diagnosis;
 use crate::client::kinds::kubectl_argument;
 use crate::client::manifest::Manifest;
-use crate::client::mover_resources;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
-use crate::client::recovery::{self, missing::MissingPvc};
-use crate::client::runs::{self, Run};
 use crate::client::text::printable;
+use crate::diagnosis;
+use crate::protection::mover_resources;
+use crate::recovery::{self, missing::MissingPvc};
 use crate::terminal::submit::Flags;
 use target::Target;
 

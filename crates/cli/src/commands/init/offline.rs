@@ -7,7 +7,7 @@ use super::target::{self, Target};
 use super::{Args, CLEAR_TEXT_WARNING};
 use crate::client::connect;
 use crate::client::manifest::Manifest;
-use crate::client::mover_resources;
+use crate::protection::mover_resources;
 
 /// Whether to use [`preview`]. With a kubeconfig, a dry run asks the cluster, so that it never prints a second password.
 pub fn applies(connection: &connect::Args, args: &Args) -> bool {

@@ -13,13 +13,13 @@ use kube::{Api, ResourceExt as _};
 
 use super::cluster::{self, Mode};
 use super::{Args, DEFAULT_NAME};
+use crate::backups::runs::{self, Run as _};
 use crate::client::MANAGER;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection};
 use crate::client::manifest::Manifest;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
-use crate::client::runs::{self, Run as _};
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::scan;
 use crate::terminal::submit::{self, PollErrors};

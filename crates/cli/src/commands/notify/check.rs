@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::compact::Compactor;
 use crate::client::budget::{Budget, Cost};
 use crate::client::connect::Connection;
-use crate::client::diagnosis::failed_backup::ATTEMPT_REASONS;
-use crate::client::diagnosis::{Finding, Severity, checks};
-use crate::client::inventory::Inventory;
 use crate::client::objects::Scope;
 use crate::client::text::printable;
+use crate::diagnosis::failed_backup::ATTEMPT_REASONS;
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::{Finding, Severity, checks};
 
 /// The time limit of one check. Two checks and the deliveries must fit in the deadline of the chart's Job.
 const TIMEOUT: Duration = Duration::from_secs(200);

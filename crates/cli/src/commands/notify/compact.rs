@@ -6,11 +6,12 @@ use holdfast_api::{DeletedSnapshot, Snapshot};
 use kube::Resource as _;
 use serde_json::json;
 
+use crate::backups::backup_source::BackupSource;
+use crate::backups::choice;
+use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
-use crate::client::backup_source::BackupSource;
-use crate::client::diagnosis::losses;
-use crate::client::inventory::Inventory;
-use crate::client::{recovery, snapshots};
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::losses;
 
 /// Fills an [`Inventory`], keeping only the newest of the Snapshots or bin entries with the same source and state.
 #[derive(Default)]
@@ -59,7 +60,7 @@ fn group(object: &AnyObject) -> Option<String> {
         object.decoding_error().is_some(),
         snapshot.map(BackupSource::of),
         snapshot.and_then(snapshots::path),
-        snapshot.map(|s| (snapshots::is_default_candidate(s), recovery::has_own_hostname(s))),
+        snapshot.map(|s| (snapshots::is_default_candidate(s), choice::has_own_hostname(s))),
         object.snapshot_phase(),
         object.meta().deletion_timestamp.is_some(),
         conditions

@@ -11,12 +11,12 @@ use super::compact::Compactor;
 use super::*;
 use crate::client::budget::{Budget, Cost};
 use crate::client::connect::scoped;
-use crate::client::diagnosis::{Finding, Severity, checks};
-use crate::client::inventory::Inventory;
-use crate::client::inventory::tests::{condition, now};
 use crate::client::kinds::KINDS;
 use crate::client::objects::Scope;
 use crate::client::pages::Pages;
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::inventory::tests::{condition, now};
+use crate::diagnosis::{Finding, Severity, checks};
 
 /// Checks PVC `db` after one backup a day with these results.
 fn after_backups(results: &[bool]) -> Check {
@@ -39,7 +39,7 @@ fn after_backups(results: &[bool]) -> Check {
 
 #[test]
 fn loss_is_notified_although_newer_backups_succeed() {
-    use crate::client::diagnosis::losses::tests::{Event, after};
+    use crate::diagnosis::losses::tests::{Event, after};
     for (middle, title) in [
         (Event::Recreate, "PvcRecreated: pvc/db"),
         (Event::Backup(0), "SourceShrank: pvc/db"),

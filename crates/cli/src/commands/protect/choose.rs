@@ -11,9 +11,9 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, PodStatus}
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 
-use crate::client::application::Application;
-pub use crate::client::retention::describe as describe_retention;
-use crate::client::schedule::is_more_than_daily;
+pub use crate::backups::retention::describe as describe_retention;
+use crate::protection::schedule::is_more_than_daily;
+use crate::workloads::application::Application;
 
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 

@@ -12,9 +12,10 @@ use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule};
 use crate::client::any_object::AnyObject;
-use crate::client::new_policy::{credential_projection, fixed_settings, sources};
-use crate::client::pvc_group::Group;
-use crate::client::{objects, persistent_cache, schedule};
+use crate::client::objects;
+use crate::protection::new_policy::{credential_projection, fixed_settings, sources};
+use crate::protection::{persistent_cache, schedule};
+use crate::workloads::pvc_group::Group;
 
 /// Plans the policy for the group's unprotected `pvcs`.
 pub fn plan(
@@ -105,7 +106,12 @@ pub fn plan(
 
 /// Chooses the policy's cache, and returns the line to append to a summary.
 pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &str) -> String {
-    let choice = persistent_cache::choose(spec, cron, &state.inventory);
+    let choice = persistent_cache::choose(
+        spec,
+        cron,
+        &state.inventory.all_objects(),
+        &state.inventory.quotas,
+    );
     choice
         .map(|text| format!("\n  Cache: {text}"))
         .unwrap_or_default()

@@ -11,7 +11,7 @@ use super::restore_test::TestPlan;
 use super::state::NamespaceState;
 use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
-use crate::client::new_policy::populator;
+use crate::protection::new_policy::populator;
 use crate::terminal::output::Output;
 use crate::terminal::submit::Flags;
 

@@ -22,14 +22,14 @@ use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
-use crate::client::pvc_group::{self, Group};
-use crate::client::schedule::NIGHTLY;
+use crate::protection::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::output::print;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::submit::Flags;
 use crate::terminal::{prompt, quota, scan};
+use crate::workloads::pvc_group::{self, Group};
 use plan::PolicyPlan;
 use restore_test::TestPlan;
 use state::NamespaceState;

@@ -10,13 +10,14 @@ use serde::Serialize;
 
 use super::state::NamespaceState;
 use super::{Args, create, update};
+use crate::backups::runs;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
 use crate::client::patch::MergePatch;
-use crate::client::pvc_group::Group;
-use crate::client::{inventory, runs};
+use crate::diagnosis::inventory;
+use crate::workloads::pvc_group::Group;
 
 /// An object as it will be after the command.
 pub struct PlannedObject<K> {

@@ -9,9 +9,9 @@ use kube::ResourceExt as _;
 use super::plan::PolicyPlan;
 use super::state::NamespaceState;
 use super::{Args, update};
+use crate::backups::restore_user::{allow_root, allow_root_command};
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::restore_user::{allow_root, allow_root_command};
-use crate::client::snapshots;
 use crate::terminal::namespaces::ROOT_CONSEQUENCES;
 use crate::terminal::prompt;
 

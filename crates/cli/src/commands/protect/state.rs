@@ -12,14 +12,14 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource, ResourceExt as _};
 
 use super::choose;
+use crate::backups::restore_user::allows_root;
+use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
-use crate::client::inventory::Inventory;
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
-use crate::client::pods::has_volume;
-use crate::client::restore_user::allows_root;
-use crate::client::snapshots;
+use crate::diagnosis::inventory::Inventory;
+use crate::workloads::pods::has_volume;
 
 /// The objects that `protect` reads to choose a policy's settings.
 #[derive(Default)]

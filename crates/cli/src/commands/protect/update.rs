@@ -12,11 +12,11 @@ use serde::Serialize;
 use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create, describe_schedule};
-use crate::client::diagnosis::checks;
-use crate::client::new_policy;
+use crate::backups::retention;
 use crate::client::objects::Object;
 use crate::client::patch::MergePatch;
-use crate::client::retention;
+use crate::protection::new_policy;
+use crate::protection::schedule;
 
 /// Plans the update of an existing policy. Only the settings that the flags name are changed.
 pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Result<PolicyPlan> {
@@ -84,7 +84,7 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
 fn suspension_notes(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
     let own = policy.spec.suspend.then(|| ("policy", policy.name_any()));
     let schedules = state.inventory.iter::<SnapshotSchedule>();
-    let schedules = schedules.filter(|one| one.spec.schedule.suspend && checks::schedules(one, policy));
+    let schedules = schedules.filter(|one| one.spec.schedule.suspend && schedule::schedules(one, policy));
     let suspended = own
         .into_iter()
         .chain(schedules.map(|one| ("schedule", one.name_any())));
@@ -183,7 +183,7 @@ fn schedule(
 ) -> Result<Option<PlannedObject<SnapshotSchedule>>> {
     let name = policy.name_any();
     let mut schedules = state.inventory.typed::<SnapshotSchedule>();
-    schedules.retain(|schedule| checks::schedules(schedule, policy));
+    schedules.retain(|schedule| schedule::schedules(schedule, policy));
     match schedules.as_slice() {
         [] => create::schedule(state, args, &name).map(Some),
         [own] if own.spec.policy_ref.is_some() => {

@@ -10,13 +10,13 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
 use super::Args;
+use crate::backups::source::SelectedBackup;
 use crate::client::connect::Connection;
-use crate::client::pods::pods_using;
-use crate::client::rollback_state::RollbackRun;
-use crate::client::source::SelectedBackup;
 use crate::client::text::printable;
+use crate::rollbacks::rollback_state::RollbackRun;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, restore_check};
+use crate::workloads::pods::pods_using;
 
 /// What a restore may do to the files in the PVC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

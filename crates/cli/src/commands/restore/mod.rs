@@ -15,12 +15,13 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use self::existing::{ExistingPvc, WriteMode};
+use crate::backups::policy_runs;
+use crate::backups::restore_user::RestoreUser;
+use crate::backups::runs;
+use crate::backups::source::{SelectedBackup, Selection};
 use crate::client::connect::Connection;
-use crate::client::recovery::protection::Setting;
-use crate::client::restore_user::RestoreUser;
-use crate::client::runs;
-use crate::client::source::{SelectedBackup, Selection};
-use crate::client::{objects, policy_runs};
+use crate::client::objects;
+use crate::recovery::protection::Setting;
 use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::restore_check;
 use crate::terminal::submit::{self, Flags, TimedOut};

@@ -10,13 +10,13 @@ use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
 use super::{gitops, leftovers};
+use crate::backups::runs::Run as _;
 use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
-use crate::client::pods::{has_volume, pods_using};
-use crate::client::runs::Run as _;
 use crate::client::text::printable;
-use crate::client::workload::{Workload, patch_command};
 use crate::client::{MANAGER, objects};
+use crate::rollbacks::workload::{Workload, patch_command};
+use crate::workloads::pods::{has_volume, pods_using};
 
 /// Something that the user has to stop before a rollback.
 pub struct Conflict {

@@ -13,15 +13,16 @@ use super::conflicts;
 use super::leftovers::Leftovers;
 use super::lock::{Lock, Superseded};
 use super::plan::VolumePlan;
+use crate::backups::runs::{self, Run as _};
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::pods::is_using;
-use crate::client::rollback_state::{RollbackRun, RollbackState};
-use crate::client::runs::{self, Run as _};
-use crate::client::workload::{self, Workload};
-use crate::client::{objects, snapshots};
+use crate::client::objects;
+use crate::rollbacks::rollback_state::{RollbackRun, RollbackState};
+use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check::{self, may_have_written};
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{interrupt, submit};
+use crate::workloads::pods::is_using;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

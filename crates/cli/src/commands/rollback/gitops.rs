@@ -8,7 +8,7 @@ use serde_json::json;
 use super::conflicts::Conflict;
 use crate::client::MANAGER;
 use crate::client::connect::Connection;
-use crate::client::workload::{Workload, patch_command};
+use crate::rollbacks::workload::{Workload, patch_command};
 use crate::terminal::transcript;
 
 const KUSTOMIZE: &str = "kustomize.toolkit.fluxcd.io";

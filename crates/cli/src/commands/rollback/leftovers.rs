@@ -8,11 +8,12 @@ use holdfast_api::{Restore, Snapshot, names};
 use holdfast_core::command::Command;
 use kube::{Resource, ResourceExt as _};
 
+use crate::backups::runs::Run as _;
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::runs::Run as _;
+use crate::client::objects;
 use crate::client::text::printable;
-use crate::client::workload::Workload;
-use crate::client::{objects, snapshots};
+use crate::rollbacks::workload::Workload;
 use crate::terminal::restore_check::may_have_written;
 
 /// The unfinished work of earlier rollbacks of the same workloads or PVCs.

@@ -16,8 +16,8 @@ use kube::{Api, ResourceExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::connect::{Connection, scoped};
-use crate::client::workload::Workload;
 use crate::client::{MANAGER, objects};
+use crate::rollbacks::workload::Workload;
 use crate::terminal::transcript::tell;
 
 /// Unit tests use real sockets, and therefore cannot pause the clock.

@@ -23,13 +23,13 @@ use self::leftovers::Leftovers;
 use self::lock::Lock;
 use self::plan::VolumePlan;
 use self::select::Volume;
+use crate::backups::restore_user::RestoreUser;
+use crate::backups::runs;
+use crate::backups::source::Selection;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
-use crate::client::restore_user::RestoreUser;
-use crate::client::rollback_state::RollbackRun;
-use crate::client::runs;
-use crate::client::source::Selection;
-use crate::client::workload::{self, Workload};
+use crate::rollbacks::rollback_state::RollbackRun;
+use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, restore_check, submit};
 

@@ -5,10 +5,10 @@ use holdfast_api::names;
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 
 use super::plan::VolumePlan;
+use crate::backups::{quota, runs};
 use crate::client::connect::Connection;
-use crate::client::rollback_state::RollbackState;
-use crate::client::workload::Workload;
-use crate::client::{quota, runs};
+use crate::rollbacks::rollback_state::RollbackState;
+use crate::rollbacks::workload::Workload;
 
 /// Fails with the first permission on Holdfast's kinds or on Leases that the user lacks.
 pub async fn check_rbac(connection: &Connection, takes_safety_backup: bool) -> Result<()> {

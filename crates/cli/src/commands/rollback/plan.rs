@@ -15,8 +15,9 @@ use kube::{Api, ResourceExt as _};
 
 use super::Args;
 use super::select::Volume;
+use crate::backups::policy_runs;
 use crate::client::connect::Connection;
-use crate::client::{objects, policy_runs};
+use crate::client::objects;
 use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
 

@@ -12,12 +12,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use crate::backups::policy_runs;
+use crate::backups::runs::Run as _;
+use crate::backups::snapshots;
+use crate::backups::source::{SelectedBackup, Selection};
 use crate::client::connect::Connection;
-use crate::client::policy_runs;
-use crate::client::runs::Run as _;
-use crate::client::source::{SelectedBackup, Selection};
 use crate::client::text::printable;
-use crate::client::{objects, snapshots, target};
+use crate::client::{objects, target};
 use crate::terminal::transcript;
 
 /// An existing PVC and the backup that it returns to.

@@ -11,7 +11,7 @@ use holdfast_api::names;
 use serde_json::{Value, json};
 
 use crate::client::connect::Connection;
-use crate::client::rollback_state::Unfinished;
+use crate::rollbacks::rollback_state::Unfinished;
 use crate::terminal::transcript::{SharedTranscript, recording};
 use crate::{Cli, Command};
 
@@ -477,7 +477,7 @@ async fn safety_backup_is_recognized_by_its_annotation() {
 
 #[tokio::test]
 async fn deleted_password_secret_of_a_ready_repository_is_an_error() {
-    use crate::client::inventory::tests::{condition, now};
+    use crate::diagnosis::inventory::tests::{condition, now};
 
     let test = Test::new(|cluster| {
         cluster.objects.insert(
@@ -485,14 +485,14 @@ async fn deleted_password_secret_of_a_ready_repository_is_an_error() {
             json!({ "metadata": { "name": "kept" } }),
         );
     });
-    let mut inventory = crate::client::inventory::Inventory::default();
+    let mut inventory = crate::diagnosis::inventory::Inventory::default();
     for name in ["kept", "gone"] {
         let spec = json!({ "encryption": { "passwordSecretRef": { "name": name } } });
         let status = json!({ "conditions": [condition("Ready", "True", "Connected", "")] });
         inventory.insert("Repository", name, 1, spec, status);
     }
     inventory.read_passwords(&test.1).await;
-    let mut findings = crate::client::diagnosis::checks::all(&inventory, "ops", now());
+    let mut findings = crate::diagnosis::checks::all(&inventory, "ops", now());
     findings.retain(|finding| finding.reason == "MissingCredentialsSecret");
     assert_eq!(findings.len(), 1, "{findings:?}");
     let command = "kubectl create secret generic gone -n shop --from-file=KOPIA_PASSWORD=FILE";
@@ -817,11 +817,11 @@ async fn doctor_names_the_command_that_finishes_an_interrupted_rollback() {
         metadata["namespace"] = json!("shop");
         let replicas = test.cluster().replicas().try_into().ok();
         let stopped = Unfinished::of("deployment", &serde_json::from_value(metadata).unwrap(), replicas);
-        let inventory = crate::client::inventory::Inventory {
+        let inventory = crate::diagnosis::inventory::Inventory {
             rollbacks: stopped.into_iter().collect(),
             ..Default::default()
         };
-        crate::client::diagnosis::checks::all(&inventory, "ops", jiff::Timestamp::now())
+        crate::diagnosis::checks::all(&inventory, "ops", jiff::Timestamp::now())
     };
     let found = findings().remove(0);
     assert_eq!(

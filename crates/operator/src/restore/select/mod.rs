@@ -5,10 +5,10 @@ pub mod access;
 mod approval;
 pub mod source;
 
+use super::destination::Target;
 use super::facts::{Query, RestoreFacts, SourceLookup};
 use super::job;
 use super::step::{POLL_INTERVAL, RestoreStep};
-use super::target::Target;
 use crate::cache::keys;
 use crate::jobs::MoverJob;
 use crate::jobs::volumes::recorded;

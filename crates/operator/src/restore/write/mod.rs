@@ -4,10 +4,10 @@
 pub mod request;
 pub mod user;
 
+use super::destination::Target;
 use super::facts::RestoreFacts;
 use super::job;
 use super::step::{POLL_INTERVAL, RestoreStep, Written};
-use super::target::Target;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::jobs::driver::interruption::Interruption;

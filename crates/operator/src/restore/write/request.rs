@@ -3,9 +3,9 @@
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, Mover, short_hash};
+use crate::restore::destination::Target;
 use crate::restore::facts::RestoreFacts;
 use crate::restore::job;
-use crate::restore::target::Target;
 use holdfast_api::restore::{ResolvedRestore, RestoreOptions};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};

@@ -4,8 +4,8 @@
 //! - The modules of `restore` do not import each other in circles.
 //! - The backup code uses only `snapshot_quota` from `holdfast-quota`, which does not depend on the backup cache.
 //! - Only `holdfast-runtime` builds write requests, so that every write passes its leadership check.
-//! - The kubectl plugin does not depend on the operator crate. Its imports go one way: `console`, `commands`,
-//!   `terminal`, `client`. No command imports another, and `client` prints nothing.
+//! - The kubectl plugin does not depend on the operator crate. Its imports go one way, as [`PLUGIN_LAYERS`] lists.
+//!   No command imports another, and the layers below `terminal` print nothing.
 
 use std::fs;
 use std::path::Path;
@@ -55,12 +55,12 @@ const RESTORE_LAYERS: &[&str] = &[
     "job",
     "status",
     "cleanup",
-    "target::existing_pvc",
-    "target::new_pvc",
-    "target::placement",
-    "target::prime",
-    "target::populator",
-    "target",
+    "destination::existing_pvc",
+    "destination::new_pvc",
+    "destination::placement",
+    "destination::prime",
+    "destination::populator",
+    "destination",
     "select::access",
     "select::approval",
     "select::source",
@@ -100,7 +100,19 @@ const EXCEPTIONS: &[(&str, &str)] = &[
 ];
 const WRITE_TYPES: &[&str] = &["PostParams", "PatchParams", "DeleteParams"];
 /// The plugin's layers, lowest first.
-const PLUGIN_LAYERS: &[&str] = &["client", "terminal", "commands", "console", "main"];
+const PLUGIN_LAYERS: &[&str] = &[
+    "client",
+    "workloads",
+    "backups",
+    "rollbacks",
+    "protection",
+    "recovery",
+    "diagnosis",
+    "terminal",
+    "commands",
+    "console",
+    "main",
+];
 /// The macros, functions and crates that write to the terminal.
 const PRINTERS: &[&str] = &[
     "print",
@@ -151,7 +163,7 @@ fn check_plugin(workspace: &Path) -> Result<()> {
     }
     ensure!(
         found.is_empty(),
-        "move the plugin's shared code to `client`, or to `terminal` if it prints:\n{}",
+        "move the plugin's shared code to a lower layer, or to `terminal` if it prints:\n{}",
         found.join("\n")
     );
     Ok(())
@@ -162,7 +174,9 @@ fn plugin_violations(file: &str, source: &str) -> Vec<String> {
     forbidden_paths(file, source, |module, path| {
         match (module, resolve(module, path).as_deref()) {
             ([.., "tests" | "fixtures" | "printed_commands"], _) | (_, Some(["cache", ..])) => false,
-            (["client", ..], None) => path.split("::").any(|name| PRINTERS.contains(&name)),
+            ([own, ..], None) if rank(own) < rank("terminal") => {
+                path.split("::").any(|name| PRINTERS.contains(&name))
+            }
             (["commands", own, ..], Some(["commands", target @ ..])) => target.first() != Some(own),
             ([own, ..], Some([target, ..])) => rank(target).is_none() || rank(target) > rank(own),
             _ => false,
@@ -296,7 +310,7 @@ mod tests {
             ("pins/a.rs", "use crate::controllers;"),
             ("restore/act.rs", "use crate::browse;"),
             ("restore/facts.rs", "use super::{stage, observe};"),
-            ("restore/target/prime.rs", "use super::Target;"),
+            ("restore/destination/prime.rs", "use super::Target;"),
             ("pins/a.rs", "use kube::api::{Api, PatchParams};"),
             ("unlisted.rs", "use holdfast_cache::Cache;"),
         ] {

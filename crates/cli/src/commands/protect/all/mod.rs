@@ -21,13 +21,15 @@ use kube::ResourceExt as _;
 use super::restore_test::TestPlan;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule, manifests, root};
+use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
-use crate::client::restore_user::{allow_root, allow_root_command};
-use crate::client::{inventory, objects, pvc_group};
+use crate::client::objects;
+use crate::diagnosis::inventory;
 use crate::terminal::output::print;
 use crate::terminal::submit::Flags;
 use crate::terminal::{backup, namespaces, prompt, quota};
+use crate::workloads::pvc_group;
 use plan::NamespacePlan;
 
 /// Maximum number of namespaces that are read at once.

@@ -9,16 +9,16 @@ use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
-use crate::client::diagnosis::checks;
+use crate::backups::runs::{self, Run as _};
+use crate::backups::snapshots;
 use crate::client::patch::MergePatch;
-use crate::client::pvc_group::Group;
-use crate::client::runs::{self, Run as _};
-use crate::client::snapshots;
 use crate::client::text::printable;
 use crate::commands::protect::plan::{self, PlannedObject, PolicyPlan};
 use crate::commands::protect::state::NamespaceState;
 use crate::commands::protect::{Args, create, update};
+use crate::protection::schedule;
 use crate::terminal::output::{cell, table};
+use crate::workloads::pvc_group::Group;
 
 /// What the command does in one namespace.
 pub struct NamespacePlan {
@@ -190,7 +190,7 @@ fn lacks_first_backup(state: &NamespaceState, policy: &SnapshotPolicy) -> bool {
 fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Result<PolicyPlan> {
     let name = policy.name_any();
     let mut schedules = state.inventory.iter();
-    let schedule = if schedules.any(|schedule| checks::schedules(schedule, policy)) {
+    let schedule = if schedules.any(|schedule| schedule::schedules(schedule, policy)) {
         None
     } else {
         Some(create::schedule(state, args, &name)?)

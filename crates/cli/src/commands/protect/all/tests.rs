@@ -4,9 +4,9 @@ use clap::Parser as _;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::client::inventory::tests::condition;
-use crate::client::pvc_group::Group;
 use crate::commands::protect::tests::{Line, state};
+use crate::diagnosis::inventory::tests::condition;
+use crate::workloads::pvc_group::Group;
 
 fn args(flags: &str) -> Args {
     Line::parse_from(format!("protect --all {flags}").split_whitespace()).args

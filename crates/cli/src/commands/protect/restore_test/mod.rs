@@ -20,8 +20,8 @@ use super::state::NamespaceState;
 use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
 use crate::client::objects;
-use crate::client::restore_test::manifests::{self, PlannedTest};
-use crate::client::restore_test::{self, pod};
+use crate::protection::restore_test::manifests::{self, PlannedTest};
+use crate::protection::restore_test::{self, pod};
 
 /// The flags of `protect` that concern restore tests.
 #[derive(Debug, Clone, clap::Args)]

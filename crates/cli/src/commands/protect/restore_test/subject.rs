@@ -3,11 +3,11 @@
 use anyhow::{Result, ensure};
 use kube::ResourceExt as _;
 
-use crate::client::application::Application;
-use crate::client::pods::has_volume;
-use crate::client::restore_test::subject::Subject;
 use crate::commands::protect::plan::PolicyPlan;
 use crate::commands::protect::state::NamespaceState;
+use crate::protection::restore_test::subject::Subject;
+use crate::workloads::application::Application;
+use crate::workloads::pods::has_volume;
 
 /// Returns pods that together mount the policy's PVCs, such as each replica of a StatefulSet. Prefers the workloads that
 /// `targets` name, and prefers templates to running pods, which webhooks may have changed.

@@ -6,12 +6,12 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use serde_json::{Value, from_value, json};
 
 use super::*;
-use crate::client::diagnosis::checks;
-use crate::client::inventory::tests::now;
-use crate::client::pvc_group::Group;
-use crate::client::restore_test::RestoreTest;
-use crate::client::restore_test::subject::Subject;
 use crate::commands::protect::{plan, tests as fixture};
+use crate::diagnosis::checks;
+use crate::diagnosis::inventory::tests::now;
+use crate::protection::restore_test::RestoreTest;
+use crate::protection::restore_test::subject::Subject;
+use crate::workloads::pvc_group::Group;
 
 fn deploy(state: &mut NamespaceState, pod: &Value) {
     let template = json!({ "metadata": { "labels": { "app": "wiki" } }, "spec": pod });

@@ -25,11 +25,11 @@ use self::plan::Action;
 use self::questions::Consent;
 use self::read::Backups;
 use super::Args;
+use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::objects;
-use crate::client::recovery::protection::NamespaceObjects;
-use crate::client::restore_user::{allow_root, allow_root_command};
+use crate::recovery::protection::NamespaceObjects;
 use crate::terminal::{namespaces, output};
 
 /// Shows the plan, asks, creates the namespaces, restores the PVCs and protects them.

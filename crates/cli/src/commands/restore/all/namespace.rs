@@ -10,10 +10,10 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use super::plan::{self, Action, RecoveryPlan};
-use crate::client::recovery::protection::{self, LostPolicy, NamespaceObjects};
-use crate::client::recovery::{self, Choice};
-use crate::client::runs::Run as _;
+use crate::backups::choice::{self, Choice};
+use crate::backups::runs::Run as _;
 use crate::commands::restore::Args;
+use crate::recovery::protection::{self, LostPolicy, NamespaceObjects};
 
 /// What the command does in one namespace.
 pub struct NamespaceRecovery<'a> {
@@ -104,7 +104,7 @@ impl<'a> NamespaceRecovery<'a> {
         self.plan.steps.iter().all(|step| step.action != Action::Exists)
             && self
                 .times()
-                .all(|(start, previous)| recovery::lags(start, previous, last))
+                .all(|(start, previous)| choice::lags(start, previous, last))
     }
 
     /// A paragraph for each policy that the backups record and the namespace lacks.

@@ -9,10 +9,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
-use crate::client::recovery::{self, Choice};
-use crate::client::restore_user::allow_root_command;
-use crate::client::runs::Run as _;
-use crate::client::snapshots;
+use crate::backups::choice::{self, Choice};
+use crate::backups::restore_user::allow_root_command;
+use crate::backups::runs::Run as _;
+use crate::backups::snapshots;
 use crate::client::text::printable;
 use crate::terminal::output::{cell, table};
 use crate::terminal::style::bytes;
@@ -63,7 +63,7 @@ impl<'a> RecoveryPlan<'a> {
         restores: &'a [Restore],
     ) -> Self {
         let existing = |name: &str| pvcs.iter().find(|pvc| pvc.metadata.name.as_deref() == Some(name));
-        let steps: Vec<_> = recovery::choose(all, at)
+        let steps: Vec<_> = choice::choose(all, at)
             .into_iter()
             .map(|choice| {
                 let running = restores.iter().find(|restore| {

@@ -12,15 +12,17 @@ use kube::ResourceExt as _;
 use super::namespace::{NamespaceRecovery, is_restored, title};
 use super::questions::Consent;
 use super::{Problems, read, repeat};
+use crate::backups::choice::{self, Choice};
+use crate::backups::runs;
 use crate::client::connect::Connection;
-use crate::client::inventory::Inventory;
 use crate::client::objects::{self, Scope};
+use crate::client::operator;
 use crate::client::patch::MergePatch;
-use crate::client::recovery::protection::{self, LostPolicy, Setting};
-use crate::client::recovery::{self, Choice};
 use crate::client::text::word;
-use crate::client::{new_policy, operator, persistent_cache, restore_test, runs};
 use crate::commands::restore::Args;
+use crate::diagnosis::inventory::Inventory;
+use crate::protection::{new_policy, persistent_cache, restore_test};
+use crate::recovery::protection::{self, LostPolicy, Setting};
 
 /// What the user has to know or do after the command.
 #[derive(Default)]
@@ -183,7 +185,12 @@ async fn add_local_settings(
         all.find(|own| own.kind.name == reference.kind.as_str() && own.name_any() == reference.name);
     policy.spec.credential_projection = new_policy::credential_projection(repository);
     for schedule in &lost.record.schedules {
-        persistent_cache::choose(&mut policy.spec, &schedule.cron, &inventory);
+        persistent_cache::choose(
+            &mut policy.spec,
+            &schedule.cron,
+            &inventory.all_objects(),
+            &inventory.quotas,
+        );
     }
     Ok(())
 }
@@ -208,7 +215,7 @@ fn protect_commands(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namesp
     let mut lost = BTreeMap::<&str, Vec<&str>>::new();
     for choice in choices {
         // A policy with the same name continues the same history.
-        let (username, _) = recovery::owner(choice.snapshot);
+        let (username, _) = choice::owner(choice.snapshot);
         let name = word(username).filter(|name| policies.iter().all(|own| own.name_any() != *name));
         lost.entry(name.unwrap_or(choice.pvc))
             .or_default()

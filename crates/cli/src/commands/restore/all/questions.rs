@@ -12,11 +12,11 @@ use super::namespace::{NamespaceRecovery, title};
 use super::plan::Action;
 use super::read::Backups;
 use super::{Problems, repeat};
-use crate::client::catalog::catalog;
-use crate::client::recovery;
-use crate::client::recovery::protection::{self, NamespaceObjects, Setting};
+use crate::backups::catalog::catalog;
+use crate::backups::choice;
 use crate::client::text::printable;
 use crate::commands::restore::Args;
+use crate::recovery::protection::{self, NamespaceObjects, Setting};
 use crate::terminal::{namespaces, prompt, transcript};
 
 /// What the user has confirmed.
@@ -213,7 +213,7 @@ pub fn resolve_doubts(recoveries: &mut [NamespaceRecovery<'_>], args: &Args) -> 
             .filter(|step| step.action == Action::Ask)
         {
             let pvc = title(args, namespace, step.choice.pvc);
-            let backup = recovery::describe(step.choice.snapshot);
+            let backup = choice::describe(step.choice.snapshot);
             // Other questions have come between the plan and this one.
             args.flags.say(&printable(&format!(
                 "PVC {pvc}: {}",

@@ -10,15 +10,15 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, ResourceExt as _};
 
+use crate::backups::catalog::catalog;
+use crate::backups::restore_user::allows_root;
 use crate::client::any_object::AnyObject;
-use crate::client::catalog::catalog;
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::failure::is_forbidden;
-use crate::client::recovery::elsewhere;
-use crate::client::recovery::protection::NamespaceObjects;
-use crate::client::restore_user::allows_root;
 use crate::client::{MANAGER, objects};
 use crate::commands::restore::Args;
+use crate::recovery::elsewhere;
+use crate::recovery::protection::NamespaceObjects;
 use crate::terminal::scan;
 
 const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";

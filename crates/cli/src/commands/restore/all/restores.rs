@@ -11,11 +11,11 @@ use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
 
 use super::plan::{Action, RecoveryPlan, RecoveryStep};
+use crate::backups::choice::Choice;
+use crate::backups::runs::{self, Run as _};
+use crate::backups::source::SelectedBackup;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::recovery::Choice;
-use crate::client::runs::{self, Run as _};
-use crate::client::source::SelectedBackup;
 use crate::commands::restore::{Args, new_pvc};
 use crate::terminal::restore_check::BlockedTime;
 use crate::terminal::transcript::tell;

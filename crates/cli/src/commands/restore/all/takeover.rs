@@ -7,12 +7,14 @@ use holdfast_core::command::quote;
 use kube::ResourceExt as _;
 
 use super::namespace::NamespaceRecovery;
+use crate::backups::choice;
+use crate::backups::snapshots;
+use crate::client::MANAGER;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
-use crate::client::recovery::protection::{NamespaceObjects, count_pruned};
 use crate::client::text::word;
-use crate::client::{MANAGER, recovery, snapshots};
+use crate::recovery::protection::{NamespaceObjects, count_pruned};
 use crate::terminal::transcript;
 
 /// The clusters that took the restored backups in one repository, and that it does not list as replaced.
@@ -27,9 +29,7 @@ pub fn plan<'a>(recoveries: &[NamespaceRecovery<'a>], repositories: &'a [AnyObje
     let backups: Vec<&'a Snapshot> = restored.map(|choice| choice.snapshot).collect();
     let takeovers = repositories.iter().map(|repository| {
         let own = backups.iter().copied().filter(|backup| is_in(backup, repository));
-        let mut clusters: BTreeSet<_> = own
-            .filter_map(|backup| word(recovery::cluster(backup)?))
-            .collect();
+        let mut clusters: BTreeSet<_> = own.filter_map(|backup| word(choice::cluster(backup)?)).collect();
         clusters.retain(|id| !replaced(repository).contains(id));
         Takeover { repository, clusters }
     });

@@ -1,0 +1,207 @@
+//! Finds a repository's held deletions, and approves them by setting the `allow-mass-deletion` annotation.
+//!
+//! The annotation's value is the time of the newest hold in the [`Review`], so later deletions are not approved.
+
+use anyhow::{Result, ensure};
+use holdfast_api::approval::{Approval, time_value};
+use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, names};
+use holdfast_cache::views::RepositoryView;
+use holdfast_core::deletion::RepositoryKey;
+use jiff::Timestamp;
+use k8s_openapi::api::authorization::v1::ResourceAttributes;
+use kube::Api;
+
+use crate::backups::deletions::{Deletion, Listing, State};
+use crate::client::connect::{Connection, RequestInfo};
+use crate::client::failure::is_forbidden;
+use crate::client::kinds::Kind;
+use crate::client::patch::MergePatch;
+use crate::client::{objects, target};
+
+/// Everything that one value of the annotation approves.
+#[derive(Debug)]
+pub struct Review {
+    pub value: String,
+    /// Terminating Snapshots, whose data is deleted at once.
+    pub wave: Vec<Deletion>,
+    /// Snapshots in the bin, which still expire on their own dates.
+    pub binned: Vec<Deletion>,
+}
+
+impl Review {
+    /// Returns `None` if nothing is held. `latest_held_deletion_at` covers Snapshots whose conditions are not written yet.
+    pub fn new(
+        key: &RepositoryKey,
+        latest_held_deletion_at: Option<Timestamp>,
+        listing: &Listing,
+    ) -> Option<Self> {
+        let mut own = listing.deletions();
+        own.retain(|one| one.repository.as_ref() == Some(key));
+        let held = own.iter().filter(|one| one.state.is_held());
+        let newest = held
+            .filter_map(|one| one.held_since.or(one.deleted_at))
+            .chain(latest_held_deletion_at)
+            .max()?;
+        let is_external = |one: &Deletion| one.cause == holdfast_api::bin::Cause::External.as_str();
+        own.retain(|one| {
+            one.state.is_held()
+                || (one.state == State::Pending && is_external(one) && one.deleted_at <= Some(newest))
+        });
+        let (binned, wave): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|one| one.state == State::ExpiryHeld);
+        (!wave.is_empty() || !binned.is_empty()).then(|| Self {
+            value: time_value(newest),
+            wave,
+            binned,
+        })
+    }
+}
+
+/// Gets `repository/NAME` or `clusterrepository/NAME`, if it exists.
+pub async fn find_repository(connection: &Connection, object: &str) -> Result<Option<RepositoryView>> {
+    let key = target::repository(object, &connection.namespace)?;
+    let client = connection.client.clone();
+    let failed = |error| RequestInfo::get_repository(&key).failed(error);
+    Ok(match &key {
+        RepositoryKey::Repository { namespace, name } => {
+            let api: Api<Repository> = Api::namespaced(client, namespace);
+            api.get_opt(name)
+                .await
+                .map_err(failed)?
+                .map(RepositoryView::namespaced)
+        }
+        RepositoryKey::ClusterRepository { name } => {
+            let api: Api<ClusterRepository> = Api::all(client);
+            api.get_opt(name)
+                .await
+                .map_err(failed)?
+                .map(RepositoryView::cluster)
+        }
+    })
+}
+
+/// Lists every namespace that can use the repository. An approval without a complete review is left to kubectl.
+pub async fn read_affected(
+    connection: &Connection,
+    view: &RepositoryView,
+    operator_namespace: &str,
+) -> Result<Listing> {
+    let key = &view.key;
+    let mut listing = Listing::read(connection, key.namespace()).await?;
+    // The operator's namespace has the entries that their own namespace rejected.
+    if key
+        .namespace()
+        .is_some_and(|namespace| namespace != operator_namespace)
+    {
+        match objects::list::<DeletedSnapshot>(connection, Some(operator_namespace), None).await {
+            Err(error) if is_forbidden(&error) => {
+                let held = view.protection().bin.map_or(0, |bin| bin.held);
+                ensure_complete(key, held, &listing, operator_namespace)?;
+            }
+            result => listing.entries.extend(result?),
+        }
+    }
+    Ok(listing)
+}
+
+/// Fails if the listing has fewer held entries than the operator reports, because the approval would cover them all.
+fn ensure_complete(
+    key: &RepositoryKey,
+    held: i64,
+    listing: &Listing,
+    operator_namespace: &str,
+) -> Result<()> {
+    let entries = listing.entries.iter().map(Deletion::of_entry);
+    let shown = entries.filter(|one| one.held_since.is_some() && one.repository.as_ref() == Some(key));
+    let hidden = usize::try_from(held)
+        .unwrap_or_default()
+        .saturating_sub(shown.count());
+    ensure!(
+        hidden == 0,
+        "cannot show {hidden} of the {held} held snapshots in the recycle bin of {key}: you may not list \
+         DeletedSnapshots in namespace {operator_namespace}. Ask a user who may list them to approve"
+    );
+    Ok(())
+}
+
+/// Checks RBAC verbs on the repository first, so that the error can name the missing permission.
+pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str]) -> Result<()> {
+    let plural = RequestInfo::get_repository(key).plural;
+    let binding = match key.namespace() {
+        Some(namespace) => format!("kubectl -n {namespace} create rolebinding"),
+        None => "kubectl create clusterrolebinding".to_owned(),
+    };
+    let permissions = verbs.iter().map(|verb| {
+        let attributes = ResourceAttributes {
+            group: Some(names::GROUP.to_owned()),
+            resource: Some(plural.to_owned()),
+            name: Some(key.name().to_owned()),
+            namespace: key.namespace().map(str::to_owned),
+            verb: Some((*verb).to_owned()),
+            ..ResourceAttributes::default()
+        };
+        let message = format!(
+            "you may not delete this data: you lack the verb {verb} on {key}. Ask a cluster administrator to do it or \
+             to grant you the ClusterRole holdfast-approver:\n  {binding} backup-approvers \
+             --clusterrole=holdfast-approver --user=YOU\n`kubectl holdfast undelete NAME` does not need this permission."
+        );
+        (attributes, message)
+    });
+    connection.require_permissions(permissions).await
+}
+
+/// Sets the annotation that approves the deletions up to the time `value`.
+pub async fn write(connection: &Connection, key: &RepositoryKey, value: &str) -> Result<()> {
+    let patch = MergePatch::annotation(Approval::MassDeletion.annotation(), value);
+    let request = RequestInfo {
+        verb: "patch",
+        ..RequestInfo::get_repository(key)
+    };
+    let api = Kind::named(key.kind())?.api(connection, key.namespace());
+    let result = patch.send(&api, key.name(), false).await;
+    result.map(drop).map_err(|error| request.failed(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{listing, of_pvc};
+
+    fn key(object: &str) -> RepositoryKey {
+        target::repository(object, "a").unwrap()
+    }
+
+    #[test]
+    fn held_entries_that_cannot_be_listed_prevent_an_approval() {
+        let check = |held| ensure_complete(&key("repository/main"), held, &listing(), "holdfast-system");
+        check(1).unwrap();
+        let error = check(3).unwrap_err().to_string();
+        assert!(error.starts_with("cannot show 2 of the 3"), "{error}");
+    }
+
+    #[test]
+    fn review_covers_exactly_what_the_value_approves() {
+        let mut listing = listing();
+        for (name, deleted) in [
+            ("unmarked", "2026-01-02T03:00:00Z"),
+            ("later", "2026-01-02T03:00:01Z"),
+        ] {
+            listing
+                .snapshots
+                .push(of_pvc(name, "db", Some((deleted, "False"))));
+        }
+        let through = "2026-01-02T03:00:00Z".parse().ok();
+        let review = Review::new(&key("repository/main"), through, &listing).unwrap();
+        assert_eq!(
+            review
+                .wave
+                .iter()
+                .map(|one| one.name.as_str())
+                .collect::<Vec<_>>(),
+            ["held", "unmarked"]
+        );
+        for other in ["repository/other", "clusterrepository/main"] {
+            assert!(Review::new(&key(other), through, &listing).is_none(), "{other}");
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Reads the deleted Snapshots whose data still exists, and requests their undeletion or purge.
+//!
+//! [`Deletion`] is one view of a terminating Snapshot and of an entry in the recycle bin.
+
+use anyhow::{Result, bail};
+use holdfast_api::bin::Cause;
+use holdfast_api::reference::is_name;
+use holdfast_api::shared::DeletionPolicy;
+use holdfast_api::{DeletedSnapshot, Snapshot, conditions, names};
+use holdfast_cache::keys::resolve;
+use holdfast_core::deletion::RepositoryKey;
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+use serde::{Serialize, Serializer};
+use serde_with::skip_serializing_none;
+
+use crate::backups::runs::Run as _;
+use crate::backups::snapshots;
+use crate::client::connect::Connection;
+use crate::client::kinds::Kind;
+use crate::client::objects;
+use crate::client::patch::MergePatch;
+
+/// How far a deletion has progressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub enum State {
+    /// The breaker holds the Snapshot. An approval deletes its data at once.
+    Held,
+    /// The snapshot is in the bin and does not expire without approval.
+    ExpiryHeld,
+    /// The Snapshot is terminating, and is neither held nor in a delete Job.
+    Pending,
+    /// The snapshot is in the bin until it expires.
+    Recoverable,
+    /// A user asked for the Snapshot back.
+    Undeleting,
+    /// The data is being deleted.
+    Deleting,
+}
+
+impl State {
+    /// Whether the deletion waits for an approver.
+    pub fn is_held(self) -> bool {
+        matches!(self, Self::Held | Self::ExpiryHeld)
+    }
+}
+
+/// A terminating Snapshot or a DeletedSnapshot.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Deletion {
+    /// `Snapshot` or `DeletedSnapshot`.
+    pub kind: &'static str,
+    /// Namespace of the object.
+    pub namespace: String,
+    /// Name of the object.
+    pub name: String,
+    /// Namespace of the deleted Snapshot. Its entry is in the operator's namespace if this one cannot hold it.
+    pub snapshot_namespace: String,
+    /// Name of the deleted Snapshot.
+    pub snapshot: String,
+    /// UID of the deleted Snapshot.
+    pub uid: String,
+    pub policy: Option<String>,
+    /// The PVC that was backed up or, if that is unknown, the source path.
+    pub pvc: Option<String>,
+    #[serde(serialize_with = "as_text")]
+    pub repository: Option<RepositoryKey>,
+    /// Start of the backup.
+    pub started_at: Option<Timestamp>,
+    /// Logical size.
+    pub size_bytes: i64,
+    pub pinned: bool,
+    pub state: State,
+    /// A value of [`Cause`].
+    pub cause: String,
+    pub deleted_at: Option<Timestamp>,
+    /// Set for a snapshot in the bin.
+    pub expires_at: Option<Timestamp>,
+    /// When the hold on a snapshot in the bin began.
+    pub held_since: Option<Timestamp>,
+}
+
+fn as_text<S: Serializer>(key: &Option<RepositoryKey>, serializer: S) -> Result<S::Ok, S::Error> {
+    key.as_ref().map(ToString::to_string).serialize(serializer)
+}
+
+impl Deletion {
+    /// Describes a Snapshot as if it were being deleted.
+    pub fn of_snapshot(snapshot: &Snapshot) -> Self {
+        let status = snapshot.status.as_ref();
+        let annotations = snapshot.annotations();
+        let namespace = snapshot.namespace().unwrap_or_default();
+        let deletion = status.and_then(|status| status.deletion.as_ref());
+        let state = if deletion.is_some_and(|d| d.job.is_some() && d.outcome.is_none()) {
+            State::Deleting
+        } else if annotations.contains_key(names::UNDELETE) {
+            State::Undeleting
+        } else if conditions::is_true(snapshot.conditions(), conditions::DELETION_HELD) {
+            State::Held
+        } else {
+            State::Pending
+        };
+        let cause = annotations.get(names::PRUNE_CAUSE).map(String::as_str);
+        Self {
+            kind: "Snapshot",
+            name: snapshot.name_any(),
+            snapshot: snapshot.name_any(),
+            snapshot_namespace: namespace.clone(),
+            uid: snapshot.uid().unwrap_or_default(),
+            policy: snapshots::policy(snapshot).map(str::to_owned),
+            pvc: snapshots::pvc(snapshot)
+                .or(snapshots::path(snapshot))
+                .map(str::to_owned),
+            repository: status.and_then(|s| resolve(s.resolved.as_ref()?.repository.as_ref()?, &namespace)),
+            started_at: snapshots::started(snapshot),
+            size_bytes: status
+                .and_then(|s| s.stats.as_ref())
+                .map_or(0, |stats| stats.size_bytes.max(0)),
+            pinned: snapshot.spec.pin || status.and_then(|status| status.pinned) == Some(true),
+            state,
+            cause: cause.unwrap_or(Cause::External.as_str()).to_owned(),
+            deleted_at: snapshot.metadata.deletion_timestamp.as_ref().map(|time| time.0),
+            expires_at: None,
+            held_since: None,
+            namespace,
+        }
+    }
+
+    /// Describes an entry of the bin.
+    pub fn of_entry(entry: &DeletedSnapshot) -> Self {
+        let binned = &entry.spec.snapshot;
+        let deletion = entry.status.as_ref().and_then(|status| status.deletion.as_ref());
+        let state = if deletion.is_some_and(|d| d.job.is_some() && d.outcome.is_none()) {
+            State::Deleting
+        } else if entry.is_undelete_requested() {
+            State::Undeleting
+        } else if entry.is_delete_now_requested() {
+            State::Deleting
+        } else if entry.hold().is_some() {
+            State::ExpiryHeld
+        } else {
+            State::Recoverable
+        };
+        Self {
+            kind: "DeletedSnapshot",
+            namespace: entry.namespace().unwrap_or_default(),
+            name: entry.name_any(),
+            snapshot_namespace: binned.namespace.clone(),
+            snapshot: binned.name.clone(),
+            uid: binned.uid.clone(),
+            policy: binned.policy.clone(),
+            pvc: Some(pvc_of(entry).unwrap_or(&binned.identity.source_path).to_owned()),
+            repository: resolve(&binned.repository, &binned.namespace),
+            started_at: binned.timing.start_time,
+            size_bytes: entry.size_bytes(),
+            pinned: entry.is_pinned(),
+            state,
+            cause: entry.spec.cause.as_str().to_owned(),
+            deleted_at: Some(binned.deleted_at),
+            expires_at: Some(entry.spec.expires_at),
+            held_since: entry.hold().map(|hold| hold.since),
+        }
+    }
+
+    /// Whether retention pruned the snapshot in the ordinary course.
+    pub fn is_routine(&self) -> bool {
+        self.cause == Cause::Routine.as_str()
+    }
+
+    /// Sets a request annotation on the object. Fails if the object was replaced by another of the same name.
+    pub async fn annotate(&self, connection: &Connection, key: &str) -> Result<()> {
+        let mut patch = MergePatch::annotation(key, true);
+        if self.kind == "Snapshot" {
+            patch = patch.if_uid(&self.uid);
+        }
+        let kind = Kind::named(self.kind)?;
+        kind.patch(connection, Some(&self.namespace), &self.name, &patch)
+            .await?;
+        Ok(())
+    }
+}
+
+/// The PVC of a snapshot in the bin.
+pub fn pvc_of(entry: &DeletedSnapshot) -> Option<&str> {
+    let binned = &entry.spec.snapshot;
+    // Kopiur records `namespace/name`.
+    let recorded = binned.pvc.as_deref().and_then(|pvc| pvc.rsplit('/').next());
+    recorded
+        .or_else(|| {
+            binned
+                .identity
+                .source_path
+                .strip_prefix("/pvc/")?
+                .rsplit('/')
+                .next()
+        })
+        .filter(|name| is_name(name))
+}
+
+/// The Snapshots and DeletedSnapshots of one or all namespaces.
+#[derive(Debug, Default)]
+pub struct Listing {
+    pub snapshots: Vec<Snapshot>,
+    pub entries: Vec<DeletedSnapshot>,
+}
+
+impl Listing {
+    /// Lists both kinds in `namespace`, or (`None`) everywhere.
+    pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Self> {
+        // An entry is created before its Snapshot is removed, so this order misses no snapshot that enters the bin.
+        Ok(Self {
+            snapshots: objects::list(connection, namespace, None).await?,
+            entries: objects::list(connection, namespace, None).await?,
+        })
+    }
+
+    /// The deletions that would destroy data, oldest backup first.
+    pub fn deletions(&self) -> Vec<Deletion> {
+        let mut all: Vec<Deletion> = self.entries.iter().map(Deletion::of_entry).collect();
+        let binned: std::collections::BTreeSet<String> = all.iter().map(|one| one.uid.clone()).collect();
+        let terminating = self.snapshots.iter().filter(|snapshot| destroys_data(snapshot));
+        all.extend(
+            terminating
+                .map(Deletion::of_snapshot)
+                .filter(|one| !binned.contains(&one.uid)),
+        );
+        all.sort_by_key(|deletion| deletion.started_at);
+        all
+    }
+}
+
+fn destroys_data(snapshot: &Snapshot) -> bool {
+    let keeps = matches!(
+        snapshot.spec.deletion_policy,
+        Some(DeletionPolicy::Retain | DeletionPolicy::Orphan)
+    );
+    snapshot.metadata.deletion_timestamp.is_some()
+        && snapshot
+            .status
+            .as_ref()
+            .is_some_and(|status| status.snapshot.is_some())
+        && snapshot
+            .finalizers()
+            .iter()
+            .any(|finalizer| finalizer == names::FINALIZER)
+        && !snapshot.annotations().contains_key(names::SKIP_SNAPSHOT_CLEANUP)
+        && !keeps
+}
+
+/// Finds a DeletedSnapshot in the selected namespace by its own name, or by the name that its Snapshot had.
+///
+/// # Errors
+/// If several deleted Snapshots had that name, or the user may not read the bin.
+pub async fn find_entry(connection: &Connection, name: &str) -> Result<Option<DeletedSnapshot>> {
+    if let Some(entry) = objects::find(connection, name).await? {
+        return Ok(Some(entry));
+    }
+    let all: Vec<DeletedSnapshot> = objects::list(connection, Some(&connection.namespace), None).await?;
+    Ok(by_former_name(&all, name)?.cloned())
+}
+
+/// The entry whose Snapshot had this name. Fails if there are several.
+pub fn by_former_name<'a>(entries: &'a [DeletedSnapshot], name: &str) -> Result<Option<&'a DeletedSnapshot>> {
+    let mut all: Vec<_> = entries
+        .iter()
+        .filter(|entry| entry.spec.snapshot.name == name)
+        .collect();
+    if all.len() > 1 {
+        let names: Vec<String> = all.iter().map(|entry| entry.name_any()).collect();
+        bail!(
+            "several deleted Snapshots were named {name}: choose one of {}",
+            names.join(", ")
+        );
+    }
+    Ok(all.pop())
+}
+
+/// A repository object as arguments for the plugin's commands.
+pub fn argument(key: &RepositoryKey) -> String {
+    let scope = key.namespace().map(|namespace| format!(" -n {namespace}"));
+    format!(
+        "{}/{}{}",
+        key.kind().to_lowercase(),
+        key.name(),
+        scope.unwrap_or_default()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{entry, of_pvc};
+    use serde_json::json;
+
+    #[test]
+    fn snapshot_is_listed_once_and_only_if_its_data_is_at_stake() {
+        let deleted = Some(("2026-01-02T01:00:00Z", "False"));
+        let mut retained = of_pvc("retained", "data", deleted);
+        retained.spec.deletion_policy = Some(DeletionPolicy::Retain);
+        let listing = Listing {
+            snapshots: vec![retained, of_pvc("one", "data", deleted)],
+            entries: vec![entry("one", 1, |_| {})],
+        };
+        let all = json!(listing.deletions());
+        assert_eq!(all.as_array().unwrap().len(), 1, "{all}");
+        assert_eq!(
+            [&all[0]["state"], &all[0]["repository"]],
+            ["Recoverable", "repository a/main"]
+        );
+    }
+}

@@ -1,0 +1,18 @@
+//! Chooses, follows, browses and deletes backups.
+
+pub mod approval;
+pub mod backup_source;
+pub mod browse;
+pub mod catalog;
+pub mod choice;
+pub mod deletions;
+pub mod policy_runs;
+pub mod policy_target;
+pub mod progress;
+pub mod quota;
+pub mod restore_user;
+pub mod retention;
+pub mod runs;
+pub mod snapshots;
+pub mod source;
+pub mod stored_size;

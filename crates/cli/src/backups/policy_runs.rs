@@ -1,0 +1,127 @@
+//! Chooses among Snapshots with the rule that the mover applies to a repository, [`choose`].
+
+use anyhow::{Result, ensure};
+use holdfast_api::restore::{RestoreSource, SnapshotRef};
+use holdfast_api::shared::Origin;
+use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_core::restore::{Backup, Chosen, choose};
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+
+use crate::backups::catalog::{catalog, imminent_request};
+use crate::backups::snapshots;
+use crate::backups::source::{SelectedBackup, Selection};
+use crate::client::connect::Connection;
+use crate::client::kinds::Kind;
+use crate::client::objects;
+
+/// The Snapshots that may be chosen without being named: no safety backups and no inconsistent ones. They must be of
+/// one namespace.
+pub fn candidates<'a>(all: impl IntoIterator<Item = &'a Snapshot>) -> Vec<Backup<'a, &'a Snapshot>> {
+    let usable = all.into_iter().filter(|s| snapshots::is_default_candidate(s));
+    let backups = usable.filter_map(|snapshot| {
+        Some(Backup {
+            item: snapshot,
+            id: snapshot.metadata.name.as_deref()?,
+            volume: snapshots::pvc(snapshot)?,
+            repository: snapshots::repository(snapshot),
+            run: snapshots::run(snapshot),
+            start: snapshots::started(snapshot)?,
+            size_bytes: snapshots::size(snapshot).and_then(|bytes| bytes.try_into().ok()),
+        })
+    });
+    backups.collect()
+}
+
+/// Whether the Snapshot is in the policy's repository that `selection` reads.
+pub fn is_in_repository(snapshot: &Snapshot, policy: &SnapshotPolicy, selection: &Selection) -> bool {
+    let first = policy.spec.repository_refs().next().map(|first| &first.name);
+    snapshots::repository(snapshot) == selection.repository.as_ref().or(first).map(String::as_str)
+}
+
+/// Replaces a source that the repository would be searched for by the Snapshot that the search would find, if this
+/// cluster took that backup. The operator then needs no Job to look it up.
+///
+/// # Errors
+/// As [`check_chosen`].
+pub async fn prefer_snapshot(
+    connection: &Connection,
+    selection: &Selection,
+    source: &mut SelectedBackup,
+) -> Result<()> {
+    let (Some(from), Some(policy), Some(pvc)) =
+        (&source.spec.source.from_policy, &source.policy, &source.pvc)
+    else {
+        return Ok(());
+    };
+    let Ok(all) = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await else {
+        return Ok(());
+    };
+    // A discovered Snapshot may be a newer backup of the policy, which only the repository can tell.
+    let backups = candidates(all.iter().filter(|snapshot| {
+        is_in_repository(snapshot, policy, selection)
+            && snapshots::policy(snapshot).is_none_or(|name| name == from.name)
+    }));
+    let Some(chosen) = choose(&backups, &[pvc], selection.at, 0).and_then(|mut chosen| chosen.pop()) else {
+        return Ok(());
+    };
+    let snapshot = chosen.backup.item;
+    let origin = snapshot.status.as_ref().and_then(|status| status.origin);
+    // A run can start before the time, and this PVC's backup after it.
+    let is_in_time = selection.at.is_none_or(|at| chosen.backup.start <= at);
+    if !is_in_time || !matches!(origin, Some(Origin::Scheduled | Origin::Manual)) {
+        return Ok(());
+    }
+    if awaits_scan(connection, snapshot).await {
+        return Ok(());
+    }
+    check_chosen(&chosen, selection)?;
+    source.spec.source = RestoreSource {
+        snapshot_ref: Some(SnapshotRef {
+            name: snapshot.name_any(),
+            namespace: from.namespace.clone(),
+        }),
+        ..RestoreSource::default()
+    };
+    source.spec.repository = None;
+    Ok(())
+}
+
+/// Whether the Snapshot's repository is known to be due for a scan, and can therefore have backups without a Snapshot.
+async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
+    let view = snapshots::view_of(snapshot).ok();
+    let Some(key) = view.and_then(|view| view.recorded_repository()) else {
+        return false;
+    };
+    let repository = Kind::get(connection, &format!("{}/{}", key.kind(), key.name())).await;
+    repository.is_ok_and(|repository| imminent_request(&catalog(&repository), Timestamp::now()).is_some())
+}
+
+/// Applies [`check_shrinkage`], unless the user has chosen a time.
+pub fn check_chosen(chosen: &Chosen<'_, &Snapshot>, selection: &Selection) -> Result<()> {
+    match (chosen.larger, selection.at) {
+        (Some(larger), None) => check_shrinkage(
+            chosen.backup.volume,
+            chosen.backup.size_bytes == Some(0),
+            larger.start,
+        ),
+        (Some(_), Some(_)) | (None, _) => Ok(()),
+    }
+}
+
+/// Warns that the newest backup may already show the loss that the user wants to undo. `larger` is the start of an
+/// earlier backup that is more than ten times as large.
+///
+/// # Errors
+/// If the newest backup is empty.
+pub fn check_shrinkage(pvc: &str, is_empty: bool, larger: Timestamp) -> Result<()> {
+    ensure!(
+        !is_empty,
+        "the newest backup of PVC {pvc} is empty, but the backup of {larger:.0} has data. Nothing was changed: add \
+         --at {larger:.0}, or use --at 0s for the empty backup"
+    );
+    crate::client::warn(&format!(
+        "the backup of PVC {pvc} of {larger:.0} is more than ten times as large. To restore it, use --at {larger:.0}."
+    ));
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Previews a policy's retention with the operator's rules (`docs/design/retention.md`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use holdfast_api::policy::Retention;
+use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_cache::keys::ObjectKey;
+pub use holdfast_cache::retention::SAFETY_BACKUP_RETENTION;
+use holdfast_cache::retention::{counted, keep};
+use holdfast_core::retention::{KeepReason, retain};
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::backups::snapshots::view_of;
+
+/// What retention does with one Snapshot.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RetentionOutcome {
+    pub snapshot: String,
+    pub pvc: Option<String>,
+    pub ended_at: Timestamp,
+    /// The rules and exemptions that keep the Snapshot, such as `keepDaily`. Empty if it is pruned.
+    pub kept_by: Vec<&'static str>,
+}
+
+/// The rules in words, such as `3 latest, 14 daily`.
+pub fn describe(retention: &Retention) -> String {
+    let rules = retention.counts().into_iter().filter_map(|(field, count)| {
+        Some(format!(
+            "{} {}",
+            count?,
+            field.trim_start_matches("keep").to_lowercase()
+        ))
+    });
+    rules.collect::<Vec<_>>().join(", ")
+}
+
+/// Applies `spec.retention` to those of `snapshots` that the policy's retention considers. The result is ordered by
+/// source, newest first.
+///
+/// The operator may prune later than this predicts, for example while the policy is suspended.
+pub fn preview<'a>(
+    policy: &SnapshotPolicy,
+    snapshots: impl IntoIterator<Item = &'a Snapshot>,
+    now: Timestamp,
+) -> Vec<RetentionOutcome> {
+    let key = Some(ObjectKey::of(policy));
+    let views = snapshots
+        .into_iter()
+        .filter(|snapshot| snapshot.metadata.namespace == policy.metadata.namespace)
+        .filter_map(|snapshot| view_of(snapshot).ok())
+        .filter(|view| view.policy() == key);
+    let views: Vec<_> = views.map(Arc::new).collect();
+    let by_uid: BTreeMap<_, _> = views.iter().map(|view| (view.uid(), view)).collect();
+    let sizes = policy
+        .status
+        .iter()
+        .flat_map(|status| &status.retention)
+        .flat_map(|status| &status.sizes);
+    let before_shrinking: BTreeSet<_> = sizes
+        .flat_map(|sizes| &sizes.exempt)
+        .map(|backup| &backup.id)
+        .collect();
+
+    let mut backups = counted(&views, now);
+    backups.sort_by(|a, b| a.group.cmp(&b.group).then(b.ended_at.cmp(&a.ended_at)));
+    let mut retained = retain(&backups, policy.spec.retention.as_ref().map(keep).as_ref());
+    let outcomes = backups.iter().map(|backup| {
+        let view = by_uid[backup.uid.as_str()];
+        let mut reasons = retained.why.remove(&backup.uid).unwrap_or_default();
+        if before_shrinking.contains(&backup.id) {
+            reasons.insert(KeepReason::SourceShrank);
+        }
+        if view.is_safety_backup() && now.duration_since(backup.ended_at) < SAFETY_BACKUP_RETENTION {
+            reasons.insert(KeepReason::SafetyBackup);
+        }
+        RetentionOutcome {
+            snapshot: view.key().name,
+            pvc: view.recorded_pvc().map(str::to_owned),
+            ended_at: backup.ended_at,
+            kept_by: reasons.into_iter().map(KeepReason::word).collect(),
+        }
+    });
+    outcomes.collect()
+}

@@ -1,0 +1,130 @@
+//! Reads the properties of a Snapshot from its spec, status and labels.
+
+use anyhow::{Context as _, Result};
+use holdfast_api::reference::is_name;
+use holdfast_api::shared::Identity;
+use holdfast_api::snapshot::{Discovered, SnapshotPhase};
+use holdfast_api::{Snapshot, conditions, names};
+use holdfast_cache::views::SnapshotView;
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+
+use crate::backups::runs::Run as _;
+
+/// The name of the Snapshot's policy.
+pub fn policy(snapshot: &Snapshot) -> Option<&str> {
+    let named = snapshot.spec.policy_ref.as_ref().map(|policy| &policy.name);
+    named
+        .or(snapshot.labels().get(names::CONFIG_LABEL))
+        .map(String::as_str)
+}
+
+/// The PVC that was backed up. For a snapshot that another tool took, the name comes from the recorded path.
+pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
+    let resolved = snapshot.status.as_ref()?.resolved.as_ref();
+    let recorded = resolved.and_then(|resolved| resolved.sources.first());
+    // Kopiur records `namespace/name`.
+    recorded
+        .and_then(|source| source.pvc.rsplit('/').next())
+        .or_else(|| path(snapshot)?.strip_prefix("/pvc/")?.rsplit('/').next())
+        .filter(|name| is_name(name))
+}
+
+/// The snapshot's ID in the repository.
+pub fn id(snapshot: &Snapshot) -> Option<&str> {
+    Some(&snapshot.status.as_ref()?.snapshot.as_ref()?.kopia_snapshot_id)
+}
+
+/// The username, hostname and path recorded in the repository.
+pub fn identity(snapshot: &Snapshot) -> Option<&Identity> {
+    snapshot.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()
+}
+
+/// The source path recorded in the repository.
+pub fn path(snapshot: &Snapshot) -> Option<&str> {
+    Some(&identity(snapshot)?.source_path)
+}
+
+/// The ID that the Snapshots of one run of a policy share. `None` for a Snapshot that is a run of its own.
+pub fn run(snapshot: &Snapshot) -> Option<&str> {
+    snapshot.labels().get(names::RUN_LABEL).map(String::as_str)
+}
+
+/// The logical size in bytes.
+pub fn size(snapshot: &Snapshot) -> Option<i64> {
+    Some(snapshot.status.as_ref()?.stats.as_ref()?.size_bytes)
+}
+
+/// What the repository records about a discovered snapshot.
+pub fn discovered(snapshot: &Snapshot) -> Option<&Discovered> {
+    snapshot.status.as_ref()?.discovered.as_ref()
+}
+
+/// The name of the repository, once the backup has started.
+pub fn repository(snapshot: &Snapshot) -> Option<&str> {
+    Some(
+        &snapshot
+            .status
+            .as_ref()?
+            .resolved
+            .as_ref()?
+            .repository
+            .as_ref()?
+            .name,
+    )
+}
+
+/// The start of the backup, or else the creation of the object.
+pub fn started(snapshot: &Snapshot) -> Option<Timestamp> {
+    let recorded = snapshot
+        .status
+        .as_ref()
+        .and_then(|status| status.timing.as_ref()?.start_time);
+    recorded.or(snapshot.creation_timestamp().map(|time| time.0))
+}
+
+/// Whether the Snapshot has data that is neither missing, possibly inconsistent nor being deleted.
+pub fn is_restore_point(snapshot: &Snapshot) -> bool {
+    snapshot
+        .status
+        .as_ref()
+        .is_some_and(|status| status.snapshot.is_some() && status.phase != Some(SnapshotPhase::Failed))
+        && !is_inconsistent(snapshot)
+        && snapshot.metadata.deletion_timestamp.is_none()
+        && !conditions::is_true(snapshot.conditions(), conditions::VANISHED)
+}
+
+/// Whether the backup was taken before a rollback, of data that the user wanted to discard.
+pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
+    snapshot.annotations().contains_key(names::SAFETY_BACKUP)
+}
+
+/// Whether a user has accepted that the PVC of the backup is gone.
+pub fn is_retired(snapshot: &Snapshot) -> bool {
+    snapshot.annotations().contains_key(names::LOSS_ACCEPTED)
+}
+
+/// Whether the backup is of a volume whose restore was unfinished.
+pub fn is_incomplete(snapshot: &Snapshot) -> bool {
+    let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
+    stats.is_some_and(|stats| stats.incomplete)
+}
+
+/// Whether a pod restarted between the backup's hooks.
+pub fn is_inconsistent(snapshot: &Snapshot) -> bool {
+    let hooks = snapshot.status.as_ref().and_then(|status| status.hooks.as_ref());
+    hooks.is_some_and(|hooks| hooks.restarted_pod.is_some())
+        || discovered(snapshot).is_some_and(|recorded| recorded.inconsistent)
+}
+
+/// Whether a command may choose the backup when the user has not named it.
+pub fn is_default_candidate(snapshot: &Snapshot) -> bool {
+    is_restore_point(snapshot) && !is_safety_backup(snapshot)
+}
+
+/// Converts a Snapshot to the operator's cached representation.
+pub fn view_of(snapshot: &Snapshot) -> Result<SnapshotView> {
+    serde_json::to_value(snapshot)
+        .and_then(serde_json::from_value)
+        .context("cannot decode a Snapshot; check that the plugin and the operator have the same version")
+}

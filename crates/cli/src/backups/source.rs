@@ -1,0 +1,477 @@
+//! Selects the backup that `restore` and `ls` read, and builds the matching part of a Restore's spec.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_api::mover::{InheritSecurityContext, MoverCache, MoverSpec};
+use holdfast_api::restore::{
+    FromIdentity, FromPolicy, OnMissingSnapshot, RestorePolicy, RestoreSource, SnapshotRef,
+};
+use holdfast_api::shared::ProjectionUse;
+use holdfast_api::{ClusterRepository, DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy};
+use holdfast_core::deletion::RepositoryKey;
+use jiff::civil::{Date, Time};
+use jiff::tz::TimeZone;
+use jiff::{Span, Timestamp};
+use kube::{Api, ResourceExt as _};
+
+use crate::backups::choice;
+use crate::backups::policy_target::PolicyTarget;
+use crate::backups::{deletions, snapshots};
+use crate::client::connect::Connection;
+use crate::client::text::printable;
+use crate::client::{objects, target};
+
+/// Flags that select a backup.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Selection {
+    /// Name of a SnapshotPolicy or a PVC, for its newest backup, or of a Snapshot, also one in the recycle bin. Write
+    /// pvc/NAME or snapshot/NAME if a policy has the same name. A workload, as KIND/NAME, stands for its policy.
+    pub source: String,
+    /// Use the newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
+    /// in UTC, or an age such as 3h or 2d.
+    #[arg(long, value_name = "TIME", value_parser = parse_at)]
+    pub at: Option<Timestamp>,
+    /// The PVC that was backed up, if the policy has several.
+    #[arg(long)]
+    pub pvc: Option<String>,
+    /// The repository to read, if the policy has several. Defaults to the first.
+    #[arg(long, value_name = "NAME")]
+    pub repository: Option<String>,
+}
+
+/// A selected backup.
+#[derive(Debug)]
+pub struct SelectedBackup {
+    /// A Restore's spec with an empty target.
+    pub spec: RestoreSpec,
+    /// The PVC that was backed up, if known.
+    pub pvc: Option<String>,
+    /// The policy that took the backup, if it exists.
+    pub policy: Option<SnapshotPolicy>,
+    /// The snapshot ID, if one snapshot was named and it has data.
+    pub id: Option<String>,
+    /// The backup in words.
+    pub description: String,
+    /// Whether the backup was named and is the safety backup of a rollback.
+    pub is_safety_backup: bool,
+    /// Whether that safety backup is of a partly restored volume.
+    pub is_incomplete: bool,
+}
+
+impl SelectedBackup {
+    /// Selects one Snapshot and looks up its policy. Without a policy, the Job gets a ClusterRepository's credentials if
+    /// the user can see that the ClusterRepository offers them.
+    pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
+        let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
+        let mut source = Self::of_snapshot(snapshot, policy);
+        if source.policy.is_none()
+            && let Some(RepositoryKey::ClusterRepository { name }) =
+                snapshots::view_of(snapshot)?.recorded_repository()
+            && let Ok(shared) = Api::<ClusterRepository>::all(connection.client.clone())
+                .get(&name)
+                .await
+            && shared
+                .spec
+                .credential_projection
+                .is_some_and(|projection| projection.allowed)
+        {
+            source.spec.credential_projection = Some(ProjectionUse { enabled: true });
+        }
+        Ok(source)
+    }
+
+    /// Selects one Snapshot. `policy` is its policy, if that exists.
+    pub fn of_snapshot(snapshot: &Snapshot, policy: Option<SnapshotPolicy>) -> Self {
+        let stored = snapshot
+            .status
+            .as_ref()
+            .and_then(|status| status.snapshot.as_ref());
+        let source = RestoreSource {
+            snapshot_ref: Some(SnapshotRef {
+                name: snapshot.name_any(),
+                namespace: None,
+            }),
+            ..RestoreSource::default()
+        };
+        Self {
+            spec: spec(source, policy.as_ref()),
+            pvc: snapshots::pvc(snapshot).map(str::to_owned),
+            id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
+            description: format!("Snapshot {}", snapshot.name_any()),
+            is_safety_backup: snapshots::is_safety_backup(snapshot),
+            is_incomplete: snapshots::is_incomplete(snapshot),
+            policy,
+        }
+    }
+}
+
+impl Selection {
+    /// Selects by name, without flags.
+    pub fn named(source: &str) -> Self {
+        Self {
+            source: source.to_owned(),
+            at: None,
+            pvc: None,
+            repository: None,
+        }
+    }
+
+    /// The same selection, with a workload replaced by its policy. Fails if the policy also backs up other PVCs, unless
+    /// the workload has only one or `--pvc` names one.
+    pub async fn without_workload(&self, connection: &Connection) -> Result<Self> {
+        // The backups of a PVC need no policy.
+        if !self.source.contains('/') || self.source.starts_with("pvc/") {
+            return Ok(self.clone());
+        }
+        let Some(target) = PolicyTarget::through_pvcs(connection, &self.source).await? else {
+            return Ok(self.clone());
+        };
+        let pvc = self.pvc.clone().or(target.single_pvc().map(str::to_owned));
+        let policy = if pvc.is_some() {
+            target.policy
+        } else {
+            target.whole()?
+        };
+        Ok(Self {
+            source: format!("policy/{}", policy.name_any()),
+            pvc,
+            ..self.clone()
+        })
+    }
+
+    /// Looks up the SnapshotPolicy, Snapshot or PVC, in that order, or the policy of a workload.
+    ///
+    /// # Errors
+    /// Fails if nothing has the name, or if the flags do not select one backup.
+    pub async fn resolve(&self, connection: &Connection) -> Result<SelectedBackup> {
+        self.without_workload(connection).await?.look_up(connection).await
+    }
+
+    async fn look_up(&self, connection: &Connection) -> Result<SelectedBackup> {
+        let name = &self.source;
+        if let Some(pvc) = name.strip_prefix("pvc/") {
+            return self.of_pvc(connection, pvc).await;
+        }
+        if name.contains('/') {
+            if let Ok(name) = target::policy(name) {
+                return self.of_policy(&objects::get(connection, &name).await?);
+            }
+        } else if let Some(policy) = objects::find(connection, name).await? {
+            return self.of_policy(&policy);
+        }
+        let name = &target::any_snapshot(name)?;
+        let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
+            SelectedBackup::read(connection, &snapshot).await?
+        } else if let Some(entry) = deletions::find_entry(connection, name).await? {
+            let policy = find_policy(connection, entry.spec.snapshot.policy.as_deref()).await?;
+            of_entry(&entry, policy.as_ref())
+        } else if self.source.contains('/') {
+            return Err(not_found(connection, name).await);
+        } else {
+            return self.of_pvc(connection, name).await;
+        };
+        ensure!(
+            self.at.is_none() && self.pvc.is_none() && self.repository.is_none(),
+            "--at, --pvc and --repository choose among the backups of a policy or a PVC, but {name} is one backup"
+        );
+        Ok(source)
+    }
+
+    /// Selects among the backups of a PVC, which need neither the PVC nor its policy. The name of a policy that is gone
+    /// also stands for its PVC.
+    async fn of_pvc(&self, connection: &Connection, name: &str) -> Result<SelectedBackup> {
+        let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
+        let is_pvc = self.pvc.is_none() && all.iter().any(|s| snapshots::pvc(s) == Some(name));
+        all.retain(|s| match is_pvc {
+            true => snapshots::pvc(s) == Some(name),
+            false => snapshots::identity(s).is_some_and(|identity| identity.username == name),
+        });
+        all.retain(|s| self.matches(s));
+        let policies: BTreeSet<_> = all.iter().filter_map(snapshots::policy).collect();
+        if is_pvc && policies.len() > 1 {
+            // Fails if several policies still back up the PVC, because they can store different files.
+            PolicyTarget::through_pvcs(connection, name).await?;
+        }
+        let pvcs: BTreeSet<_> = all.iter().filter_map(snapshots::pvc).collect();
+        let pvcs: Vec<_> = pvcs.into_iter().collect();
+        let pvc = match pvcs.as_slice() {
+            [] => return Err(not_found(connection, name).await),
+            [only] => only,
+            several => bail!(
+                "policy {name} backed up the PVCs {}: name one of them",
+                printable(&several.join(", "))
+            ),
+        };
+        let choice = choice::choose(&all, self.at).pop().with_context(|| {
+            format!(
+                "PVC {pvc} has no backup{}, other than safety backups and inconsistent ones. To list its backups, run \
+                 `kubectl holdfast snapshots`",
+                self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default()
+            )
+        })?;
+        let mut source = SelectedBackup::read(connection, choice.snapshot).await?;
+        source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
+        for remark in choice.remarks() {
+            crate::client::warn(&printable(&format!("Using {}. {remark}", source.description)));
+        }
+        Ok(source)
+    }
+
+    /// Whether `--pvc` and `--repository` allow the Snapshot.
+    pub fn matches(&self, snapshot: &Snapshot) -> bool {
+        let allows = |flag: &Option<String>, value| flag.is_none() || flag.as_deref() == value;
+        allows(&self.pvc, snapshots::pvc(snapshot))
+            && allows(&self.repository, snapshots::repository(snapshot))
+    }
+
+    fn of_policy(&self, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
+        let name = policy.name_any();
+        let pvcs = policy.reported_pvcs();
+        let namespace = policy.namespace().unwrap_or_default();
+        // With a selector, --pvc may name a PVC that no longer exists.
+        let only = if pvcs.len() == 1 { Some(pvcs[0]) } else { None };
+        let pvc = self.pvc.as_deref().or(only);
+        let Some((pvc, path)) = pvc.and_then(|pvc| Some((pvc, policy.spec.path_of(&namespace, pvc)?))) else {
+            let names = if pvcs.is_empty() {
+                "no PVC at present".to_owned()
+            } else {
+                pvcs.join(", ")
+            };
+            bail!("SnapshotPolicy {name} backs up {names}: choose one with --pvc");
+        };
+        let mut description = format!("the newest backup of SnapshotPolicy {name}");
+        if let Some(at) = self.at {
+            description.push_str(&format!(" as of {at:.0}"));
+        }
+        let source = RestoreSource {
+            from_policy: Some(FromPolicy {
+                name: name.clone(),
+                source_path: policy.spec.has_several_sources().then_some(path),
+                as_of: self.at,
+                ..FromPolicy::default()
+            }),
+            ..RestoreSource::default()
+        };
+        let mut spec = spec(source, Some(policy));
+        let repositories: Vec<_> = policy.spec.repository_refs().collect();
+        let repository = repositories
+            .iter()
+            .find(|repository| {
+                self.repository
+                    .as_ref()
+                    .is_none_or(|name| *name == repository.name)
+            })
+            .with_context(|| format!("SnapshotPolicy {name} does not use that repository"))?;
+        if repositories.len() > 1 {
+            spec.repository = Some((*repository).clone());
+        }
+        Ok(SelectedBackup {
+            spec,
+            pvc: Some(pvc.to_owned()),
+            id: None,
+            description,
+            is_safety_backup: false,
+            is_incomplete: false,
+            policy: Some(policy.clone()),
+        })
+    }
+}
+
+async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Option<SnapshotPolicy>> {
+    match name {
+        Some(name) => objects::find(connection, name).await,
+        None => Ok(None),
+    }
+}
+
+async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
+    anyhow!(
+        "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {}, and no matching backup of a \
+         PVC with that name. If you mean a policy, {}. To list backups, run `kubectl holdfast snapshots`",
+        connection.namespace,
+        objects::alternatives::<SnapshotPolicy>(connection, name).await
+    )
+}
+
+/// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.
+fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> SelectedBackup {
+    let binned = &entry.spec.snapshot;
+    let source = RestoreSource {
+        identity: Some(FromIdentity {
+            username: binned.identity.username.clone(),
+            hostname: binned.identity.hostname.clone(),
+            source_path: Some(binned.identity.source_path.clone()),
+            snapshot_id: Some(binned.id.clone()),
+            ..FromIdentity::default()
+        }),
+        ..RestoreSource::default()
+    };
+    let mut spec = spec(source, policy);
+    spec.repository = Some(binned.repository.clone());
+    SelectedBackup {
+        spec,
+        pvc: deletions::pvc_of(entry).map(str::to_owned),
+        policy: policy.cloned(),
+        id: Some(binned.id.clone()),
+        description: format!("the deleted Snapshot {}", binned.name),
+        is_safety_backup: binned.safety_backup,
+        is_incomplete: binned.stats.iter().any(|stats| stats.incomplete),
+    }
+}
+
+/// The Job gets the policy's credentials and pod settings, which are known to reach the repository. Only a browse
+/// session keeps the policy's user: see [`super::restore_user`].
+fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
+    let mut spec = RestoreSpec {
+        source,
+        // The default for a policy is to succeed with an empty volume.
+        policy: Some(RestorePolicy {
+            on_missing_snapshot: Some(OnMissingSnapshot::Fail),
+            ..RestorePolicy::default()
+        }),
+        ..RestoreSpec::default()
+    };
+    let Some(policy) = policy else { return spec };
+    spec.credential_projection = policy.spec.credential_projection.clone();
+    if let Some(mut mover) = policy.spec.mover.clone() {
+        // The workload may be stopped, so inherit the user that the backup recorded.
+        if let Some(from) = &mut mover.inherit_security_context_from {
+            *from = InheritSecurityContext {
+                snapshot: Some(Default::default()),
+                ..Default::default()
+            };
+        }
+        // In a backup, `fsGroup` only adds a group. In a restore, the kubelet would also change the files' group.
+        if let Some(pod) = &mut mover.own.pod_security_context
+            && let Some(group) = pod.fs_group.take()
+        {
+            pod.supplemental_groups.get_or_insert_default().push(group);
+        }
+        // A Restore has neither a source volume nor a persistent cache, and rejects these settings.
+        mover.own.source_colocation = None;
+        if let Some(cache) = &mut mover.own.cache {
+            cache.mode = None;
+        }
+        mover.own.cache.take_if(|cache| *cache == MoverCache::default());
+        if mover != MoverSpec::default() {
+            spec.mover = Some(mover);
+        }
+    }
+    spec
+}
+
+/// Parses the value of `--at`.
+pub fn parse_at(text: &str) -> Result<Timestamp> {
+    parse_time(text, Timestamp::now())
+}
+
+fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
+    if let Ok(time) = text.parse::<Timestamp>() {
+        // Listed times are in whole seconds, and must select the backup that they are shown for.
+        let rest = if time.subsec_nanosecond() == 0 {
+            999_999_999
+        } else {
+            time.subsec_nanosecond()
+        };
+        return Ok(Timestamp::new(time.as_second(), rest)?);
+    }
+    // `Date::from_str` would ignore a time after the date.
+    if let Ok(date) = Date::strptime("%Y-%m-%d", text) {
+        return Ok(date.to_datetime(Time::MAX).to_zoned(TimeZone::UTC)?.timestamp());
+    }
+    let age: Span = text.parse().ok().context(
+        "use a time such as 2026-03-01T12:00:00Z, a date such as 2026-03-01, or an age such as 3h or 2d",
+    )?;
+    Ok(now.to_zoned(TimeZone::UTC).checked_sub(age.abs())?.timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn time_is_absolute_or_a_date_or_an_age() {
+        let parse =
+            |text| parse_time(text, "2026-03-05T00:00:00Z".parse().unwrap()).map(|time| time.to_string());
+        assert_eq!(parse("2d").unwrap(), "2026-03-03T00:00:00Z");
+        assert_eq!(parse("90m ago").unwrap(), "2026-03-04T22:30:00Z");
+        assert_eq!(
+            parse("2026-03-01T12:00:00+01:00").unwrap(),
+            "2026-03-01T11:00:00.999999999Z"
+        );
+        assert_eq!(parse("2026-03-01").unwrap(), "2026-03-01T23:59:59.999999999Z");
+        parse("2026-03-01 12:00").expect_err("the time zone is ambiguous");
+    }
+
+    #[test]
+    fn binned_snapshot_yields_a_valid_restore() {
+        let mut spec = json!(of_entry(&crate::fixtures::entry("x", 1, |_| {}), None).spec);
+        assert_eq!(spec["source"]["identity"]["snapshotID"], "id-x");
+        spec["target"] = json!({ "pvcRef": { "name": "data" } });
+        assert_eq!(
+            holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
+            []
+        );
+    }
+
+    #[test]
+    fn policy_with_several_targets_yields_a_valid_restore() {
+        let policy = json!({
+            "repositories": [{ "name": "near" }, { "name": "far" }],
+            "sources": [{ "pvc": { "name": "a" } }, { "pvc": { "name": "b" }, "sourcePathOverride": "/data" }],
+            "mover": {
+                "securityContext": { "runAsUser": 1000 },
+                "podSecurityContext": { "fsGroup": 2000 },
+                "cache": { "mode": "Persistent", "capacity": "1Gi" },
+                "sourceColocation": { "mode": "Disabled" },
+                "inheritSecurityContextFrom": { "pvcConsumer": {} },
+            },
+        });
+        let policy = SnapshotPolicy::new("p", serde_json::from_value(policy).unwrap());
+        let mut selection = Selection {
+            source: "p".into(),
+            at: None,
+            pvc: None,
+            repository: Some("far".into()),
+        };
+        let error = selection.of_policy(&policy).unwrap_err().to_string();
+        assert!(error.contains("a, b: choose one with --pvc"), "{error}");
+        selection.pvc = Some("b".into());
+        let mut spec = json!(selection.of_policy(&policy).unwrap().spec);
+        assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], "/data");
+        assert_eq!(spec["repository"]["name"], "far");
+        assert_eq!(spec["mover"]["securityContext"]["runAsUser"], 1000);
+        assert_eq!(
+            spec["mover"]["podSecurityContext"],
+            json!({ "supplementalGroups": [2000] })
+        );
+        spec["target"] = json!({ "pvcRef": { "name": "data" } });
+        assert_eq!(
+            holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
+            []
+        );
+    }
+
+    #[test]
+    fn pvc_that_a_selector_no_longer_matches_can_be_chosen() {
+        let spec = json!({
+            "repository": { "name": "r" },
+            "sources": [{ "pvcSelector": {}, "sourcePathStrategy": "PvcNamespacedName" }],
+        });
+        let mut policy = SnapshotPolicy::new("p", serde_json::from_value(spec).unwrap());
+        policy.metadata.namespace = Some("shop".into());
+        policy.status.get_or_insert_default().selected_pvcs = vec!["data-0".into()];
+        for (pvc, path) in [(None, "/pvc/shop/data-0"), (Some("gone"), "/pvc/shop/gone")] {
+            let selection = Selection {
+                source: "p".into(),
+                at: None,
+                pvc: pvc.map(str::to_owned),
+                repository: None,
+            };
+            let spec = json!(selection.of_policy(&policy).unwrap().spec);
+            assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], path);
+        }
+    }
+}

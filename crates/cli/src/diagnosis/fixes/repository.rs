@@ -1,0 +1,427 @@
+//! The commands for a repository that is damaged, was emptied, or that nobody maintains. None of them deletes data.
+
+use holdfast_api::backend::{Backend, RepositoryVolume};
+use holdfast_api::maintenance::{RepositoryMaintenance, TakeoverPolicy};
+use holdfast_api::repository::Mode;
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{Maintenance, MaintenanceSpec, RepositorySpec, Snapshot, SnapshotPolicy};
+use holdfast_api::{conditions as c, names};
+use holdfast_core::command::{Command, quote};
+use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
+use kube::{Resource as _, ResourceExt as _};
+
+use super::{Fixes, Problem, edit, patch};
+use crate::client::any_object::AnyObject;
+use crate::client::kinds::kubectl_argument;
+use crate::client::patch::MergePatch;
+use crate::client::text::word;
+
+const TAKES_OVER: &str = "only if the other client no longer exists";
+
+/// The command that takes over the maintenance of `repository`, which is given as kubectl arguments.
+pub fn take_over(repository: &str) -> String {
+    let spec = RepositorySpec {
+        maintenance: Some(RepositoryMaintenance::default()),
+        ..RepositorySpec::default()
+    };
+    let force = MergePatch::of_spec(&spec, |spec| {
+        spec.maintenance.get_or_insert_default().takeover_policy = Some(TakeoverPolicy::Force);
+    });
+    patch(repository, &force, TAKES_OVER)
+}
+
+/// When damage was last found in the repository. `None` unless damage is known.
+fn damage_found_at(repository: &AnyObject) -> Option<Timestamp> {
+    c::get(repository.conditions(), c::DAMAGE_FOUND).map(|found| found.last_transition_time.0)
+}
+
+/// Whether the repository is unusable for this reason.
+fn has_failed_with(repository: &AnyObject, reason: Reason) -> bool {
+    c::get(repository.conditions(), c::READY).is_some_and(|ready| ready.reason == reason)
+}
+
+/// Whether `reference`, in an object of `namespace`, names the repository.
+fn refers_to(reference: &RepositoryRef, namespace: Option<&str>, repository: &AnyObject) -> bool {
+    let own = if reference.kind == RepositoryKind::ClusterRepository {
+        None
+    } else {
+        namespace
+    };
+    reference.name == repository.name_any() && own == repository.meta().namespace.as_deref()
+}
+
+fn uses(policy: &AnyObject, repository: &AnyObject) -> bool {
+    let namespace = policy.meta().namespace.as_deref();
+    let mut references = policy
+        .get::<SnapshotPolicy>()
+        .into_iter()
+        .flat_map(|policy| policy.spec.repository_refs());
+    references.any(|reference| refers_to(reference, namespace, repository))
+}
+
+fn verify(policy: &AnyObject, note: &str) -> String {
+    Command::new("verify")
+        .object(&policy.argument())
+        .comment(note)
+        .into()
+}
+
+impl<'a> Fixes<'a> {
+    fn policies_using(&self, repository: &AnyObject) -> Vec<&'a AnyObject> {
+        let all = self.referents.values().copied();
+        all.filter(|policy| uses(policy, repository)).collect()
+    }
+
+    /// The policies whose backups nobody has checked since damage was found in the repository. Without any, the
+    /// repository's `DamageFound` condition only repeats other findings.
+    pub fn unverified_policies(&self, repository: &AnyObject) -> Vec<&'a AnyObject> {
+        let found_at = damage_found_at(repository);
+        if found_at.is_none() || repository.has_failed() {
+            return Vec::new();
+        }
+        let mut policies = self.policies_using(repository);
+        policies.retain(|policy| {
+            let verified = c::get(policy.conditions(), c::VERIFIED);
+            let status = policy
+                .get::<SnapshotPolicy>()
+                .and_then(|policy| policy.status.as_ref());
+            verified.is_none_or(|verified| verified.reason != Reason::SnapshotsDamaged)
+                && status.is_some_and(|s| s.last_successful_snapshot.is_some() && s.last_verified < found_at)
+        });
+        policies
+    }
+}
+
+impl Problem<'_> {
+    /// The operator reverts a change to the Maintenance that it created, so the repository is patched instead.
+    pub(super) fn force_takeover(&self) -> String {
+        let is_users_own = |object: &&AnyObject| {
+            object.get::<Maintenance>().is_some_and(|maintenance| {
+                let namespace = maintenance.metadata.namespace.as_deref();
+                !maintenance.is_managed()
+                    && (object.argument() == self.this
+                        || refers_to(&maintenance.spec.repository, namespace, self.object))
+            })
+        };
+        let Some(maintenance) = self.fixes.objects.iter().find(is_users_own) else {
+            return take_over(&self.repository());
+        };
+        let force = MergePatch::of_spec(&MaintenanceSpec::default(), |spec| {
+            spec.ownership.get_or_insert_default().takeover_policy = TakeoverPolicy::Force;
+        });
+        patch(&maintenance.argument(), &force, TAKES_OVER)
+    }
+
+    /// Only the repository's own finding offers to start again, because the storage may be back since a run failed.
+    pub(super) fn create_repository(&self) -> Vec<String> {
+        let repository = self.repository();
+        let status = self.repository_object().and_then(AnyObject::repository_status);
+        let Some(unique_id) = status.and_then(|status| status.unique_id.as_deref()) else {
+            let note = "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository";
+            return vec![edit(&repository, note)];
+        };
+        if !self.object.is_repository() {
+            return vec![format!(
+                "kubectl describe {repository}  # fix the repository first"
+            )];
+        }
+        let namespace = self.object.meta().namespace.as_ref();
+        let scope = namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
+        let lost = format!(
+            r#"kubectl get kopiasnap {scope} -o jsonpath='{{range .items[?(@.status.resolved.uniqueId=="{}")]}}{{.metadata.name}} -n {{.metadata.namespace}}{{"\n"}}{{end}}' | xargs -r -L1"#,
+            word(unique_id).unwrap_or("UNIQUE-ID")
+        );
+        let keep = MergePatch::annotation(names::SKIP_SNAPSHOT_CLEANUP, true);
+        vec![
+            format!(
+                "{lost} kubectl patch kopiasnap --type=merge -p '{keep}'  # only if the backups are gone for good"
+            ),
+            format!("{lost} kubectl delete kopiasnap  # removes their objects, and nothing from the storage"),
+            format!(
+                "{} | kubectl replace --force -f -  # starts a new repository in the same place",
+                copy(
+                    &repository,
+                    &MergePatch::of_spec(&RepositorySpec::default(), allow_creation)
+                )
+            ),
+        ]
+    }
+
+    /// A backup repairs what the PVC still has. Once that has been tried, only a new repository ends the damage.
+    pub(super) fn repair_damage(&self) -> Vec<String> {
+        if self.object.is_repository() {
+            let unverified = self.fixes.unverified_policies(self.object);
+            if !unverified.is_empty() {
+                let note = "reads all of its backups";
+                return unverified
+                    .into_iter()
+                    .map(|policy| verify(policy, note))
+                    .collect();
+            }
+            return self.start_new_repository(self.object, &self.fixes.policies_using(self.object));
+        }
+        let Some(policy) = self.fixes.referent(&self.policy()) else {
+            return self.read_logs();
+        };
+        let is_beyond_repair = |repository: &&AnyObject| {
+            uses(policy, repository)
+                && (has_failed_with(repository, Reason::SnapshotsDamaged)
+                    || self.repair_has_failed(policy, repository))
+        };
+        let mut all = self.fixes.referents.values().copied();
+        if let Some(repository) = all.find(is_beyond_repair) {
+            return self.start_new_repository(repository, &[policy]);
+        }
+        let backup = Command::new("backup").object(&policy.argument());
+        vec![
+            backup
+                .comment("uploads the damaged data that the PVC still has")
+                .into(),
+            verify(policy, "clears this error if that has repaired every backup"),
+        ]
+    }
+
+    /// Whether a backup of the policy failed because of the repository's damage, or damage was found again after it.
+    fn repair_has_failed(&self, policy: &AnyObject, repository: &AnyObject) -> bool {
+        let Some(found_at) = damage_found_at(repository) else {
+            return false;
+        };
+        let first_found_at = c::get(policy.conditions(), c::VERIFIED)
+            .filter(|verified| verified.reason == Reason::SnapshotsDamaged)
+            .map(|verified| verified.last_transition_time.0);
+        let namespace = policy.meta().namespace.as_deref();
+        let mut backups = self.fixes.objects.iter().filter(|object| {
+            object.kind.is::<Snapshot>()
+                && object.meta().namespace.as_deref() == namespace
+                && object.policy_name() == policy.meta().name.as_deref()
+                && object
+                    .repository_ref()
+                    .is_some_and(|used| refers_to(used, namespace, repository))
+        });
+        backups.any(|backup| {
+            let is_later = first_found_at.is_some() && backup.started() >= first_found_at;
+            if backup
+                .failure()
+                .is_some_and(|failure| failure.class == Reason::SnapshotsDamaged)
+            {
+                return is_later || backup.argument() == self.this;
+            }
+            is_later
+                && backup.snapshot_phase() == Some(SnapshotPhase::Succeeded)
+                && backup.started() < Some(found_at)
+        })
+    }
+
+    /// Copies the repository object to a location next to its own, and moves the policies there.
+    fn start_new_repository(&self, old: &AnyObject, policies: &[&AnyObject]) -> Vec<String> {
+        let from = old.argument();
+        let (Some(spec), Some(unique_id)) = (
+            old.repository_spec(),
+            old.repository_status()
+                .and_then(|status| status.unique_id.as_ref()),
+        ) else {
+            return vec![edit(
+                &from,
+                "set spec.backend to an intact copy or to an empty location",
+            )];
+        };
+        if policies.is_empty() {
+            return vec![format!(
+                "kubectl delete {from}  # if no policy uses it. The storage keeps its data"
+            )];
+        }
+        // Every policy of the repository gets the same new one, and no other object has its name.
+        let suffix: String = unique_id
+            .chars()
+            .filter(char::is_ascii_alphanumeric)
+            .take(6)
+            .collect();
+        let name = format!("{}-{}", old.name_any(), suffix.to_lowercase());
+        let namespace = old.meta().namespace.as_deref();
+        let to = kubectl_argument(&old.kind.name, names::GROUP, &name, namespace);
+        let mut without_creation = spec.clone();
+        without_creation.create = None;
+        let changes = MergePatch::of_spec(&without_creation, |spec| {
+            allow_creation(spec);
+            relocate(&mut spec.backend, &suffix);
+        });
+        let renamed = changes.into_copy_named(&name);
+        let mut commands = vec![format!(
+            "{} | kubectl apply -f -  # starts a new repository and keeps the old one. Record the new location, because a recovery needs it",
+            copy(&from, &renamed)
+        )];
+        let once_ready = format!("kubectl wait {to} --for=condition=Ready --timeout=5m &&");
+        for policy in policies {
+            let Some(SnapshotPolicy { spec, .. }) = policy.get() else {
+                continue;
+            };
+            let argument = policy.argument();
+            let moved = MergePatch::of_spec(spec, |spec| {
+                for reference in spec.repository.iter_mut().chain(&mut spec.repositories) {
+                    if refers_to(reference, policy.meta().namespace.as_deref(), old) {
+                        reference.name.clone_from(&name);
+                    }
+                }
+            });
+            commands.push(format!(
+                "{once_ready} kubectl patch {argument} --type=merge -p {}",
+                quote(&moved.to_string())
+            ));
+            commands.push(Command::new("backup").object(&argument).into());
+            commands.push(verify(policy, "clears this error"));
+        }
+        // Other namespaces may use a ClusterRepository, and this user may not see their policies.
+        if namespace.is_some() && policies.len() == self.fixes.policies_using(old).len() {
+            let read_only =
+                MergePatch::of_spec(&RepositorySpec::default(), |spec| spec.mode = Mode::ReadOnly);
+            let stop = patch(&from, &read_only, "stops the old repository's maintenance");
+            commands.push(format!("{once_ready} {stop}"));
+        }
+        commands
+    }
+}
+
+/// The start of a pipeline that prints the object with the changes.
+fn copy(object: &str, changes: &MergePatch) -> String {
+    format!("kubectl get {object} -o json | kubectl patch --local -f - --type=merge -p '{changes}' -o json")
+}
+
+fn allow_creation(spec: &mut RepositorySpec) {
+    spec.create.get_or_insert_default().enabled = true;
+}
+
+/// Changes the last directory of the location. The root of a bucket or volume has no room next to it, and gets a
+/// placeholder, as does a location that is not safe to paste.
+fn relocate(backend: &mut Backend, suffix: &str) {
+    let sibling = |path: &str| {
+        let directory = path.trim_end_matches('/');
+        let is_safe = |c: char| c.is_ascii_alphanumeric() || "/-_.:".contains(c);
+        (!directory.is_empty() && directory.chars().all(is_safe))
+            .then(|| format!("{directory}-{suffix}{}", &path[directory.len()..]))
+    };
+    // kopia treats a prefix without a final slash as the start of a name, which would include its sibling.
+    let in_bucket = |bucket: &mut String, prefix: &mut String| match sibling(prefix) {
+        Some(next) if prefix.ends_with('/') => *prefix = next,
+        Some(_) | None => "NEW-BUCKET".clone_into(bucket),
+    };
+    let in_directory = |path: &mut String| *path = sibling(path).unwrap_or_else(|| "NEW-PATH".to_owned());
+    if let Some(s3) = &mut backend.s3 {
+        in_bucket(&mut s3.bucket, &mut s3.prefix);
+    } else if let Some(gcs) = &mut backend.gcs {
+        in_bucket(&mut gcs.bucket, &mut gcs.prefix);
+    } else if let Some(azure) = &mut backend.azure {
+        in_bucket(&mut azure.container, &mut azure.prefix);
+    } else if let Some(sftp) = &mut backend.sftp {
+        in_directory(&mut sftp.path);
+    } else if let Some(web_dav) = &mut backend.web_dav {
+        // kopia does not create a collection.
+        "NEW-URL".clone_into(&mut web_dav.url);
+    } else if let Some(filesystem) = &mut backend.filesystem {
+        match (sibling(&filesystem.path), &mut filesystem.volume) {
+            (Some(next), _) => filesystem.path = next,
+            (None, RepositoryVolume { pvc: Some(pvc), .. }) => "NEW-PVC".clone_into(&mut pvc.name),
+            (None, RepositoryVolume { nfs, .. }) => nfs
+                .iter_mut()
+                .for_each(|nfs| "NEW-EXPORT".clone_into(&mut nfs.path)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::diagnosis::checks;
+    use crate::diagnosis::inventory::Inventory;
+    use crate::diagnosis::inventory::tests::{condition, now};
+
+    fn condition_on(day: u8, kind: &str, status: &str, reason: &str) -> Value {
+        let mut found = condition(kind, status, reason, "");
+        found["lastTransitionTime"] = json!(format!("2026-03-{day:02}T12:00:00Z"));
+        found
+    }
+
+    /// Policy `app` and its repository `vault`, each with one condition.
+    fn inventory(prefix: &str, of_repository: Value, of_policy: Value) -> Inventory {
+        let mut inventory = Inventory::default();
+        let s3 = json!({ "bucket": "b", "prefix": prefix, "auth": { "secretRef": { "name": "keys" } } });
+        let status = json!({ "uniqueId": "abcdef12", "conditions": [of_repository] });
+        inventory.insert(
+            "Repository",
+            "vault",
+            1,
+            json!({ "backend": { "s3": s3 } }),
+            status,
+        );
+        inventory.insert_policy(&["db"]);
+        inventory.objects[1].edit(|policy| {
+            policy["status"] = json!({ "lastSuccessfulSnapshot": now(), "conditions": [of_policy] });
+        });
+        inventory
+    }
+
+    fn commands(inventory: &Inventory, reason: &str) -> String {
+        let findings = checks::all(inventory, "ops", now()).into_iter();
+        let found = findings.filter(|finding| finding.reason == reason);
+        found
+            .flat_map(|finding| finding.commands)
+            .collect::<Vec<_>>()
+            .join("\n")
+    }
+
+    #[test]
+    fn new_repository_is_offered_only_after_a_backup_has_not_repaired_the_damage() {
+        for (prefix, location) in [
+            ("shop/", r#""prefix":"shop-abcdef/""#),
+            ("", "NEW-BUCKET"),
+            ("shop", "NEW-BUCKET"),
+            ("a'evil/", "NEW-BUCKET"),
+        ] {
+            let found = condition_on(12, "DamageFound", "True", "SnapshotsDamaged");
+            let mut inventory = inventory(
+                prefix,
+                found,
+                condition_on(10, "Verified", "False", "SnapshotsDamaged"),
+            );
+            inventory.insert_backup("db", 9, true);
+            let first = commands(&inventory, "SnapshotsDamaged");
+            assert!(
+                first.starts_with("kubectl holdfast backup ") && first.lines().count() == 2,
+                "{first}"
+            );
+            assert_eq!(commands(&inventory, "DamageFound"), "");
+
+            inventory.insert_backup("db", 11, true);
+            let second = commands(&inventory, "SnapshotsDamaged");
+            assert!(
+                second.contains(location) && second.contains("/vault-abcdef "),
+                "{second}"
+            );
+            assert!(!second.contains("delete") && !second.contains("evil"), "{second}");
+        }
+    }
+
+    #[test]
+    fn damage_that_a_restore_found_asks_for_a_verification() {
+        let found = condition_on(12, "DamageFound", "True", "SnapshotsDamaged");
+        let inventory = inventory("", found, condition_on(10, "Verified", "True", "Succeeded"));
+        assert!(commands(&inventory, "DamageFound").starts_with("kubectl holdfast verify "));
+    }
+
+    #[test]
+    fn takeover_patches_the_object_that_the_operator_does_not_revert() {
+        let idle = condition_on(12, "MaintenanceConfigured", "False", "TakeoverRequired");
+        let mut inventory = inventory("", idle, condition_on(10, "Ready", "True", "AsExpected"));
+        let managed = commands(&inventory, "TakeoverRequired");
+        assert!(
+            managed.contains(r#"{"maintenance":{"takeoverPolicy":"Force"}}"#),
+            "{managed}"
+        );
+        let spec = json!({ "repository": { "name": "vault" } });
+        inventory.insert("Maintenance", "own", 1, spec, json!({}));
+        let own = commands(&inventory, "TakeoverRequired");
+        assert!(own.contains("/own ") && own.contains(r#"{"ownership":"#), "{own}");
+    }
+}

@@ -1,0 +1,536 @@
+//! Reads the backup objects, PVCs and ResourceQuotas that `status` and `doctor` report on.
+//!
+//! A kind that the user may not list is named in a note, so that it never looks healthy or empty.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use futures::StreamExt as _;
+use holdfast_api::shared::RepositoryKind;
+use holdfast_api::{ClusterRepository, RepositoryReplication, SnapshotPolicy, conditions, names};
+use holdfast_cache::views::allows;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
+use kube::api::ListParams;
+use kube::{Api, Resource as _, ResourceExt as _};
+use serde::Serialize;
+
+use crate::backups::quota::Limit;
+use crate::client::any_object::{AnyObject, Typed};
+use crate::client::budget::Budget;
+use crate::client::connect::{Connection, RequestInfo, scoped};
+use crate::client::failure;
+use crate::client::kinds::KINDS;
+use crate::client::objects::{self, Object, Scope};
+use crate::client::operator::{DEPLOYMENT, enforces_quota};
+use crate::client::pages::Pages;
+use crate::client::text::word;
+use crate::protection::restore_test::{self, RestoreTest};
+use crate::recovery::missing::{self, MissingPvc};
+use crate::rollbacks::rollback_state::Unfinished;
+use crate::workloads::application::Application;
+
+/// Maximum concurrent requests for password Secrets.
+const CONCURRENT_GETS: usize = 16;
+
+/// The objects in the selected namespaces.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// Holdfast's objects. For one namespace, this has only the ClusterRepositories that its objects refer to.
+    pub objects: Vec<AnyObject>,
+    /// The other ClusterRepositories that the namespace may use.
+    pub unused_repositories: Vec<AnyObject>,
+    /// Empty if a label selector hides some policies, because coverage is then unknown.
+    pub pvcs: Vec<PersistentVolumeClaim>,
+    /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
+    pub has_all_pvcs: bool,
+    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test or a rollback may concern.
+    pub applications: Vec<Application>,
+    pub restore_tests: Vec<RestoreTest>,
+    /// The workloads whose rollback is unfinished.
+    pub rollbacks: Vec<Unfinished>,
+    /// The password Secrets that [`Self::read_passwords`] found missing.
+    pub missing_passwords: Vec<MissingPassword>,
+    pub quotas: Vec<ResourceQuota>,
+    /// The Helm value `quota.enforcement`; `None` unless the operator's Deployment was read.
+    pub quota_enforced: Option<bool>,
+    /// Messages about objects that could not be read.
+    pub notes: Vec<String>,
+    /// The limit that applied while the objects were read.
+    pub budget: Budget,
+}
+
+/// A ready repository whose password Secret does not exist.
+#[derive(Debug)]
+pub struct MissingPassword {
+    /// The repository as kubectl arguments.
+    pub repository: String,
+    pub namespace: String,
+    pub secret: String,
+    pub key: String,
+}
+
+impl Inventory {
+    /// The backup objects, including the repositories that nothing uses.
+    pub fn all_objects(&self) -> Vec<&AnyObject> {
+        self.objects.iter().chain(&self.unused_repositories).collect()
+    }
+
+    /// Lists the objects. The label selector picks SnapshotPolicies, with their Snapshots and schedules.
+    ///
+    /// # Errors
+    /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
+    /// listed.
+    pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
+        Self::read_with(connection, scope, Budget::default(), |this, object| {
+            this.objects.push(object)
+        })
+        .await
+    }
+
+    /// Like [`Self::read`], but within a budget. `add` stores or omits each of Holdfast's objects, and charges the budget.
+    pub async fn read_with(
+        connection: &Connection,
+        scope: &Scope,
+        budget: Budget,
+        mut add: impl FnMut(&mut Self, AnyObject),
+    ) -> Result<Self> {
+        let mut this = Self {
+            budget,
+            ..Self::default()
+        };
+        let mut installed = false;
+        for kind in KINDS.iter() {
+            let namespace = if kind.namespaced {
+                scope.namespace(connection)
+            } else {
+                None
+            };
+            let plural = &kind.resource.plural;
+            let mut params = ListParams::default();
+            if kind.is::<SnapshotPolicy>() {
+                params.label_selector = scope.selector.clone();
+            }
+            let mut pages = Pages::new(kind.api(connection, namespace), params);
+            let listed = loop {
+                let page = if kind.namespaced {
+                    this.budget.next_page(&mut pages).await
+                } else {
+                    pages.next().await
+                };
+                let Ok(Some(page)) = page else {
+                    break page.map(drop);
+                };
+                for object in page {
+                    add(&mut this, AnyObject::decode(kind, object));
+                }
+            };
+            match listed {
+                Ok(()) => installed = true,
+                // The chart can install backups or the quota alone.
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
+                    this.notes
+                        .push(format!("Not checked: you may not list {plural}."));
+                }
+                Err(error) => return Err(objects::failed("list", plural, namespace, error)),
+            }
+        }
+        if !installed {
+            bail!("Holdfast is not installed: install the chart or choose another cluster with --context");
+        }
+        // Lists in a missing namespace are empty, which would look healthy. Tenants may be forbidden to check.
+        let namespaces: Api<Namespace> = Api::all(connection.client.clone());
+        if let Some(name) = scope.namespace(connection) {
+            let found = namespaces.get_opt(name).await;
+            if matches!(found, Ok(None)) {
+                bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
+            }
+            // The operator's namespace runs the Jobs of every ClusterRepository.
+            if name != names::OPERATOR_NAMESPACE {
+                let found = found.ok().flatten();
+                this.set_aside_unused_repositories(name, found.as_ref().map(|found| found.labels()));
+            }
+        }
+        this.quotas = this.optional(connection, scope).await?;
+        this.read_workloads(connection, scope).await?;
+        match scope.selector {
+            None => {
+                let notes = this.notes.len();
+                this.pvcs = this.optional(connection, scope).await?;
+                this.has_all_pvcs = this.notes.len() == notes;
+            }
+            Some(_) => this.drop_other_policies(),
+        }
+        Ok(this)
+    }
+
+    /// Reads the applications, their unfinished rollbacks and their restore tests.
+    async fn read_workloads(&mut self, connection: &Connection, scope: &Scope) -> Result<()> {
+        match restore_test::find(
+            connection,
+            scope.namespace(connection),
+            self.typed(),
+            &mut self.budget,
+        )
+        .await
+        {
+            Err(error) if failure::is_forbidden(&error) => {
+                self.notes
+                    .push("Not checked: restore tests, because you may not list cronjobs.".to_owned());
+            }
+            tests => self.restore_tests = tests?,
+        }
+        self.read_applications::<Deployment>(connection, scope, |one| one.spec.as_ref()?.replicas)
+            .await?;
+        self.read_applications::<StatefulSet>(connection, scope, |one| one.spec.as_ref()?.replicas)
+            .await
+    }
+
+    /// Adds the workloads of one kind to [`Self::applications`] and [`Self::rollbacks`].
+    async fn read_applications<K: Object + Serialize + Into<Application>>(
+        &mut self,
+        connection: &Connection,
+        scope: &Scope,
+        replicas: fn(&K) -> Option<i32>,
+    ) -> Result<()> {
+        let tested: BTreeSet<_> = self
+            .restore_tests
+            .iter()
+            .map(|test| test.restore.namespace())
+            .collect();
+        let is_needed = |workload: &K| {
+            let has_rollback = workload.annotations().contains_key(names::ROLLBACK);
+            has_rollback || !scope.all_namespaces || tested.contains(&workload.namespace())
+        };
+        let kind = K::kind(&()).to_lowercase();
+        for found in self.optional_where(connection, scope, is_needed).await? {
+            self.rollbacks
+                .extend(Unfinished::of(&kind, found.meta(), replicas(&found)));
+            self.applications.push(found.into());
+        }
+        Ok(())
+    }
+
+    /// Gets the operator's Deployment, and notes whether it enforces the quota.
+    pub async fn read_operator(
+        &mut self,
+        connection: &Connection,
+        namespace: &str,
+    ) -> Result<Option<Deployment>, kube::Error> {
+        let api = scoped::<Deployment>(connection, Some(namespace));
+        let deployment = api.get_opt(DEPLOYMENT).await?;
+        self.quota_enforced = deployment.as_ref().map(enforces_quota);
+        Ok(deployment)
+    }
+
+    /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
+    /// data, and skips the Secrets that the user may not get.
+    pub async fn read_passwords(&mut self, connection: &Connection) {
+        let mut requests = Vec::new();
+        for object in &self.objects {
+            let Some(spec) = object.repository_spec() else {
+                continue;
+            };
+            let reference = &spec.encryption.password_secret_ref;
+            let namespace = object.meta().namespace.as_ref().or(reference.namespace.as_ref());
+            // A tenant writes the name, and it becomes part of a request's path.
+            let (Some(secret), Some(namespace)) = (word(&reference.name), namespace) else {
+                continue;
+            };
+            if !conditions::is_true(object.conditions(), conditions::READY) {
+                continue;
+            }
+            let api = scoped::<Secret>(connection, Some(namespace));
+            let password = MissingPassword {
+                repository: object.argument(),
+                namespace: namespace.clone(),
+                secret: secret.to_owned(),
+                key: reference.key.clone(),
+            };
+            requests.push(async move {
+                let is_missing = matches!(api.get_metadata_opt(&password.secret).await, Ok(None));
+                is_missing.then_some(password)
+            });
+        }
+        let mut responses = futures::stream::iter(requests).buffered(CONCURRENT_GETS);
+        while let Some(missing) = responses.next().await {
+            self.missing_passwords.extend(missing);
+        }
+    }
+
+    async fn optional<K: Object + Serialize>(
+        &mut self,
+        connection: &Connection,
+        scope: &Scope,
+    ) -> Result<Vec<K>> {
+        self.optional_where(connection, scope, |_| true).await
+    }
+
+    /// Lists the objects that `keep` accepts. If the user may not list the kind, adds a note instead.
+    async fn optional_where<K: Object + Serialize>(
+        &mut self,
+        connection: &Connection,
+        scope: &Scope,
+        keep: impl Fn(&K) -> bool,
+    ) -> Result<Vec<K>> {
+        let namespace = scope.namespace(connection);
+        let plural = K::plural(&());
+        let pages = Pages::new(scoped::<K>(connection, namespace), ListParams::default());
+        match self.budget.list(pages, keep).await {
+            Err(error) if RequestInfo::forbidden(&error) => {
+                self.notes
+                    .push(format!("Not checked: you may not list {plural}."));
+                Ok(Vec::new())
+            }
+            listed => listed.map_err(|error| objects::failed("list", &plural, namespace, error)),
+        }
+    }
+
+    /// Removes the ClusterRepositories that no object refers to from `objects`. `labels` are those of the namespace, if
+    /// the user may read it.
+    pub fn set_aside_unused_repositories(
+        &mut self,
+        namespace: &str,
+        labels: Option<&BTreeMap<String, String>>,
+    ) {
+        let single = self.objects.iter().filter_map(AnyObject::repository_ref);
+        let listed = self
+            .iter::<SnapshotPolicy>()
+            .flat_map(|policy| &policy.spec.repositories);
+        let used: BTreeSet<String> = single
+            .chain(listed)
+            .filter(|reference| reference.kind == RepositoryKind::ClusterRepository)
+            .map(|reference| reference.name.clone())
+            .collect();
+        let may_use = |repository: &ClusterRepository| {
+            let allowed = &repository.spec.allowed_namespaces;
+            match labels {
+                Some(labels) => allows(allowed, namespace, labels),
+                None => allowed.selector.is_some() || allows(allowed, namespace, &BTreeMap::new()),
+            }
+        };
+        for object in std::mem::take(&mut self.objects) {
+            if !object.kind.is::<ClusterRepository>() || used.contains(&object.name_any()) {
+                self.objects.push(object);
+            } else if object.get().is_some_and(may_use) {
+                self.unused_repositories.push(object);
+            }
+        }
+    }
+
+    fn drop_other_policies(&mut self) {
+        let policies = self.iter::<SnapshotPolicy>();
+        let selected: BTreeSet<_> = policies.map(|p| (p.namespace(), p.name_any())).collect();
+        self.restore_tests
+            .retain(|test| selected.contains(&(test.restore.namespace(), test.policy().to_owned())));
+        self.objects.retain(|object| {
+            let policy = object.policy_name();
+            policy.is_none_or(|name| selected.contains(&(object.namespace(), name.to_owned())))
+        });
+    }
+
+    /// The objects of one kind that can be decoded. `doctor` reports the others.
+    pub fn iter<'a, K: Typed + 'a>(&'a self) -> impl Iterator<Item = &'a K> {
+        self.objects.iter().filter_map(AnyObject::get)
+    }
+
+    /// Copies of the objects that [`Self::iter`] returns.
+    pub fn typed<K: Typed>(&self) -> Vec<K> {
+        self.iter().cloned().collect()
+    }
+
+    /// The PVCs that no policy backs up, as `namespace/name`. Repository volumes are left out, and so are those
+    /// that fail [`needs_backups`].
+    pub fn uncovered_pvcs(&self) -> Vec<String> {
+        let mut covered = BTreeSet::new();
+        for policy in self.iter::<SnapshotPolicy>() {
+            let pvcs = policy.reported_pvcs().into_iter();
+            covered.extend(pvcs.map(|pvc| (policy.namespace(), pvc.to_owned())));
+        }
+        for object in self.objects.iter().chain(&self.unused_repositories) {
+            let backend = object.repository_spec().map(|spec| &spec.backend);
+            let destination = object
+                .get::<RepositoryReplication>()
+                .map(|copy| &copy.spec.destination);
+            let pvc = backend
+                .or(destination)
+                .and_then(|backend| backend.storage().pvc_name());
+            covered.extend(pvc.map(|name| (object.namespace(), name.to_owned())));
+        }
+        let uncovered = self.pvcs.iter().filter(|pvc| {
+            // A ClusterRepository uses the PVC of that name in every namespace.
+            let known = [pvc.namespace(), None]
+                .into_iter()
+                .any(|namespace| covered.contains(&(namespace, pvc.name_any())));
+            !known && needs_backups(pvc)
+        });
+        uncovered
+            .map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))
+            .collect()
+    }
+
+    /// A policy that backs up the PVC.
+    pub fn policy_of(&self, namespace: &str, pvc: &str) -> Option<&SnapshotPolicy> {
+        self.iter::<SnapshotPolicy>().find(|policy| {
+            policy.metadata.namespace.as_deref() == Some(namespace) && policy.reported_pvcs().contains(&pvc)
+        })
+    }
+
+    /// The PVCs that have backups and are known not to exist.
+    pub fn missing_pvcs(&self) -> Vec<MissingPvc> {
+        match self.has_all_pvcs {
+            true => missing::find(&self.typed(), &self.pvcs),
+            false => Vec::new(),
+        }
+    }
+
+    /// The backup limits of all ResourceQuotas.
+    pub fn limits(&self) -> Vec<Limit> {
+        self.quotas.iter().flat_map(Limit::all_of).collect()
+    }
+}
+
+/// Whether the PVC is neither temporary, nor a cache, nor labelled as unprotected.
+pub fn needs_backups(pvc: &PersistentVolumeClaim) -> bool {
+    // Volume populators and VolSync own their temporary and cache PVCs through these kinds.
+    const TEMPORARY_OWNERS: [&str; 3] = ["Job", "PersistentVolumeClaim", "ReplicationSource"];
+    let mut owners = pvc.owner_references().iter();
+    holdfast_api::workload::selectable(&pvc.metadata).is_some()
+        && !owners.any(|owner| TEMPORARY_OWNERS.contains(&owner.kind.as_str()))
+        && !is_opted_out(pvc)
+}
+
+/// Whether the PVC's label says that it needs no backups.
+pub fn is_opted_out(pvc: &PersistentVolumeClaim) -> bool {
+    let value = pvc.labels().get(names::UNPROTECTED_LABEL);
+    value.is_some_and(|value| value == "true")
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use crate::client::kinds::Kind;
+    use jiff::Timestamp;
+    use serde_json::{Value, json};
+
+    pub fn now() -> Timestamp {
+        "2026-03-20T12:00:00Z".parse().unwrap()
+    }
+
+    pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
+        json!({ "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": "2026-03-20T00:00:00Z" })
+    }
+
+    #[test]
+    fn namespace_has_only_the_cluster_repositories_that_it_uses() {
+        let mut inventory = Inventory::default();
+        for (name, namespace) in [
+            ("by-policy", "shop"),
+            ("by-bin", "other"),
+            ("offered", "shop"),
+            ("foreign", "other"),
+        ] {
+            let spec = json!({ "allowedNamespaces": { "list": [namespace] } });
+            inventory.insert("ClusterRepository", name, 1, spec, json!({}));
+        }
+        let shared = |name: &str| json!({ "kind": "ClusterRepository", "name": name });
+        let policy = json!({ "repositories": [shared("by-policy"), { "name": "offered" }] });
+        inventory.insert("SnapshotPolicy", "app", 1, policy, json!({}));
+        let entry = crate::fixtures::entry("old", 1, |e| {
+            e["spec"]["snapshot"]["repository"] = shared("by-bin")
+        });
+        inventory.insert("DeletedSnapshot", "old", 1, json!(entry.spec), json!({}));
+        inventory.set_aside_unused_repositories("shop", None);
+        let kept: Vec<_> = inventory.objects.iter().map(|object| object.name_any()).collect();
+        assert_eq!(kept, ["by-policy", "by-bin", "app", "old"]);
+        let unused: Vec<_> = inventory
+            .unused_repositories
+            .iter()
+            .map(|object| object.name_any())
+            .collect();
+        assert_eq!(unused, ["offered"]);
+    }
+
+    /// `spec`, with placeholders for the required fields that it lacks.
+    fn with_required_fields(kind: &str, spec: &Value) -> Value {
+        let mut complete = match kind {
+            "Repository" | "ClusterRepository" => json!({
+                "backend": {}, "encryption": { "passwordSecretRef": { "name": "password" } }, "allowedNamespaces": {},
+            }),
+            "SnapshotPolicy" => json!({ "sources": [] }),
+            "Restore" => json!({ "source": {}, "target": {} }),
+            "Maintenance" => json!({ "repository": { "name": "vault" } }),
+            "BackupStore" => {
+                json!({ "bucket": "b", "endpoint": "e", "credentials": { "name": "keys" }, "layout": {} })
+            }
+            _ => json!({}),
+        };
+        json_patch::merge(&mut complete, spec);
+        complete
+    }
+
+    impl Inventory {
+        /// The backup objects, including the repositories that nothing uses.
+        pub fn all_objects(&self) -> Vec<&AnyObject> {
+            self.objects.iter().chain(&self.unused_repositories).collect()
+        }
+
+        /// Adds an object to namespace `shop`, created on this day of the month of [`now`].
+        pub fn insert(&mut self, kind: &str, name: &str, day: u8, spec: Value, status: Value) {
+            let metadata = json!({ "name": name, "namespace": "shop", "creationTimestamp": format!("2026-03-{day:02}T02:00:00Z") });
+            let spec = with_required_fields(kind, &spec);
+            let object = json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec, "status": status });
+            match kind {
+                "PersistentVolumeClaim" => self
+                    .pvcs
+                    .push(serde_json::from_value(json!({ "metadata": metadata })).unwrap()),
+                "ResourceQuota" => self.quotas.push(
+                    serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status }))
+                        .unwrap(),
+                ),
+                _ => self.objects.push(AnyObject::decode(
+                    Kind::named(kind).unwrap(),
+                    serde_json::from_value(object).unwrap(),
+                )),
+            }
+        }
+
+        /// Adds policy `app`, which backs up the PVCs to repository `vault`.
+        pub fn insert_policy(&mut self, pvcs: &[&str]) {
+            let sources: Vec<_> = pvcs.iter().map(|pvc| json!({ "pvc": { "name": pvc } })).collect();
+            let spec = json!({ "repository": { "name": "vault" }, "sources": sources });
+            let status = json!({ "conditions": [condition("Ready", "True", "AsExpected", "")] });
+            self.insert("SnapshotPolicy", "app", 1, spec, status);
+        }
+
+        /// Adds a restore point that belongs to no policy.
+        pub fn insert_discovered(&mut self, pvc: &str, day: u8) {
+            let identity =
+                json!({ "username": "old", "hostname": "shop", "sourcePath": format!("/pvc/{pvc}") });
+            let status = json!({ "phase": "Discovered", "snapshot": { "kopiaSnapshotID": "abc", "identity": identity } });
+            self.insert("Snapshot", &format!("found-{day}"), day, json!({}), status);
+        }
+
+        /// Adds a finished backup of policy `app`.
+        pub fn insert_backup(&mut self, pvc: &str, day: u8, succeeded: bool) {
+            let mut status = json!({
+                "phase": "Failed",
+                "resolved": { "repository": { "name": "vault" }, "sources": [{ "pvc": pvc, "sourcePath": "/" }] },
+                "conditions": [condition("Ready", "False", "SnapshotFailed", "No space."), condition("Stalled", "True", "SnapshotFailed", "No space.")],
+            });
+            if succeeded {
+                status["phase"] = json!("Succeeded");
+                status["snapshot"] = json!({ "kopiaSnapshotID": "abc" });
+                status["conditions"] = json!([condition("Ready", "True", "SnapshotCreated", "")]);
+            }
+            self.insert(
+                "Snapshot",
+                &format!("{pvc}-{day}"),
+                day,
+                json!({ "policyRef": { "name": "app" } }),
+                status,
+            );
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Builds new policies, schedules, restore tests and caches.
+
+pub mod mover_resources;
+pub mod new_policy;
+pub mod persistent_cache;
+pub mod restore_test;
+pub mod schedule;

@@ -1,0 +1,107 @@
+//! The parts of a new SnapshotPolicy that `protect` and `restore --all` choose in the same way.
+
+use anyhow::Result;
+use holdfast_api::policy::{PolicySource, PvcSelector};
+use holdfast_api::restore::{FromPolicy, Populator};
+use holdfast_api::shared::{LabelSelector, LocalRef, PeriodicSchedule, ProjectionUse};
+use holdfast_api::source_options::{Compression, Files};
+use holdfast_api::verification::{QuickVerification, Verification};
+use holdfast_api::{Restore, RestoreSpec, SnapshotPolicy, SnapshotPolicySpec};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::backups::runs;
+use crate::client::any_object::AnyObject;
+use crate::client::objects;
+
+/// Weekly, after the default time of the backup.
+const VERIFICATION_SCHEDULE: &str = "H 5 * * 0";
+
+/// The settings of a new policy that no flag changes.
+pub fn fixed_settings() -> SnapshotPolicySpec {
+    let quick = QuickVerification {
+        schedule: Some(PeriodicSchedule {
+            cron: VERIFICATION_SCHEDULE.to_owned(),
+            ..PeriodicSchedule::default()
+        }),
+        ..QuickVerification::default()
+    };
+    SnapshotPolicySpec {
+        compression: Some(Compression {
+            compressor: Some("zstd".to_owned()),
+            ..Compression::default()
+        }),
+        // Kopia would omit directories such as `.venv`, and a rollback would then empty them.
+        files: Some(Files {
+            ignore_cache_dirs: Some(false),
+            ..Files::default()
+        }),
+        verification: Some(Verification {
+            quick: Some(quick),
+            ..Verification::default()
+        }),
+        ..SnapshotPolicySpec::default()
+    }
+}
+
+/// A policy's `spec.credentialProjection`, which is enabled if its repository is known to allow that.
+pub fn credential_projection(repository: Option<&AnyObject>) -> Option<ProjectionUse> {
+    repository?
+        .allows_projection()
+        .then_some(ProjectionUse { enabled: true })
+}
+
+/// The sources for `pvcs`. Uses the selector, so that later replicas are backed up too, unless it also matches another
+/// one of `all` PVCs.
+pub fn sources(
+    selector: Option<LabelSelector>,
+    pvcs: &[&PersistentVolumeClaim],
+    all: &[PersistentVolumeClaim],
+) -> Vec<PolicySource> {
+    let is_exact = |selector: &LabelSelector| {
+        let mut matching = all.iter().filter(|pvc| selector.selects(pvc.labels()));
+        matching.all(|pvc| pvcs.contains(&pvc))
+    };
+    let selector = selector.filter(is_exact);
+    let is_selected = |pvc: &PersistentVolumeClaim| selector.iter().any(|own| own.selects(pvc.labels()));
+    let mut sources: Vec<PolicySource> = pvcs
+        .iter()
+        .filter(|pvc| !is_selected(pvc))
+        .map(|pvc| PolicySource {
+            pvc: Some(LocalRef { name: pvc.name_any() }),
+            ..PolicySource::default()
+        })
+        .collect();
+    if sources.len() < pvcs.len() {
+        sources.push(PolicySource {
+            pvc_selector: selector.map(|label_selector| PvcSelector {
+                label_selector,
+                namespace_selector: None,
+            }),
+            ..PolicySource::default()
+        });
+    }
+    sources
+}
+
+/// The Restore that fills the policy's PVCs when they are created again.
+pub fn populator(policy: &SnapshotPolicy) -> Result<Restore> {
+    let name = policy.name_any();
+    let mut spec = RestoreSpec {
+        repository: policy.spec.repositories.first().cloned(),
+        credential_projection: policy.spec.credential_projection.clone(),
+        ..RestoreSpec::default()
+    };
+    spec.source.from_policy = Some(FromPolicy {
+        name: name.clone(),
+        ..FromPolicy::default()
+    });
+    spec.target.populator = Some(Populator {});
+    let restore = Restore {
+        metadata: objects::metadata(&policy.namespace().unwrap_or_default(), &name),
+        spec,
+        status: None,
+    };
+    runs::validate(&restore)?;
+    Ok(restore)
+}

@@ -1,0 +1,74 @@
+//! Gives a policy a persistent cache if its backups would otherwise download the same indexes many times a day
+//! (`docs/design/backups.md#persistent-cache`).
+
+use holdfast_api::SnapshotPolicySpec;
+use holdfast_api::mover::{CacheMode, MoverCache};
+use holdfast_api::repository::Engine;
+use holdfast_api::shared::RepositoryRef;
+use k8s_openapi::api::core::v1::ResourceQuota;
+use kube::ResourceExt as _;
+
+use crate::client::any_object::AnyObject;
+use crate::protection::schedule::is_more_than_daily;
+
+/// Sets `spec.mover.cache.mode` if a policy with the schedule `cron` gains from it, and neither the policy nor a
+/// repository sets a mode. `objects` and `quotas` are those of the policy's namespace.
+///
+/// Returns the choice in words. `None` if there is nothing to choose.
+pub fn choose(
+    spec: &mut SnapshotPolicySpec,
+    cron: &str,
+    objects: &[&AnyObject],
+    quotas: &[ResourceQuota],
+) -> Option<String> {
+    let has_mode = |cache: Option<&MoverCache>| cache.is_some_and(|cache| cache.mode.is_some());
+    if !is_more_than_daily(cron) || has_mode(spec.mover.as_ref().and_then(|mover| mover.own.cache.as_ref())) {
+        return None;
+    }
+    let none = |why: String| Some(format!("none, because {why}"));
+    let mut is_useful = false;
+    for reference in spec.repository_refs() {
+        let name = &reference.name;
+        let found = find(objects, reference);
+        let Some(repository) = found.and_then(AnyObject::repository_spec) else {
+            return none(format!("the engine and storage of repository {name} are unknown"));
+        };
+        if has_mode(
+            repository
+                .mover_defaults
+                .as_ref()
+                .and_then(|defaults| defaults.cache.as_ref()),
+        ) {
+            return None;
+        }
+        let downloads = repository.engine == Engine::Kopia && repository.backend.storage().remote().is_some();
+        if downloads && found.is_some_and(AnyObject::has_central_movers) {
+            return none(format!("repository {name} uses central movers"));
+        }
+        is_useful |= downloads;
+    }
+    if !is_useful {
+        return None;
+    }
+    if let Some(quota) = quotas.iter().find(|quota| limits_volumes(quota)) {
+        return none(format!(
+            "ResourceQuota {} limits PVCs or storage",
+            quota.name_any()
+        ));
+    }
+    let mover = spec.mover.get_or_insert_default();
+    mover.own.cache.get_or_insert_default().mode = Some(CacheMode::Persistent);
+    Some("persistent, on one more PVC for each volume, so that frequent backups download little".to_owned())
+}
+
+fn find<'a>(objects: &[&'a AnyObject], reference: &RepositoryRef) -> Option<&'a AnyObject> {
+    let mut all = objects.iter().copied();
+    all.find(|object| object.kind.name == reference.kind.as_str() && object.name_any() == reference.name)
+}
+
+/// Whether the quota limits the number or the size of PVCs, of any or of one StorageClass.
+fn limits_volumes(quota: &ResourceQuota) -> bool {
+    let limits = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
+    let mut resources = limits.filter_map(|(key, _)| key.rsplit('/').next());
+    resources.any(|resource| matches!(resource, "persistentvolumeclaims" | "requests.storage"))
+}

@@ -1,0 +1,262 @@
+//! Builds and writes the CronJob, Restore and NetworkPolicy of a restore test.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use holdfast_api::restore::OnMissingSnapshot;
+use holdfast_api::{Restore, SnapshotPolicy, names};
+use holdfast_core::jobs::short_hash;
+use holdfast_core::schedule::cron;
+use k8s_openapi::api::batch::v1::{
+    CronJob, CronJobSpec, JobSpec, JobTemplateSpec, PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement,
+    PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
+};
+use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec, Volume};
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicySpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use kube::api::{Patch, PatchParams};
+use kube::{Resource as _, ResourceExt as _};
+use serde::Serialize;
+
+use super::RestoreTest;
+use super::pod::describe_command;
+use crate::client::MANAGER;
+use crate::client::connect::{Connection, scoped};
+use crate::client::manifest::Manifest;
+use crate::client::objects::{self, Object};
+use crate::protection::new_policy;
+
+/// The default schedule of a restore test: weekly, after the default times of the backup and the verification.
+const SCHEDULE: &str = "H 6 * * 0";
+/// The time limit of the command. It is set on the pod, which starts only after the restores, because they have no limit.
+const DEADLINE_SECONDS: i64 = 23 * 3600;
+/// How often a run starts again after its pod was evicted. The test itself may cause the node pressure.
+const MAX_EVICTIONS: i32 = 2;
+/// How long a finished Job stays if the operator does not delete it.
+const TTL_SECONDS: i32 = 24 * 3600;
+/// The longest policy name that leaves room for the suffixes within a CronJob's 52 characters.
+const MAX_POLICY_NAME: usize = 35;
+
+/// The objects of one restore test.
+pub struct PlannedTest {
+    /// The name of the SnapshotPolicy.
+    pub policy: String,
+    pub network_policy: NetworkPolicy,
+    pub restore: Restore,
+    pub cron_job: CronJob,
+    /// What the test runs, and on which volumes.
+    pub summary: String,
+}
+
+/// The name of a policy's test. `index` counts the policy's tests from 0.
+pub fn name(policy: &str, index: usize) -> String {
+    let mut stem = policy.to_owned();
+    if stem.len() > MAX_POLICY_NAME {
+        let hash = short_hash(policy);
+        stem = policy.chars().take(MAX_POLICY_NAME - hash.len()).collect();
+        stem.push_str(&hash);
+    }
+    match index {
+        0 => format!("{stem}-restore-test"),
+        _ => format!("{stem}-restore-test-{index}"),
+    }
+}
+
+impl PlannedTest {
+    /// Plans the test that runs `pod`. It keeps the schedule of the `current` test, which a user may have edited.
+    pub fn new(
+        policy: &SnapshotPolicy,
+        name: &str,
+        pod: &PodSpec,
+        current: Option<&RestoreTest>,
+    ) -> Result<Self> {
+        let namespace = policy.namespace().unwrap_or_default();
+        let labels = BTreeMap::from([(names::RESTORE_TEST_LABEL.to_owned(), name.to_owned())]);
+        let metadata = ObjectMeta {
+            labels: Some(labels.clone()),
+            ..objects::metadata(&namespace, name)
+        };
+        let mut restore = new_policy::populator(policy)?;
+        restore.metadata = metadata.clone();
+        restore.spec.policy.get_or_insert_default().on_missing_snapshot = Some(OnMissingSnapshot::Fail);
+        let schedule = match current.and_then(|test| test.cron_job.as_ref()?.spec.as_ref()) {
+            Some(spec) => spec.schedule.clone(),
+            None => cron::substitute(SCHEDULE, &format!("{namespace}/{name}"))?,
+        };
+        Ok(Self {
+            policy: policy.name_any(),
+            network_policy: NetworkPolicy {
+                metadata: metadata.clone(),
+                spec: Some(deny_all_traffic(&labels)),
+            },
+            restore,
+            summary: summary(name, &schedule, pod),
+            cron_job: CronJob {
+                metadata,
+                spec: Some(CronJobSpec {
+                    schedule,
+                    concurrency_policy: Some("Forbid".to_owned()),
+                    job_template: job_template(&labels, pod),
+                    ..CronJobSpec::default()
+                }),
+                status: None,
+            },
+        })
+    }
+
+    /// Creates or updates the objects. They are deleted with their `owner`.
+    pub async fn write(
+        &self,
+        connection: &Connection,
+        owner: Option<&SnapshotPolicy>,
+        dry_run: bool,
+    ) -> Result<()> {
+        apply(connection, &self.network_policy, owner, dry_run).await?;
+        apply(connection, &self.restore, owner, dry_run).await?;
+        apply(connection, &self.cron_job, owner, dry_run).await
+    }
+}
+
+/// Applies a restore test's CronJob, Restore or NetworkPolicy server-side. Fails if an unrelated object has its name.
+async fn apply<K: Object + Serialize>(
+    connection: &Connection,
+    object: &K,
+    owner: Option<&SnapshotPolicy>,
+    dry_run: bool,
+) -> Result<()> {
+    let name = &object.name_any();
+    let current = objects::find::<K>(connection, name).await?;
+    ensure!(
+        current.is_none_or(|current| current.labels().contains_key(names::RESTORE_TEST_LABEL)),
+        "{} {name} exists and does not belong to a restore test: rename or delete it",
+        K::kind(&())
+    );
+    let mut owned = object.clone();
+    owned.meta_mut().owner_references = Some(
+        owner
+            .and_then(|policy| policy.owner_ref(&()))
+            .into_iter()
+            .collect(),
+    );
+    let params = PatchParams {
+        dry_run,
+        ..PatchParams::apply(MANAGER).force()
+    };
+    let namespace = Some(connection.namespace.as_str());
+    let applied = scoped::<K>(connection, namespace)
+        .patch(name, &params, &Patch::Apply(Manifest::of(&owned)?))
+        .await;
+    applied
+        .map(drop)
+        .map_err(|error| objects::failed("patch", &K::plural(&()), namespace, error))
+}
+
+fn deny_all_traffic(labels: &BTreeMap<String, String>) -> NetworkPolicySpec {
+    NetworkPolicySpec {
+        pod_selector: Some(LabelSelector {
+            match_labels: Some(labels.clone()),
+            ..LabelSelector::default()
+        }),
+        policy_types: Some(vec!["Ingress".to_owned(), "Egress".to_owned()]),
+        ..NetworkPolicySpec::default()
+    }
+}
+
+fn job_template(labels: &BTreeMap<String, String>, pod: &PodSpec) -> JobTemplateSpec {
+    let metadata = ObjectMeta {
+        labels: Some(labels.clone()),
+        ..ObjectMeta::default()
+    };
+    // The proxy of a service mesh would bring a token, and could not start without the network.
+    let mut pod_metadata = metadata.clone();
+    let pod_labels = pod_metadata.labels.get_or_insert_default();
+    pod_labels.insert("sidecar.istio.io/inject".to_owned(), "false".to_owned());
+    pod_metadata.annotations = Some([("linkerd.io/inject".to_owned(), "disabled".to_owned())].into());
+    JobTemplateSpec {
+        metadata: Some(metadata),
+        spec: Some(JobSpec {
+            backoff_limit: Some(MAX_EVICTIONS),
+            pod_failure_policy: Some(retry_only_evictions()),
+            ttl_seconds_after_finished: Some(TTL_SECONDS),
+            template: PodTemplateSpec {
+                metadata: Some(pod_metadata),
+                spec: Some(PodSpec {
+                    active_deadline_seconds: Some(DEADLINE_SECONDS),
+                    ..pod.clone()
+                }),
+            },
+            ..JobSpec::default()
+        }),
+    }
+}
+
+fn retry_only_evictions() -> PodFailurePolicy {
+    let evicted = PodFailurePolicyRule {
+        action: "Count".to_owned(),
+        on_pod_conditions: Some(vec![PodFailurePolicyOnPodConditionsPattern {
+            type_: "DisruptionTarget".to_owned(),
+            status: "True".to_owned(),
+        }]),
+        on_exit_codes: None,
+    };
+    let failed = PodFailurePolicyRule {
+        action: "FailJob".to_owned(),
+        on_pod_conditions: None,
+        on_exit_codes: Some(PodFailurePolicyOnExitCodesRequirement {
+            container_name: None,
+            operator: "NotIn".to_owned(),
+            values: vec![0],
+        }),
+    };
+    PodFailurePolicy {
+        rules: vec![evicted, failed],
+    }
+}
+
+/// Describes a schedule that came from [`SCHEDULE`] in words, and returns any other as it is written.
+fn describe_schedule(cron: &str) -> String {
+    let minute = cron.strip_suffix(SCHEDULE.trim_start_matches('H'));
+    match minute.and_then(|minute| minute.parse::<u8>().ok()) {
+        Some(minute) => format!("Sundays at 06:{minute:02}"),
+        None => cron.to_owned(),
+    }
+}
+
+fn summary(name: &str, schedule: &str, pod: &PodSpec) -> String {
+    let container = pod.containers.first().cloned().unwrap_or_default();
+    let paths = |is_wanted: fn(&Volume) -> bool| {
+        let mounts = container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .map(|one| (&one.name, one.mount_path.as_str()));
+        let devices = container
+            .volume_devices
+            .iter()
+            .flatten()
+            .map(|one| (&one.name, one.device_path.as_str()));
+        let wanted = mounts.chain(devices).filter(|(name, _)| {
+            pod.volumes
+                .iter()
+                .flatten()
+                .any(|volume| volume.name == **name && is_wanted(volume))
+        });
+        let paths: Vec<_> = wanted.map(|(_, path)| path).collect();
+        if paths.is_empty() {
+            "none".to_owned()
+        } else {
+            paths.join(", ")
+        }
+    };
+    format!(
+        "Restore test {name} runs in the image {} of container {}.\n  Command: {}\n  Schedule: {}\n  Restored \
+         volumes: {}\n  Empty volumes: {}\n  Network: denied, if the cluster enforces NetworkPolicies and no other one \
+         allows the traffic\n",
+        container.image.as_deref().unwrap_or_default(),
+        container.name,
+        describe_command(container.command.as_deref().unwrap_or_default()),
+        describe_schedule(schedule),
+        paths(|volume| volume.ephemeral.is_some()),
+        paths(|volume| volume.empty_dir.is_some()),
+    )
+}

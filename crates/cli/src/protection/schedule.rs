@@ -1,0 +1,55 @@
+//! The SnapshotSchedule that the plugin gives a policy by default.
+
+use holdfast_api::schedule::ScheduleTimes;
+use holdfast_api::shared::PolicyRef;
+use holdfast_api::{SnapshotPolicy, SnapshotSchedule, SnapshotScheduleSpec};
+use holdfast_core::schedule::cron;
+use kube::ResourceExt as _;
+
+use crate::client::objects;
+
+/// Daily, at a stable minute between 02:00 and 03:00.
+pub const NIGHTLY: &str = "H 2 * * *";
+
+/// Whether the schedule creates Snapshots for the policy.
+pub fn schedules(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> bool {
+    let spec = &schedule.spec;
+    schedule.metadata.namespace == policy.metadata.namespace
+        && (spec
+            .policy_ref
+            .as_ref()
+            .is_some_and(|named| named.name == policy.name_any())
+            || spec
+                .policy_selector
+                .as_ref()
+                .is_some_and(|selector| selector.selects(policy.labels())))
+}
+
+/// Whether the cron expression is valid and can run more than once a day.
+pub fn is_more_than_daily(schedule: &str) -> bool {
+    cron::substitute(schedule, "").is_ok_and(|fields| {
+        fields
+            .split(' ')
+            .take(2)
+            .any(|field| field.parse::<u8>().is_err())
+    })
+}
+
+/// A new schedule that has the name of its policy, and runs it every night.
+pub fn nightly(namespace: &str, policy: &str) -> SnapshotSchedule {
+    SnapshotSchedule {
+        metadata: objects::metadata(namespace, policy),
+        spec: SnapshotScheduleSpec {
+            policy_ref: Some(PolicyRef {
+                name: policy.to_owned(),
+                namespace: None,
+            }),
+            schedule: ScheduleTimes {
+                cron: NIGHTLY.to_owned(),
+                ..ScheduleTimes::default()
+            },
+            ..SnapshotScheduleSpec::default()
+        },
+        status: None,
+    }
+}

@@ -1,0 +1,5 @@
+//! Finds what a repository has and the cluster lacks (`docs/design/plugin.md#recovery`).
+
+pub mod elsewhere;
+pub mod missing;
+pub mod protection;

@@ -1,0 +1,516 @@
+//! Plans the policies, schedules and restore tests that a recovery creates from the settings that backups record
+//! (`docs/design/plugin.md#recorded-protection`). Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use holdfast_api::hooks::Hook;
+use holdfast_api::mover::MoverSpec;
+use holdfast_api::policy::{PolicyIdentity, Retention};
+use holdfast_api::protection::{RecordedProtection, RecordedSchedule, RecordedTest};
+use holdfast_api::shared::RepositoryRef;
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
+use holdfast_cache::retention::keep;
+use holdfast_core::command::quote;
+use holdfast_core::retention::{Completed, retain};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::backups::choice::{Choice, cluster, has_own_hostname, owner, started};
+use crate::backups::{retention, snapshots};
+use crate::client::objects;
+use crate::client::text::printable;
+use crate::protection::restore_test::manifests::{self, PlannedTest};
+use crate::protection::restore_test::pod;
+use crate::protection::restore_test::subject::Subject;
+use crate::protection::{new_policy, schedule};
+
+/// A recorded setting that a forged backup could abuse, and that therefore needs its own confirmation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum Setting {
+    /// Commands that run in the application's pods.
+    Hooks,
+    /// Restore tests, which run a command on a copy of the data.
+    Tests,
+    /// Retention that would prune an existing backup.
+    Pruning,
+    /// Backups as root, which `--allow-root` confirms.
+    #[value(skip)]
+    Root,
+}
+
+impl Setting {
+    /// The value of `--confirm`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hooks => "hooks",
+            Self::Tests => "tests",
+            Self::Pruning => "pruning",
+            Self::Root => "root",
+        }
+    }
+}
+
+/// The objects of one namespace from which its recovery is planned.
+#[derive(Debug, Default)]
+pub struct NamespaceObjects {
+    pub namespace: String,
+    pub snapshots: Vec<Snapshot>,
+    pub pvcs: Vec<PersistentVolumeClaim>,
+    pub restores: Vec<Restore>,
+    pub policies: Vec<SnapshotPolicy>,
+    pub schedules: Vec<SnapshotSchedule>,
+    pub allows_root: bool,
+}
+
+impl NamespaceObjects {
+    /// The policies that name or select the PVC. Their status may not list a PVC that was just restored.
+    fn policies_of(&self, pvc: &str) -> impl Iterator<Item = &SnapshotPolicy> {
+        let labels = self
+            .pvcs
+            .iter()
+            .find(|own| own.name_any() == pvc)
+            .map(|own| own.labels());
+        self.policies.iter().filter(move |policy| {
+            policy.reported_pvcs().contains(&pvc)
+                || labels.is_some_and(|labels| policy.spec.selector_of(labels).is_some())
+        })
+    }
+
+    /// Whether a policy names or selects the PVC.
+    pub fn is_protected(&self, pvc: &str) -> bool {
+        self.policies_of(pvc).next().is_some()
+    }
+}
+
+/// A recorded policy of which something is missing.
+#[derive(Debug)]
+pub struct LostPolicy<'a> {
+    pub record: RecordedProtection,
+    /// The chosen backup of each of the policy's PVCs that the recovery restores or has restored.
+    pub backups: BTreeMap<&'a str, &'a Snapshot>,
+    /// The policy that an earlier recovery or a deployment tool has created.
+    pub existing: Option<&'a SnapshotPolicy>,
+    /// The schedules to create.
+    pub schedules: Vec<SnapshotSchedule>,
+    /// The missing settings that need their own confirmation.
+    pub needs: BTreeSet<Setting>,
+    /// The number of existing backups that the recorded retention does not keep.
+    pub pruned: usize,
+}
+
+/// The settings that were recorded nearest in time to the chosen backup, by the same policy and cluster.
+pub fn record_of(choice: &Choice<'_>, all: &[Snapshot]) -> Option<RecordedProtection> {
+    let mut same: Vec<_> = all.iter().collect();
+    same.retain(|s| snapshots::pvc(s) == Some(choice.pvc) && owner(s) == owner(choice.snapshot));
+    same.sort_by_key(|s| {
+        let distance = started(s).duration_since(choice.started).abs();
+        (cluster(s) != cluster(choice.snapshot), distance)
+    });
+    let mut texts = same
+        .iter()
+        .filter_map(|s| snapshots::discovered(s)?.protection.as_deref());
+    RecordedProtection::decode(texts.next()?)
+}
+
+/// The lost policies of the `restored` PVCs, sorted by name. A policy that a user has created is never changed.
+pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<LostPolicy<'a>> {
+    let mut newest_first = restored.to_vec();
+    newest_first.sort_by_key(|choice| std::cmp::Reverse(choice.started));
+    let mut by_name = BTreeMap::<String, (RecordedProtection, BTreeMap<_, _>)>::new();
+    for choice in newest_first {
+        let Some(record) = record_of(choice, &objects.snapshots) else {
+            continue;
+        };
+        if objects
+            .policies_of(choice.pvc)
+            .all(|own| own.name_any() == record.policy)
+        {
+            let entry = by_name.entry(record.policy.clone());
+            let (_, backups) = entry.or_insert_with(|| (record, BTreeMap::new()));
+            backups.insert(choice.pvc, choice.snapshot);
+        }
+    }
+    let lost = by_name.into_values();
+    lost.filter_map(|(record, backups)| LostPolicy::new(record, backups, objects))
+        .collect()
+}
+
+/// The number of `backups` that the rules do not keep.
+pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item = &'a Snapshot>) -> usize {
+    let usable = backups.filter(|s| snapshots::is_restore_point(s) && has_own_hostname(s));
+    let completed = usable.map(|snapshot| Completed {
+        uid: snapshot.name_any(),
+        id: snapshot.name_any(),
+        group: format!(
+            "{:?}",
+            (snapshots::repository(snapshot), snapshots::identity(snapshot))
+        ),
+        ended_at: started(snapshot),
+        pinned: snapshot.spec.pin,
+        supplementary: snapshots::is_safety_backup(snapshot),
+        vanished: false,
+    });
+    retain(&completed.collect::<Vec<_>>(), rules.map(keep).as_ref())
+        .prune
+        .len()
+}
+
+impl<'a> LostPolicy<'a> {
+    /// Returns `None` if nothing is missing.
+    fn new(
+        record: RecordedProtection,
+        backups: BTreeMap<&'a str, &'a Snapshot>,
+        objects: &'a NamespaceObjects,
+    ) -> Option<Self> {
+        let existing = objects
+            .policies
+            .iter()
+            .find(|own| own.name_any() == record.policy);
+        let is_ours = record.managed_by.is_none();
+        if is_ours && existing.is_some_and(|own| !own.annotations().contains_key(names::RECOVERED)) {
+            return None;
+        }
+        // All PVCs of the policy count, because a repeated command or a selector can add the others.
+        let owners: BTreeSet<_> = backups.values().map(|backup| owner(backup)).collect();
+        let history = objects.snapshots.iter().filter(|s| owners.contains(&owner(s)));
+        let pruned = count_pruned(record.retention.as_ref(), history);
+        let spec = existing.map(|own| own.spec.clone()).unwrap_or_default();
+        let has_test = objects.restores.iter().any(|restore| {
+            let source = restore.spec.source.from_policy.as_ref();
+            restore.is_test() && source.is_some_and(|source| source.name == record.policy)
+        });
+        let has_root = spec.mover.as_ref().is_some_and(MoverSpec::needs_consent);
+        let needs = [
+            (
+                Setting::Hooks,
+                is_ours && record.hooks.is_some() && spec.hooks.is_none(),
+            ),
+            (
+                Setting::Pruning,
+                is_ours && pruned > 0 && spec.retention.is_none(),
+            ),
+            (Setting::Root, is_ours && record.needs_root() && !has_root),
+            (Setting::Tests, record.test.is_some() && !has_test),
+        ];
+        let needs = needs
+            .into_iter()
+            .filter_map(|(setting, lacks)| lacks.then_some(setting));
+        let lost = Self {
+            schedules: missing_schedules(&record, existing, objects),
+            needs: needs.collect(),
+            record,
+            backups,
+            existing,
+            pruned,
+        };
+        let lacks_pvc = lost.backups.keys().any(|pvc| !objects.is_protected(pvc));
+        (lacks_pvc || !lost.needs.is_empty() || !lost.schedules.is_empty()).then_some(lost)
+    }
+
+    /// Whether the recovery would write anything. A deployment tool may be responsible for all objects.
+    pub fn has_work(&self) -> bool {
+        self.record.managed_by.is_none() || !self.needs.is_empty() || !self.schedules.is_empty()
+    }
+
+    /// The repository of the backups, as a policy of their namespace names it.
+    pub fn repository(&self) -> Option<RepositoryRef> {
+        let status = self.backups.values().next()?.status.as_ref()?;
+        let mut reference = status.resolved.as_ref()?.repository.clone()?;
+        reference.namespace = None;
+        Some(reference)
+    }
+
+    /// The policy for the restored `pvcs`, which are among `all` PVCs of the namespace. It has only those of
+    /// [`Self::needs`] that are `confirmed`. An existing policy only gains what it lacks.
+    pub fn policy(
+        &self,
+        namespace: &str,
+        pvcs: &[&PersistentVolumeClaim],
+        all: &[PersistentVolumeClaim],
+        confirmed: &BTreeSet<Setting>,
+    ) -> SnapshotPolicy {
+        let record = &self.record;
+        let mut policy = self
+            .existing
+            .cloned()
+            .unwrap_or_else(|| self.new_policy(namespace));
+        let mut added = pvcs.to_vec();
+        added.retain(|pvc| {
+            !policy.reported_pvcs().contains(&pvc.name_any().as_str())
+                && policy.spec.selector_of(pvc.labels()).is_none()
+        });
+        let spec = &mut policy.spec;
+        let has_default_paths = self.backups.keys().all(|pvc| self.path_override(pvc).is_none());
+        let selector = if has_default_paths {
+            record.selector.clone()
+        } else {
+            None
+        };
+        for mut source in new_policy::sources(selector, &added, all) {
+            source.source_path_override = source.pvc.as_ref().and_then(|pvc| self.path_override(&pvc.name));
+            spec.sources.push(source);
+        }
+        for setting in self.needs.intersection(confirmed) {
+            match setting {
+                Setting::Hooks => spec.hooks.clone_from(&record.hooks),
+                Setting::Pruning => spec.retention.clone_from(&record.retention),
+                Setting::Root => {
+                    let user = record.user.clone().unwrap_or_default();
+                    let own = user.own.over(&spec.mover.take().unwrap_or_default().own);
+                    spec.mover = Some(MoverSpec { own, ..user });
+                }
+                Setting::Tests => {}
+            }
+        }
+        policy
+    }
+
+    /// The policy without sources, and without the settings that need their own confirmation.
+    fn new_policy(&self, namespace: &str) -> SnapshotPolicy {
+        let record = &self.record;
+        let mut spec = SnapshotPolicySpec {
+            repository: self.repository(),
+            copy_method: record.copy_method,
+            files: record.files.clone(),
+            ..new_policy::fixed_settings()
+        };
+        if self.pruned == 0 {
+            spec.retention.clone_from(&record.retention);
+        }
+        if !record.needs_root() {
+            spec.mover.clone_from(&record.user);
+        }
+        // The inherited user could be root.
+        if let Some(mover) = &mut spec.mover
+            && mover.inherit_security_context_from.is_some()
+        {
+            mover.privileged_mode = Some(false);
+        }
+        // The same username and paths continue the history of the backups.
+        let username = self.backups.values().next().map(|backup| owner(backup).0);
+        if username != Some(&record.policy) {
+            spec.identity = Some(PolicyIdentity {
+                username: username.map(str::to_owned),
+                hostname: None,
+            });
+        }
+        let mut metadata = objects::metadata(namespace, &record.policy);
+        metadata.annotations = Some([(names::RECOVERED.to_owned(), "true".to_owned())].into());
+        SnapshotPolicy {
+            metadata,
+            spec,
+            status: None,
+        }
+    }
+
+    fn path_override(&self, pvc: &str) -> Option<String> {
+        let path = snapshots::path(self.backups.get(pvc)?)?;
+        (path != format!("/pvc/{pvc}")).then(|| path.to_owned())
+    }
+
+    /// The restore tests for the restored `pvcs`. A recorded pod passes the same filter as an application's pod, so a
+    /// forged one gets no access to Secrets, the API, the node or live data.
+    pub fn tests(
+        &self,
+        policy: &SnapshotPolicy,
+        pvcs: &[&PersistentVolumeClaim],
+    ) -> Result<Vec<PlannedTest>> {
+        let Some(test) = &self.record.test else {
+            return Ok(Vec::new());
+        };
+        let protected = |claim: &str| pvcs.iter().copied().find(|pvc| pvc.name_any() == claim);
+        let subjects = test
+            .pods
+            .iter()
+            .filter_map(|pod| Subject::new(pod.clone(), None, protected));
+        let command = pod::shell_command(&test.script);
+        let tests = subjects.enumerate().map(|(index, subject)| {
+            let name = manifests::name(&self.record.policy, index);
+            PlannedTest::new(policy, &name, &pod::build(&subject, &name, &command, None), None)
+        });
+        tests.collect()
+    }
+
+    /// What the user confirms with `setting`, in full.
+    pub fn describe_setting(&self, setting: Setting) -> Vec<String> {
+        let record = &self.record;
+        match setting {
+            Setting::Hooks => describe_hooks(record),
+            Setting::Tests => record.test.iter().flat_map(describe_test).collect(),
+            Setting::Root => vec![describe_user(record)],
+            Setting::Pruning => vec![format!(
+                "{}. Existing backups that these rules do not keep: {}",
+                describe_retention(record),
+                self.pruned
+            )],
+        }
+    }
+}
+
+/// The recorded schedules that no deployment tool manages, unless the policy already has a schedule.
+fn missing_schedules(
+    record: &RecordedProtection,
+    existing: Option<&SnapshotPolicy>,
+    objects: &NamespaceObjects,
+) -> Vec<SnapshotSchedule> {
+    let is_scheduled = |policy| {
+        objects
+            .schedules
+            .iter()
+            .any(|own| schedule::schedules(own, policy))
+    };
+    if existing.is_some_and(is_scheduled) {
+        return Vec::new();
+    }
+    let unmanaged = record.schedules.iter().filter(|own| own.managed_by.is_none());
+    let schedules = unmanaged.enumerate().map(|(index, recorded)| {
+        let RecordedSchedule {
+            cron,
+            timezone,
+            jitter,
+            suspend,
+            managed_by: _, // Read above.
+        } = recorded.clone();
+        let mut new = schedule::nightly(&objects.namespace, &record.policy);
+        if index > 0 {
+            new.metadata.name = Some(format!("{}-{}", record.policy, index + 1));
+        }
+        let times = &mut new.spec.schedule;
+        times.cron = cron;
+        times.timezone = timezone;
+        times.jitter = jitter;
+        times.suspend = suspend;
+        new
+    });
+    let exists = |new: &SnapshotSchedule| {
+        let mut all = objects.schedules.iter();
+        all.any(|own| own.metadata.name == new.metadata.name && own.spec.policy_ref == new.spec.policy_ref)
+    };
+    schedules.filter(|new| !exists(new)).collect()
+}
+
+/// A paragraph with the recorded settings. `title` names the policy.
+pub fn describe(title: &str, pvcs: &[&str], record: &RecordedProtection) -> String {
+    let mut lines: Vec<_> = record.schedules.iter().map(describe_schedule).collect();
+    if lines.is_empty() {
+        lines.push("Schedule: none".to_owned());
+    }
+    lines.push(describe_retention(record));
+    let rules = record
+        .files
+        .as_ref()
+        .and_then(|files| files.ignore_rules.as_ref());
+    lines.extend(rules.map(|rules| format!("Excludes: {}", rules.join(", "))));
+    lines.push(format!("Copy method: {:?}", record.copy_method));
+    lines.push(describe_user(record));
+    lines.extend(describe_hooks(record));
+    lines.extend(record.test.iter().flat_map(describe_test));
+    if record.truncated {
+        lines.push(
+            "The restore test, exclusions or hooks were too large to record. Set them again.".to_owned(),
+        );
+    }
+    let manager = record
+        .managed_by
+        .map(|tool| format!(", which is left to {}", tool.name()));
+    paragraph(
+        &format!(
+            "Policy {title} of PVC {}{}:",
+            pvcs.join(", "),
+            manager.unwrap_or_default()
+        ),
+        &lines,
+    )
+}
+
+/// The heading, followed by the indented lines, which may come from a repository.
+pub fn paragraph(heading: &str, lines: &[String]) -> String {
+    let lines = lines.iter().map(|line| format!("  {}\n", printable(line)));
+    format!("{heading}\n{}", lines.collect::<String>())
+}
+
+fn describe_schedule(schedule: &RecordedSchedule) -> String {
+    let mut details = vec![schedule.timezone.clone().unwrap_or_else(|| "UTC".to_owned())];
+    details.extend(schedule.suspend.then(|| "suspended".to_owned()));
+    details.extend(schedule.managed_by.map(|tool| format!("left to {}", tool.name())));
+    format!("Schedule: {} ({})", schedule.cron, details.join(", "))
+}
+
+fn describe_retention(record: &RecordedProtection) -> String {
+    let rules = record.retention.as_ref().map(retention::describe);
+    format!("Keeps: {}", rules.as_deref().unwrap_or("every backup"))
+}
+
+fn describe_user(record: &RecordedProtection) -> String {
+    match record.user.as_ref().and_then(|user| user.own.user()) {
+        _ if record.needs_root() => "User: root".to_owned(),
+        Some(uid) => format!("User: {uid}"),
+        None => "User: the application's user".to_owned(),
+    }
+}
+
+fn describe_hooks(record: &RecordedProtection) -> Vec<String> {
+    let Some(hooks) = &record.hooks else {
+        return Vec::new();
+    };
+    let stages = [
+        ("before", &hooks.before_snapshot),
+        ("after", &hooks.after_snapshot),
+    ];
+    let mut lines = Vec::new();
+    for (stage, hooks) in stages {
+        lines.extend(
+            hooks
+                .iter()
+                .filter_map(|hook| describe_hook(stage, hook))
+                .flatten(),
+        );
+    }
+    if lines.is_empty() {
+        lines.push("Hooks: yes".to_owned());
+    }
+    lines
+}
+
+fn describe_hook(stage: &str, hook: &Hook) -> Option<Vec<String>> {
+    let exec = hook.workload_exec.as_ref()?;
+    let selector = &exec.pod_selector;
+    let labels = selector
+        .match_labels
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"));
+    let expressions = selector.match_expressions.iter();
+    let terms: Vec<_> = labels
+        .chain(expressions.filter_map(|term| serde_json::to_string(term).ok()))
+        .collect();
+    let pod = match terms.as_slice() {
+        [] => "any pod".to_owned(),
+        terms => format!("a pod with {}", terms.join(",")),
+    };
+    let container = exec.container.as_ref().map(|name| format!(", container {name}"));
+    let command: Vec<_> = exec.command.iter().map(|word| quote(word)).collect();
+    let heading = format!(
+        "Hook {stage} each backup, in {pod}{}:",
+        container.unwrap_or_default()
+    );
+    Some(with_script(heading, &command.join(" ")))
+}
+
+fn describe_test(test: &RecordedTest) -> Vec<String> {
+    if test.script.is_empty() && test.pods.is_empty() {
+        return vec!["Restore test: yes".to_owned()];
+    }
+    let containers = test.pods.iter().filter_map(|pod| pod.containers.first());
+    let images: BTreeSet<_> = containers.filter_map(|own| own.image.as_deref()).collect();
+    let images = images.iter().map(|image| format!(", in the image {image}"));
+    with_script(
+        format!("Restore test{}:", images.collect::<String>()),
+        &test.script,
+    )
+}
+
+fn with_script(heading: String, script: &str) -> Vec<String> {
+    let lines = script.trim().lines().map(|line| format!("  {line}"));
+    std::iter::once(heading).chain(lines).collect()
+}

@@ -1,0 +1,4 @@
+//! Stops and starts the application of a rollback, and records how far the rollback got.
+
+pub mod rollback_state;
+pub mod workload;

@@ -1,0 +1,127 @@
+//! What a rollback records on a workload that it has stopped (`docs/design/plugin.md#rollback`).
+//!
+//! Anyone who can edit the workload can write the record, so it never decides what a rollback backs up or restores.
+
+use std::collections::BTreeSet;
+
+use holdfast_api::names;
+use holdfast_core::command::Command;
+use jiff::Timestamp;
+use kube::api::ObjectMeta;
+use serde::{Deserialize, Serialize};
+
+use crate::backups::restore_user::RestoreUser;
+use crate::backups::source::Selection;
+
+/// The value of the annotation [`names::ROLLBACK`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RollbackState {
+    /// The number of replicas before the workload was stopped.
+    pub replicas: i32,
+    /// The PVCs that a rollback may have written to since then. The workload must not start before they are restored.
+    pub written: BTreeSet<String>,
+    /// The safety backup from before the first of those writes.
+    pub first_safety_backup: Option<String>,
+    /// The latest run, for messages.
+    pub run: RollbackRun,
+}
+
+/// One invocation of `kubectl holdfast rollback`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RollbackRun {
+    /// The value of the label [`names::ROLLBACK`] on the run's Snapshots and Restores.
+    pub id: String,
+    pub started_at: Timestamp,
+    /// The name of the policy or Snapshot.
+    source: String,
+    /// Each as `--NAME` or `--NAME=VALUE`.
+    flags: Vec<String>,
+}
+
+impl RollbackRun {
+    /// A run that starts now.
+    pub fn new(backup: &Selection, user: &RestoreUser, no_safety_backup: bool) -> Self {
+        let flags = [
+            backup.pvc.as_ref().map(|name| format!("--pvc={name}")),
+            backup
+                .repository
+                .as_ref()
+                .map(|name| format!("--repository={name}")),
+            backup.at.map(|time| format!("--at={time}")),
+            user.argument(),
+            no_safety_backup.then(|| "--no-safety-backup".to_owned()),
+        ];
+        let now = Timestamp::now();
+        Self {
+            id: format!("rollback-{}", now.strftime("%y%m%d-%H%M%S%3f")),
+            started_at: now,
+            source: backup.source.clone(),
+            flags: flags.into_iter().flatten().collect(),
+        }
+    }
+
+    /// The command that repeats the run. It is safe to paste into a shell, even if the annotation was forged.
+    pub fn command(&self, namespace: &str) -> String {
+        let values = |name: &'static str| {
+            let flags = self.flags.iter();
+            flags.filter_map(move |flag| flag.strip_prefix(name)?.strip_prefix('='))
+        };
+        let has = |name: &str| self.flags.iter().any(|flag| flag == name);
+        Command::new("rollback")
+            .arg(&self.source)
+            .options("--pvc", values("--pvc"))
+            .options("--repository", values("--repository"))
+            .options("--at", values("--at"))
+            .options("--user", values("--user"))
+            .flag_if("--privileged", has("--privileged"))
+            .flag_if("--no-safety-backup", has("--no-safety-backup"))
+            .namespace(namespace)
+            .into()
+    }
+}
+
+/// A workload whose rollback has not finished. Something else may have started it on partly restored data.
+#[derive(Debug)]
+pub struct Unfinished {
+    /// The workload as kubectl arguments.
+    pub workload: String,
+    pub is_running: bool,
+    pub namespace: String,
+    pub run: RollbackRun,
+}
+
+impl Unfinished {
+    /// `None` unless the workload of this `kind` has a rollback's annotation.
+    pub fn of(kind: &str, metadata: &ObjectMeta, replicas: Option<i32>) -> Option<Self> {
+        let state = metadata.annotations.as_ref()?.get(names::ROLLBACK)?;
+        let RollbackState { run, .. } = serde_json::from_str(state).ok()?;
+        let name = metadata.name.as_ref()?;
+        let namespace = metadata.namespace.as_ref()?;
+        Some(Self {
+            workload: format!("{kind}/{name} -n {namespace}"),
+            is_running: replicas != Some(0),
+            namespace: namespace.clone(),
+            run,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forged_annotation_adds_nothing_to_the_command() {
+        let run = RollbackRun {
+            source: " --yes;id".into(),
+            flags: vec!["--context=prod".into(), "--pvc=a $(id)".into()],
+            ..RollbackRun::default()
+        };
+        assert_eq!(
+            run.command("a"),
+            "kubectl holdfast rollback ' --yes;id' --pvc 'a $(id)' -n a"
+        );
+    }
+}

@@ -1,0 +1,213 @@
+//! Finds, stops and starts the Deployments and StatefulSets that use a PVC.
+
+use std::fmt::Display;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::names;
+use holdfast_api::workload::is_from_claim_template;
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
+use kube::api::{ApiResource, DynamicObject, ObjectMeta};
+use kube::core::{Selector, SelectorExt as _};
+use kube::{Api, ResourceExt as _};
+
+use crate::client::connect::Connection;
+use crate::client::patch::MergePatch;
+use crate::client::{MANAGER, objects};
+use crate::rollbacks::rollback_state::RollbackState;
+use crate::workloads::pods::has_volume;
+
+/// A Deployment or StatefulSet.
+#[derive(Debug)]
+pub struct Workload {
+    resource: ApiResource,
+    name: String,
+    pub metadata: ObjectMeta,
+    selector: Selector,
+    pod: PodSpec,
+    /// The names of a StatefulSet's `volumeClaimTemplates`.
+    claim_templates: Vec<String>,
+    /// `spec.replicas`.
+    pub replicas: i32,
+    /// Set while a rollback is unfinished.
+    pub rollback: Option<RollbackState>,
+}
+
+/// Lists the workloads whose pods would use one of `pvcs`, including stopped ones.
+///
+/// # Errors
+/// If stopping one would delete its PVCs, or if its rollback annotation is unreadable.
+pub async fn find(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Workload>> {
+    let namespace = Some(connection.namespace.as_str());
+    let is_wanted = |workload: &Workload| pvcs.iter().any(|pvc| workload.uses(pvc));
+    let mut found = Vec::new();
+    for deployment in objects::list(connection, namespace, None).await? {
+        found.push(Workload::of_deployment(deployment)?);
+    }
+    found.retain(is_wanted);
+    for set in objects::list::<StatefulSet>(connection, namespace, None).await? {
+        let spec = set.spec.clone().unwrap_or_default();
+        let workload = Workload::of_stateful_set(set)?;
+        if !is_wanted(&workload) {
+            continue;
+        }
+        let keep_pvcs = |spec: &mut StatefulSetSpec| {
+            let policy = spec
+                .persistent_volume_claim_retention_policy
+                .get_or_insert_default();
+            policy.when_scaled = Some("Retain".to_owned());
+        };
+        let policy = spec.persistent_volume_claim_retention_policy.as_ref();
+        let when_scaled = policy.and_then(|policy| policy.when_scaled.as_deref());
+        ensure!(
+            workload.claim_templates.is_empty() || when_scaled != Some("Delete"),
+            "stopping StatefulSet {} would delete its PVCs. Nothing was changed. Make it keep them:\n    {}",
+            workload.name,
+            patch_command(
+                &workload.title(),
+                &connection.namespace,
+                &MergePatch::of_spec(&spec, keep_pvcs)
+            )
+        );
+        found.push(workload);
+    }
+    for workload in &mut found {
+        workload.rollback = workload.read_rollback()?;
+    }
+    Ok(found)
+}
+
+/// The kubectl command that applies a JSON merge patch to `object`, which is `kind/name`.
+pub fn patch_command(object: &str, namespace: &str, patch: &impl Display) -> String {
+    format!("kubectl patch {object} -n {namespace} --type=merge -p '{patch}' --field-manager={MANAGER}")
+}
+
+impl Workload {
+    fn of_deployment(Deployment { metadata, spec, .. }: Deployment) -> Result<Self> {
+        let spec = spec.unwrap_or_default();
+        Ok(Self {
+            resource: ApiResource::erase::<Deployment>(&()),
+            name: metadata.name.clone().unwrap_or_default(),
+            metadata,
+            selector: spec.selector.try_into()?,
+            pod: spec.template.spec.unwrap_or_default(),
+            claim_templates: Vec::new(),
+            replicas: spec.replicas.unwrap_or(1),
+            rollback: None,
+        })
+    }
+
+    fn of_stateful_set(StatefulSet { metadata, spec, .. }: StatefulSet) -> Result<Self> {
+        let spec = spec.unwrap_or_default();
+        let templates = spec.volume_claim_templates.iter().flatten();
+        Ok(Self {
+            resource: ApiResource::erase::<StatefulSet>(&()),
+            name: metadata.name.clone().unwrap_or_default(),
+            metadata,
+            selector: spec.selector.try_into()?,
+            pod: spec.template.spec.unwrap_or_default(),
+            claim_templates: templates.map(|template| template.name_any()).collect(),
+            replicas: spec.replicas.unwrap_or(1),
+            rollback: None,
+        })
+    }
+
+    fn read_rollback(&self) -> Result<Option<RollbackState>> {
+        let annotations = self.metadata.annotations.as_ref();
+        let text = annotations.and_then(|all| all.get(names::ROLLBACK));
+        let state = text.map(|text| serde_json::from_str(text)).transpose();
+        state.with_context(|| {
+            format!(
+                "cannot read the annotation {} of {}: remove it",
+                names::ROLLBACK,
+                self.title()
+            )
+        })
+    }
+
+    /// Whether one of the workload's pods would use the PVC.
+    pub fn uses(&self, pvc: &str) -> bool {
+        let mut templates = self.claim_templates.iter();
+        has_volume(&self.pod, &[pvc])
+            || templates.any(|template| is_from_claim_template(pvc, template, &self.name))
+    }
+
+    /// The workload as `kind/name`.
+    pub fn title(&self) -> String {
+        format!("{}/{}", self.resource.kind.to_lowercase(), self.name)
+    }
+
+    /// Whether the pod belongs to this workload.
+    pub fn selects(&self, pod: &Pod) -> bool {
+        self.selector.matches(pod.labels())
+    }
+
+    /// The number of replicas to run after the rollback.
+    pub fn usual_replicas(&self) -> i32 {
+        match &self.rollback {
+            Some(state) if self.replicas == 0 => state.replicas,
+            Some(_) | None => self.replicas,
+        }
+    }
+
+    /// Scales to zero and records the state in one request, so that an interruption cannot lose the number of replicas.
+    pub async fn stop(&self, connection: &Connection, state: &RollbackState, dry_run: bool) -> Result<()> {
+        let stopped = fields(Some(0), Some(serde_json::to_string(state)?));
+        self.patch(
+            connection,
+            MergePatch::between(&fields(None, None), &stopped),
+            dry_run,
+        )
+        .await
+    }
+
+    /// Replaces the state that [`Self::stop`] recorded.
+    pub async fn record(&self, connection: &Connection, state: &RollbackState) -> Result<()> {
+        let patch = MergePatch::annotation(names::ROLLBACK, serde_json::to_string(state)?);
+        self.patch(connection, patch, false).await
+    }
+
+    /// Reverts [`Self::stop`].
+    pub async fn start(&self, connection: &Connection) -> Result<()> {
+        let stopped = fields(None, Some(String::new()));
+        let started = fields(Some(self.usual_replicas()), None);
+        self.patch(connection, MergePatch::between(&stopped, &started), false)
+            .await
+    }
+
+    /// Reads `metadata.managedFields`, which the plugin's lists drop. `None` if they cannot be read.
+    pub async fn managed_fields(&self, connection: &Connection) -> Option<Vec<ManagedFieldsEntry>> {
+        let object = self.api(connection).get(&self.name).await.ok()?;
+        object.metadata.managed_fields
+    }
+
+    fn api(&self, connection: &Connection) -> Api<DynamicObject> {
+        Api::namespaced_with(connection.client.clone(), &connection.namespace, &self.resource)
+    }
+
+    async fn patch(&self, connection: &Connection, patch: MergePatch, dry_run: bool) -> Result<()> {
+        let namespace = connection.namespace.as_str();
+        let patched = patch.send(&self.api(connection), &self.name, dry_run).await;
+        patched
+            .map(drop)
+            .map_err(|error| objects::failed("patch", &self.resource.plural, Some(namespace), error))
+    }
+}
+
+/// The fields that a rollback changes, which are the same in a StatefulSet. The map of annotations is always present,
+/// because a patch that removes it would also remove the workload's other annotations.
+fn fields(replicas: Option<i32>, state: Option<String>) -> Deployment {
+    let annotation = state.map(|state| (names::ROLLBACK.to_owned(), state));
+    Deployment {
+        metadata: ObjectMeta {
+            annotations: Some(annotation.into_iter().collect()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(DeploymentSpec {
+            replicas,
+            ..DeploymentSpec::default()
+        }),
+        status: None,
+    }
+}

@@ -1,0 +1,87 @@
+//! Describes the pods that Deployments and StatefulSets create, also while they are scaled to zero.
+
+use holdfast_api::workload::is_from_claim_template;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodTemplateSpec, Volume};
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+
+use crate::workloads::pods::has_volume;
+
+/// The annotation with which a pod tells kubectl its main container.
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+
+/// A Deployment, a StatefulSet or a single pod.
+#[derive(Debug, Clone)]
+pub struct Application {
+    pub namespace: Option<String>,
+    pub name: String,
+    /// The name of the main container, if the pod declares one.
+    pub default_container: Option<String>,
+    pod: PodSpec,
+    /// The names of a StatefulSet's claim templates.
+    claim_templates: Vec<String>,
+}
+
+impl Application {
+    fn new(owner: ObjectMeta, template: PodTemplateSpec) -> Self {
+        Self {
+            namespace: owner.namespace,
+            name: owner.name.unwrap_or_default(),
+            default_container: template
+                .metadata
+                .and_then(|pod| pod.annotations?.remove(DEFAULT_CONTAINER)),
+            pod: template.spec.unwrap_or_default(),
+            claim_templates: Vec::new(),
+        }
+    }
+
+    /// The application's pod that has `pvc` as a volume. A replica of a StatefulSet has its hostname and all its PVCs.
+    pub fn pod_with(&self, pvc: &str) -> Option<PodSpec> {
+        let mut templates = self.claim_templates.iter();
+        let Some(own) = templates.find(|template| is_from_claim_template(pvc, template, &self.name)) else {
+            return has_volume(&self.pod, &[pvc]).then(|| self.pod.clone());
+        };
+        let replica = pvc.strip_prefix(&format!("{own}-"))?;
+        let mut pod = self.pod.clone();
+        pod.hostname = Some(replica.to_owned());
+        let volumes = pod.volumes.get_or_insert_default();
+        volumes.retain(|volume| !self.claim_templates.contains(&volume.name));
+        volumes.extend(self.claim_templates.iter().map(|template| Volume {
+            name: template.clone(),
+            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                claim_name: format!("{template}-{replica}"),
+                read_only: None,
+            }),
+            ..Volume::default()
+        }));
+        Some(pod)
+    }
+}
+
+impl From<Deployment> for Application {
+    fn from(deployment: Deployment) -> Self {
+        Self::new(deployment.metadata, deployment.spec.unwrap_or_default().template)
+    }
+}
+
+impl From<StatefulSet> for Application {
+    fn from(set: StatefulSet) -> Self {
+        let spec = set.spec.unwrap_or_default();
+        let templates = spec.volume_claim_templates.iter().flatten();
+        Self {
+            claim_templates: templates.map(|template| template.name_any()).collect(),
+            ..Self::new(set.metadata, spec.template)
+        }
+    }
+}
+
+impl From<Pod> for Application {
+    fn from(pod: Pod) -> Self {
+        let template = PodTemplateSpec {
+            metadata: Some(pod.metadata.clone()),
+            spec: pod.spec,
+        };
+        Self::new(pod.metadata, template)
+    }
+}
