@@ -1,20 +1,23 @@
 #!/usr/bin/env bash
 # Runs the commands that the documentation gives a new user, against the current kubectl context.
 #
-#   follow-docs.sh install          builds the images, installs them on kind, and installs the plugin
-#   follow-docs.sh readme ENDPOINT  protects an application in the new namespace `shop`, and recovers it
+#   follow-docs.sh install         builds the images, installs them on kind, and installs the plugin
+#   follow-docs.sh readme FLAG...  runs the README, from `init` to the recovery of deleted namespaces
 #
-# `readme` needs an empty bucket `my-bucket` on the S3 server at ENDPOINT, with its keys in AWS_ACCESS_KEY_ID and
-# AWS_SECRET_ACCESS_KEY. BUSYBOX_IMAGE overrides the application's image.
+# `readme` needs a disposable cluster with the chart's default values: it protects every PVC, and deletes the namespaces
+# `shop` and `blog` and the ClusterRepository `shared`. It adds each FLAG, such as --endpoint=URL, to `init`. It needs an
+# empty bucket, with its keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. BUCKET and BUSYBOX_IMAGE override the
+# README's bucket and the application's image.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# Prints the shell blocks in the section $2 of the page $1, without comments. Fails if there are none.
+# Prints the shell blocks of the page $1 without comments, from the section $2 up to the section $3, or else up to the next
+# section. Fails if there are none.
 commands() {
-  awk -v heading="## $2" '
-    /^## / { in_section = ($0 == heading) }
+  awk -v first="## $2" -v end="${3:+## $3}" '
+    /^## / { selected = ($0 == first) || (selected && end != "" && $0 != end) }
     /^```/ { in_block = ($0 == "```sh"); next }
-    in_section && in_block { sub(/ +# .*/, ""); print }
+    selected && in_block { sub(/ +# .*/, ""); print }
   ' "$1" | grep . || { echo "$1 has no commands under \"$2\"" >&2; return 1; }
 }
 
@@ -26,83 +29,102 @@ follow_install() {
   done
 }
 
+# Runs the script $2 on the volume of the sample application in the namespace $1.
 in_wiki() {
-  kubectl -n shop rollout status deployment/wiki --timeout=5m
-  kubectl -n shop exec deployment/wiki -- sh -c "$1"
+  kubectl -n "$1" rollout status deployment/wiki --timeout=5m >&2
+  kubectl -n "$1" exec deployment/wiki -- sh -ec "$2"
 }
 
-start_wiki() {
-  kubectl create namespace shop
-  kubectl -n shop apply -f - <<EOF
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: wiki}
-spec:
-  accessModes: [ReadWriteOnce]
-  resources: {requests: {storage: 1Gi}}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: wiki}
-spec:
-  selector: {matchLabels: {app: wiki}}
-  template:
-    metadata: {labels: {app: wiki}}
-    spec:
-      terminationGracePeriodSeconds: 1
-      securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
-      containers:
-        - name: wiki
-          image: ${BUSYBOX_IMAGE:-busybox:1.37}
-          command: [sleep, "86400"]
-          volumeMounts: [{name: wiki, mountPath: /wiki}]
-      volumes: [{name: wiki, persistentVolumeClaim: {claimName: wiki}}]
-EOF
-  in_wiki 'echo welcome > /wiki/home.md'
+# Prints the owner and the checksum of each file.
+list_files() {
+  in_wiki "$1" 'find . -name lost+found -prune -o -type f -exec stat -c "%u %n" {} \; -exec sha256sum {} \; | sort'
+}
+
+# Adds data that the application cannot create again, and records the files for `compare_files`.
+add_files() {
+  in_wiki "$1" 'umask 077; mkdir images; head -c 300000 /dev/urandom > images/logo'
+  list_files "$1" > "$1.files"
+  grep -q images/logo "$1.files"
+}
+
+compare_files() {
+  list_files "$1" | diff "$1.files" -
+}
+
+# Runs a command line at a terminal, and answers its questions with yes.
+answer_yes() {
+  printf 'yes\n%.0s' {1..8} | TERM=dumb script --quiet --return --command "$1" /dev/null
+}
+
+# Runs each line of $1, with what happens to the application before the command and what must be true after it.
+run_lines() {
+  local line
+  while read -r -u 3 line; do
+    line=${line//my-bucket/${BUCKET:-my-bucket}}
+    echo "+ [${SECONDS}s] $line"
+    case $line in
+      "export AWS_"* | "kubectl holdfast ui"*) ;;
+      "kubectl rollout status "*)
+        eval "$line"
+        add_files shop
+        ;;
+      "kubectl holdfast init "*)
+        eval "$line ${init_flags[*]@Q}"
+        ;;
+      "kubectl holdfast download "*)
+        eval "$line"
+        grep -x welcome home.md
+        ;;
+      "kubectl holdfast rollback "*)
+        in_wiki shop 'echo defaced > home.md; mv images/logo spam'
+        answer_yes "$line"
+        compare_files shop
+        ;;
+      "kubectl holdfast protect --all "*)
+        add_files blog
+        answer_yes "$line"
+        ;;
+      "kubectl holdfast restore "*)
+        answer_yes "$line"
+        ;;
+      *)
+        eval "$line"
+        ;;
+    esac
+  done 3<<< "$1"
 }
 
 follow_readme() {
-  local endpoint=$1 script line words
-  script=$(commands README.md "Protect a volume" | grep '^kubectl holdfast ')
-  cd "$(mktemp -d)"
-  start_wiki
-  while read -r -u 3 line; do
-    [[ $line == *" -n "* ]] || line+=" -n shop"
-    # No backup is two days old yet.
-    read -r -a words <<< "${line/--at 2d/--at 0s}"
-    echo "+ ${words[*]}"
-    case ${words[2]} in
-      init)
-        "${words[@]}" --endpoint "$endpoint"
-        ;;
-      download)
-        "${words[@]}"
-        grep -x welcome home.md
-        ;;
-      rollback)
-        in_wiki 'echo defaced > /wiki/home.md'
-        "${words[@]}" --yes
-        in_wiki 'grep -x welcome /wiki/home.md'
-        ;;
-      undelete)
-        kubectl -n shop delete kopiasnap --all --timeout=5m
-        "${words[@]}"
-        kubectl -n shop wait kopiasnap --all --for=condition=Ready --timeout=5m
-        ;;
-      ui)
-        timeout 15 "${words[@]}" > ui.log 2>&1 &
-        sleep 5
-        curl --fail --silent --show-error --location "$(grep -o 'http://[^ ]*' ui.log)" | grep -c wiki
-        ;;
-      *)
-        "${words[@]}"
-        ;;
-    esac
-  done 3<<< "$script"
+  local init_flags=("$@") protection recovery namespace
+  protection=$(commands README.md "Protect a volume" "Recover from a disaster")
+  recovery=$(commands README.md "Recover from a disaster")
+
+  # The commands write files, so they run in a copy of what they need from the checkout.
+  directory=$(mktemp -d)
+  trap 'rm -rf "$directory"' EXIT
+  cp -r charts examples "$directory"
+  cd "$directory"
+  sed -i "s|busybox:.*|${BUSYBOX_IMAGE:-&}|" examples/wiki/wiki.yaml
+
+  # Only the commands for the whole cluster protect this application.
+  kubectl create namespace blog
+  kubectl apply -f examples/wiki/ -n blog
+  run_lines "$protection"
+
+  kubectl delete namespace shop blog --timeout=5m
+  kubectl delete kopiacrepo/shared secret/shared-password secret/shared-credentials -n holdfast-system --timeout=5m
+  run_lines "$recovery"
+
+  for namespace in shop blog; do
+    kubectl apply -f examples/wiki/ -n "$namespace"
+    compare_files "$namespace"
+    kubectl get kopiasp/wiki kopiasched/wiki -n "$namespace"
+    kubectl holdfast doctor -n "$namespace"
+  done
 }
 
 case ${1:-} in
   install) follow_install ;;
-  readme) follow_readme "${2:?give the URL of the S3 server}" ;;
-  *) echo "usage: $0 install | readme ENDPOINT" >&2; exit 2 ;;
+  readme) follow_readme "${@:2}" ;;
+  *) echo "usage: $0 install | readme [FLAG...]" >&2; exit 2 ;;
 esac

@@ -40,7 +40,7 @@ jobs:
           endpoint="http://$(docker inspect --format '{{.NetworkSettings.Networks.kind.IPAddress}}' s3):8333"
           curl --fail --retry 60 --retry-delay 2 --retry-all-errors --request PUT --aws-sigv4 aws:amz:us-east-1:s3 \
             --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" "$endpoint/my-bucket"
-          dev/follow-docs.sh readme "$endpoint"
+          dev/follow-docs.sh readme --endpoint "$endpoint"
       - name: Show the state of the cluster
         if: failure()
         run: |

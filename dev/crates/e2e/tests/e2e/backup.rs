@@ -17,10 +17,11 @@ use serde_json::json;
 
 #[tokio::test]
 #[ignore = "needs cluster"]
-async fn manual_snapshot_records_its_result() -> Result<()> {
+async fn manual_snapshot_runs_unprivileged_and_records_its_result() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "manual", None).await?;
     let first = scenario.back_up("first", POLICY).await?;
+    assert_mover_is_unprivileged(&scenario).await?;
     let finalizers = first.metadata.finalizers.clone().unwrap_or_default();
     assert_eq!(finalizers, [names::FINALIZER]);
     let status = first.status.context("a status")?;
@@ -75,16 +76,12 @@ async fn manual_snapshot_records_its_result() -> Result<()> {
     scenario.end().await
 }
 
-#[tokio::test]
-#[ignore = "needs cluster"]
-async fn mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
-    let lab = Lab::for_test().await?;
-    // The namespace enforces the restricted Pod Security Standard.
-    let scenario = Scenario::with_repository(&lab, "unprivileged", None).await?;
-    scenario.back_up("one", POLICY).await?;
+/// Checks the pod of the Snapshot `first`, whose namespace enforces the restricted Pod Security Standard.
+async fn assert_mover_is_unprivileged(scenario: &Scenario) -> Result<()> {
+    let lab = &scenario.lab;
     let ns = &scenario.namespace;
     let pods: Api<Pod> = lab.api(ns);
-    let job_selector = ListParams::default().labels("batch.kubernetes.io/job-name=one");
+    let job_selector = ListParams::default().labels("batch.kubernetes.io/job-name=first");
     let pod = json(
         pods.list(&job_selector)
             .await?
@@ -142,7 +139,7 @@ async fn mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
             .context("an answer")?;
         assert!(!answer.allowed, "a mover may read {resource}");
     }
-    scenario.end().await
+    Ok(())
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ impl Reader {
         self.run(&commands(page, heading)?).await
     }
 
-    /// Returns the script's stdout and stderr. Fails at the first failed command, or after ten minutes.
+    /// Returns the script's stdout and stderr. Fails at the first failed command, or after twenty minutes.
     pub async fn run(&self, script: &str) -> Result<String> {
         let mut script = script.to_owned();
         for (example, actual) in &self.replacements {
@@ -78,7 +78,7 @@ impl Reader {
         let complete = format!("exec 2>&1; {}\n{script}", self.prelude());
         let plugin = crate::cli::plugin()?;
         let run = shell(&self.scenario.lab, &complete, plugin.parent());
-        let finished = tokio::time::timeout(Duration::from_secs(600), run).await;
+        let finished = tokio::time::timeout(Duration::from_secs(1200), run).await;
         let output = finished.with_context(|| format!("timed out: {script}"))??;
         println!("{script}\n---\n{output}");
         Ok(output)

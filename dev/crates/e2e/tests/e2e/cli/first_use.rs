@@ -6,7 +6,7 @@ use holdfast_e2e::scenario::{Scenario, shell, suffix};
 use holdfast_e2e::{Lab, objects};
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn two_commands_protect_an_application() -> Result<()> {
     let lab = Lab::for_test().await?;
     let namespace = format!("first-use-{}", suffix());

@@ -67,11 +67,11 @@ async fn tutorial_works_as_written() -> Result<()> {
 #[ignore = "slow, needs cluster"]
 async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
     let lab = Lab::for_test().await?;
-    let tutorial = tutorial()?;
+    let tested = tutorial()? + &std::fs::read_to_string(checkout()?.join("README.md"))?;
     for entry in std::fs::read_dir(checkout()?.join("examples"))? {
         let entry = entry?;
         let files = format!("-f examples/{}/", entry.file_name().display());
-        if !entry.path().is_dir() || tutorial.contains(&format!("kubectl apply {files}")) {
+        if !entry.path().is_dir() || tested.contains(&format!("kubectl apply {files}")) {
             continue;
         }
         let script = format!(

@@ -8,6 +8,7 @@ mod notifications;
 mod proxy;
 mod quota_concurrency;
 mod quota_outage;
+mod readme;
 mod sigkill;
 mod uninstall;
 mod whole_cluster;
