@@ -21,7 +21,7 @@ use crate::backups::runs::{self, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::commands::status::PolicyRow;
 use crate::commands::{protect, undelete};
-use crate::diagnosis::{Finding, Severity, checks, first_sentence};
+use crate::diagnosis::{Finding, Severity, first_sentence};
 use crate::protection::schedule;
 use crate::recovery::missing::MissingPvc;
 use crate::terminal::findings;

@@ -471,11 +471,6 @@ pub mod tests {
     }
 
     impl Inventory {
-        /// The backup objects, including the repositories that nothing uses.
-        pub fn all_objects(&self) -> Vec<&AnyObject> {
-            self.objects.iter().chain(&self.unused_repositories).collect()
-        }
-
         /// Adds an object to namespace `shop`, created on this day of the month of [`now`].
         pub fn insert(&mut self, kind: &str, name: &str, day: u8, spec: Value, status: Value) {
             let metadata = json!({ "name": name, "namespace": "shop", "creationTimestamp": format!("2026-03-{day:02}T02:00:00Z") });

@@ -10,12 +10,13 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
-use super::checks::{MAX_WAIT, schedules};
+use super::checks::MAX_WAIT;
 use super::{Finding, Severity, fixes};
 use crate::backups::backup_source::BackupSource;
 use crate::backups::snapshots;
 use crate::client::kinds::kubectl_argument;
 use crate::diagnosis::inventory::Inventory;
+use crate::protection::schedule::schedules;
 
 /// How long a PVC whose policy has no schedule may be without its first backup.
 const FIRST_BACKUP: SignedDuration = SignedDuration::from_hours(24);

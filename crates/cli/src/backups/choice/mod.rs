@@ -256,6 +256,7 @@ pub fn cluster(snapshot: &Snapshot) -> Option<&str> {
     snapshots::discovered(snapshot)?.other_cluster.as_deref()
 }
 
-fn started(snapshot: &Snapshot) -> Timestamp {
+/// The start of the backup, or the Unix epoch if it is unknown.
+pub fn started(snapshot: &Snapshot) -> Timestamp {
     snapshots::started(snapshot).unwrap_or_default()
 }
