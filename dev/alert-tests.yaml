@@ -92,26 +92,37 @@ tests:
       - eval_time: 22m
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []
-  - name: KopiurBackupStale fires for each PVC without a recent backup, until it has one or is no longer protected
+  - name: The problems of PVCs raise alerts until they end, unlike a warning or the age of a weekly backup
     interval: 5m
     input_series:
-      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="fresh"}
-        values: 1+300x620
-      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="stale"}
-        values: 1x599 180000x20
-      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="never"}
-        values: 0x599 stale
-      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="new"}
-        values: _x500 0x120
+      - series: kopiur_pvc_last_backup_success_timestamp_seconds{namespace="a", policy="p", pvc="weekly"}
+        values: 1x620
+      - series: kopiur_pvc_problem{namespace="a", policy="p", pvc="late", reason="BackupsOverdue", level="error"}
+        values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", policy="p", pvc="full", reason="BackupBlocked", level="error"}
+        values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", policy="p", pvc="db", reason="RestoreTestFailed", level="error"}
+        values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", pvc="half", reason="RestoreIncomplete", level="error"}
+        values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", pvc="lost", repository="one", reason="PvcMissing", level="error"}
+        values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", pvc="lost", repository="two", reason="PvcMissing", level="error"}
+        values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", pvc="old", reason="PvcMissing", level="warning"}
+        values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", reason="NamespaceMissing", level="error"}
+        values: 1x12 stale
     promql_expr_test:
-      - eval_time: 47h
-        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
-        exp_samples: []
-      - eval_time: 49h
+      - eval_time: 40m
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples:
-          - { labels: '{alertname="KopiurBackupStale", namespace="a", policy="p", pvc="never"}', value: 1 }
-          - { labels: '{alertname="KopiurBackupStale", namespace="a", policy="p", pvc="stale"}', value: 1 }
+          - { labels: '{alertname="KopiurBackupStale", namespace="a", policy="p", pvc="late"}', value: 1 }
+          - { labels: '{alertname="KopiurSnapshotsGated", namespace="a", policy="p"}', value: 1 }
+          - { labels: '{alertname="RestoreTestFailed", namespace="a", policy="p"}', value: 1 }
+          - { labels: '{alertname="RestoreIncomplete", namespace="a", pvc="half"}', value: 1 }
+          - { labels: '{alertname="PvcDataLost", namespace="a", pvc="lost", reason="PvcMissing"}', value: 1 }
+          - { labels: '{alertname="BackedUpNamespaceMissing", namespace="a"}', value: 1 }
       - eval_time: 51h
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []

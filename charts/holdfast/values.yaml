@@ -102,7 +102,7 @@ monitoring:
     enabled: false
     labels: {}
     runbooks: ""
-    backupStaleAfterSeconds: 172800
+    backupStaleAfterSeconds: 0
   serviceMonitor:
     enabled: false
     labels: {}

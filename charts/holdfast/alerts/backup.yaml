@@ -100,6 +100,42 @@
       summary: Verification of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} is failing
       description: Verification found damaged snapshots or could not run.
       runbook_url: docs/runbooks/verification-failing.md
+  - alert: PvcDataLost
+    expr: max by (namespace, pvc, reason) (kopiur_pvc_problem{reason=~"PvcMissing|PvcRecreated|SourceShrank", level="error"})
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: PVC {{ $labels.namespace }}/{{ $labels.pvc }} lacks the data of its backups ({{ $labels.reason }})
+      description: A PVC that has backups was deleted, was re-created without a restore, or lost nearly all its data.
+      runbook_url: docs/runbooks/data-lost.md
+  - alert: BackedUpNamespaceMissing
+    expr: max by (namespace) (kopiur_pvc_problem{reason="NamespaceMissing", level="error"})
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: Namespace {{ $labels.namespace }} was deleted
+      description: A namespace whose PVCs have backups in a ClusterRepository no longer exists.
+      runbook_url: docs/runbooks/data-lost.md
+  - alert: RestoreIncomplete
+    expr: max by (namespace, pvc) (kopiur_pvc_problem{reason="RestoreIncomplete"})
+    for: 15m
+    labels:
+      severity: critical
+    annotations:
+      summary: PVC {{ $labels.namespace }}/{{ $labels.pvc }} is partly restored
+      description: A restore failed or was deleted after it began to write, or is being retried without progress.
+      runbook_url: docs/runbooks/restore-failed.md
+  - alert: RestoreTestFailed
+    expr: max by (namespace, policy) (kopiur_pvc_problem{reason="RestoreTestFailed"})
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: The restore test of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} failed
+      description: The application may not work with its newest backup.
+      runbook_url: docs/runbooks/restore-failed.md
   # The following alerts have Kopiur's names, so that existing routes and silences apply.
   - alert: KopiurSnapshotFailed
     expr: max by (namespace, policy) (kopiur_snapshot_consecutive_failures) > 0
@@ -119,27 +155,24 @@
       summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} keeps failing
       description: At least three backups of the same source failed in a row.
       runbook_url: docs/runbooks/snapshots-failing.md
-  # templates/monitoring/prometheusrule.yaml replaces the threshold. A PVC without any backup is stale once its series
-  # is as old as the threshold.
+  # templates/monitoring/prometheusrule.yaml extends this expression if backupStaleAfterSeconds is set.
   - alert: KopiurBackupStale
-    expr: time() - max by (namespace, policy, pvc) (kopiur_pvc_last_backup_success_timestamp_seconds > 0) > 172800
-      or (max by (namespace, policy, pvc) (kopiur_pvc_last_backup_success_timestamp_seconds) == 0
-      and on (namespace, policy, pvc) max_over_time(kopiur_pvc_last_backup_success_timestamp_seconds[1h] offset 172800s))
+    expr: max by (namespace, policy, pvc) (kopiur_pvc_problem{reason=~"BackupsOverdue|NoBackup"})
     for: 30m
     labels:
       severity: warning
     annotations:
       summary: PVC {{ $labels.namespace }}/{{ $labels.pvc }} has no recent backup
-      description: A PVC of a policy has had no successful backup for monitoring.prometheusRule.backupStaleAfterSeconds.
+      description: A PVC of a policy has had no successful backup for two scheduled runs, or has no backup.
       runbook_url: docs/runbooks/snapshots-failing.md
   - alert: KopiurSnapshotsGated
-    expr: max by (namespace, policy) (kopiur_snapshot_gated) > 0
+    expr: max by (namespace, policy) (kopiur_pvc_problem{reason="BackupBlocked"})
     for: 30m
     labels:
       severity: warning
     annotations:
       summary: Backups of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} cannot start
-      description: Snapshots stay Pending. Their Ready condition names what they wait for.
+      description: Quota or another obstacle keeps backups from starting. The policy's status.health names the cause.
       runbook_url: docs/runbooks/snapshots-failing.md
   - alert: KopiurRestoreFailed
     expr: max by (namespace, name) (kopiur_resource_phase{kind="Restore", phase="Failed"}) > 0

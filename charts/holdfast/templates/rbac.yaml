@@ -60,7 +60,7 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
-  # Find the user of a stopped application, which its backup runs as, and the nodes that it can use.
+  # Find the user of a stopped application, which its backup runs as, and the nodes that it can use. Recognize a scale-in.
   - apiGroups: [apps]
     resources: [deployments, statefulsets]
     verbs: [list]
@@ -94,7 +94,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create]
-  # Remove the owner of a new PVC before it gets its volume. Restricted by policies/volumes.yaml.
+  # Remove the owner of a new PVC before it gets its volume, and record restores. Restricted by policies/volumes.yaml.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [patch]

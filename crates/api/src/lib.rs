@@ -20,6 +20,7 @@ pub mod decode;
 pub mod diff;
 pub mod events;
 pub mod format;
+pub mod health;
 pub mod hooks;
 pub mod ledger;
 pub mod maintenance;

@@ -174,9 +174,15 @@ pub const STARTED_UID: &str = "kopiur.home-operations.com/started-uid";
 pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";
 /// Annotation on a PVC that a Restore created: the time at which it received its volume.
 pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
-/// Annotation on a PVC: the user accepts that it lacks the data of the backups that started before this time, RFC 3339.
-/// On a Snapshot, with any value: the user accepts that its PVC is gone (`docs/design/plugin.md#data-loss`).
+/// Annotation on a PVC: the JSON of its [`crate::health::LastRestore`].
+pub const LAST_RESTORE: &str = "kopiur.home-operations.com/last-restore";
+/// Annotation on a PVC: the JSON of its [`crate::health::UnfinishedRestore`], until a restore completes.
+pub const RESTORE_UNFINISHED: &str = "kopiur.home-operations.com/restore-unfinished";
+/// Annotation on a PVC or one of its Snapshots: the user accepts that the PVC lacks the data of the backups that started
+/// before this time, RFC 3339 (`docs/design/health.md#acceptance`).
 pub const LOSS_ACCEPTED: &str = "kopiur.home-operations.com/loss-accepted";
+/// Followed by a namespace, an annotation on a ClusterRepository: [`LOSS_ACCEPTED`] for every PVC of that namespace.
+pub const NAMESPACE_LOSS_ACCEPTED_PREFIX: &str = "loss-accepted.kopiur.home-operations.com/";
 /// Label on a PVC: `"true"` means that a much smaller backup is no error. Backups record labels, so it survives a recovery.
 pub const SIZE_VARIES_LABEL: &str = "kopiur.home-operations.com/size-varies";
 /// Kubernetes' annotation on a provisioned PVC: its CSI driver. Tenants can read it, unlike the PersistentVolume.

@@ -32,7 +32,8 @@ use std::collections::BTreeMap;
     printcolumn = r#"{"name":"Last-Snapshot","type":"date","jsonPath":".status.lastSuccessfulSnapshot"}"#,
     printcolumn = r#"{"name":"Last-Verified","type":"date","jsonPath":".status.lastVerified"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type=='Ready')].status"}"#,
-    printcolumn = r#"{"name":"Sources","type":"string","jsonPath":".status.conditions[?(@.type=='SourcesReady')].status"}"#,
+    printcolumn = r#"{"name":"Health","type":"string","jsonPath":".status.health.summary"}"#,
+    printcolumn = r#"{"name":"Sources","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type=='SourcesReady')].status"}"#,
     printcolumn = r#"{"name":"Suspended","type":"boolean","jsonPath":".spec.suspend"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
@@ -391,6 +392,8 @@ pub struct PolicyDeletion {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotPolicyStatus {
+    /// Last good backup and open problems of each PVC.
+    pub health: Option<crate::health::PolicyHealth>,
     /// Snapshot identity in effect. Spec edits do not change it without approval once snapshots exist.
     pub resolved: Option<PolicyResolved>,
     /// Snapshot identities in the other entries of `spec.repositories`.

@@ -84,6 +84,8 @@ pub struct RecordedProtection {
     pub hooks: Option<Hooks>,
     /// The restore test.
     pub test: Option<RecordedTest>,
+    /// The start of the PVC's last good backup, so that a recovery does not find a loss that was settled before it.
+    pub last_good_backup_time: Option<jiff::Timestamp>,
     /// Settings were removed to meet [`SIZE_LIMIT`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,

@@ -30,6 +30,7 @@ use serde_with::skip_serializing_none;
     derive = "PartialEq",
     printcolumn = r#"{"name":"Phase","type":"string","jsonPath":".status.phase"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type=='Ready')].status"}"#,
+    printcolumn = r#"{"name":"Losses","type":"string","jsonPath":".status.pvcHealth.summary"}"#,
     printcolumn = r#"{"name":"Backend","type":"string","jsonPath":".status.backend"}"#,
     printcolumn = r#"{"name":"Held","type":"string","jsonPath":".status.conditions[?(@.type=='MassDeletionHeld')].status"}"#,
     printcolumn = r#"{"name":"Snapshots","type":"integer","priority":1,"jsonPath":".status.storageStats.snapshotCount"}"#,
@@ -94,6 +95,7 @@ pub struct RepositorySpec {
     derive = "PartialEq",
     printcolumn = r#"{"name":"Phase","type":"string","jsonPath":".status.phase"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type=='Ready')].status"}"#,
+    printcolumn = r#"{"name":"Losses","type":"string","jsonPath":".status.pvcHealth.summary"}"#,
     printcolumn = r#"{"name":"Backend","type":"string","jsonPath":".status.backend"}"#,
     printcolumn = r#"{"name":"Namespaces","type":"integer","jsonPath":".status.allowedNamespaceCount"}"#,
     printcolumn = r#"{"name":"Held","type":"string","jsonPath":".status.conditions[?(@.type=='MassDeletionHeld')].status"}"#,
@@ -394,6 +396,8 @@ pub struct RepositoryStatus {
     pub deletion_protection: Option<DeletionProtectionStatus>,
     /// Status of repository scans.
     pub catalog: Option<CatalogStatus>,
+    /// Problems of the PVCs that have backups here but no policy, and of deleted namespaces.
+    pub pvc_health: Option<crate::health::RepositoryHealth>,
     /// Results of recent health probes.
     pub health: Option<HealthStatus>,
     /// Location of kopia's web UI.

@@ -59,6 +59,16 @@ pub struct RestoreSpec {
     pub credential_projection: Option<ProjectionUse>,
 }
 
+impl Restore {
+    /// The name of the PVC that the Restore fills with a whole backup, once it has selected the backup. `None` for a dry
+    /// run, a restore test and a restore of some paths.
+    #[must_use]
+    pub fn filled_pvc(&self) -> Option<&str> {
+        let pvc = self.status.as_ref()?.target.as_ref()?.pvc_ref.as_ref()?;
+        (self.spec.selection.is_none() && !self.spec.dry_run && !self.is_test()).then_some(&pvc.name)
+    }
+}
+
 /// Selects the snapshot to restore. Exactly one field must be set.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -347,6 +357,8 @@ pub struct RestoreStatus {
     pub attempts: Option<u32>,
     /// Number of pods that were killed without leaving a result, usually for lack of memory. The third fails the Restore.
     pub crashes: Option<u32>,
+    /// Why the last attempt failed. Removed when a later attempt gets further, or the Restore ends.
+    pub retried_failure: Option<RunFailure>,
     /// Earliest time of the next retry.
     pub next_attempt_at: Option<Timestamp>,
     /// Cause of the failure.

@@ -204,6 +204,8 @@ pub struct Discovered {
     pub storage_class_name: Option<String>,
     /// Settings of the policy that took the backup, as JSON. Only the newest backups of a source show them.
     pub protection: Option<String>,
+    /// Start of what was the PVC's last good backup when this backup began.
+    pub last_good_backup_time: Option<Timestamp>,
     /// A pod restarted between the hooks, so the backup is restored only by name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,

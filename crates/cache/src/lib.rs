@@ -9,6 +9,7 @@
 
 mod events;
 pub mod foreign_writes;
+pub mod health;
 pub mod keys;
 pub mod recycle_bin;
 pub mod retention;
@@ -35,6 +36,8 @@ use views::{JobView, RepositoryView, SnapshotView};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dirty {
     Repository(RepositoryKey),
+    /// The health of the PVCs and namespaces that a repository has backups of.
+    Health(RepositoryKey),
     Policy(ObjectKey),
     Schedule(ObjectKey),
     /// A Snapshot that is not being deleted.
@@ -158,7 +161,7 @@ impl Cache {
     pub fn metadata(&self, key: &Dirty) -> Option<kube::core::ObjectMeta> {
         let state = self.read();
         let metadata = match key {
-            Dirty::Repository(key) => &state.repositories.get(key)?.metadata,
+            Dirty::Repository(key) | Dirty::Health(key) => &state.repositories.get(key)?.metadata,
             Dirty::Policy(key) => &state.policies.get(key)?.metadata,
             Dirty::Schedule(key) => &state.schedules.get(key)?.metadata,
             Dirty::Snapshot(key) => return Some(state.snapshots.get(key)?.metadata.clone()),
@@ -248,7 +251,31 @@ impl Cache {
     /// The PVC's [`holdfast_api::workload::created_empty_at`], if it exists and is not being deleted.
     #[must_use]
     pub fn pvc_created_empty_at(&self, key: &ObjectKey) -> Option<jiff::Timestamp> {
-        self.read().created_empty_at.get(key).copied()
+        let volume = &self.pvc(key)?.volume;
+        volume.created_empty.then_some(volume.created_at)
+    }
+
+    /// The PVC, if it exists and is not being deleted.
+    #[must_use]
+    pub fn pvc(&self, key: &ObjectKey) -> Option<Arc<health::PvcState>> {
+        self.read().pvcs.get(key).cloned()
+    }
+
+    /// The policies that name or select a PVC and are not being deleted.
+    #[must_use]
+    pub fn policies_of_pvc(&self, pvc: &ObjectKey) -> BTreeSet<ObjectKey> {
+        self.read().policies_of_pvc(pvc).cloned().collect()
+    }
+
+    /// Returns the PVCs whose health may have changed since the last call for this repository. The first call returns
+    /// every PVC that has Snapshots.
+    #[must_use]
+    pub fn take_changed_pvcs(&self, repository: &RepositoryKey) -> BTreeSet<ObjectKey> {
+        self.state
+            .write()
+            .changed_pvcs
+            .remove(repository)
+            .unwrap_or_default()
     }
 
     /// Whether a `pvcSelector` of the policy matches the PVC.

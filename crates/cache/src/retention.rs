@@ -2,11 +2,12 @@
 //! retention preview share these conversions.
 
 use crate::views::SnapshotView;
-use holdfast_api::policy::Retention;
+use holdfast_api::policy::{BackupSize, Retention, SourceSizes};
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
+use holdfast_core::retention::shrink::{Backup, Exemption, SizeHistory};
 use holdfast_core::retention::{Completed, Keep, ended};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
@@ -113,4 +114,22 @@ pub fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
 pub fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
     view.is_safety_backup()
         && ended_at(view, now).is_some_and(|at| now.duration_since(at) < SAFETY_BACKUP_RETENTION)
+}
+
+/// Converts an entry of `status.retention.sizes`.
+#[must_use]
+pub fn size_history(stored: &SourceSizes) -> SizeHistory {
+    let backup = |size: &BackupSize| Backup {
+        id: size.id.clone(),
+        ended_at: size.ended_at,
+        bytes: size.bytes.try_into().unwrap_or_default(),
+    };
+    let exemption = |size: &BackupSize| Exemption {
+        backup: backup(size),
+        recovered_at: size.recovered_at,
+    };
+    SizeHistory {
+        recent: stored.recent.iter().map(backup).collect(),
+        exempt: stored.exempt.iter().map(exemption).collect(),
+    }
 }

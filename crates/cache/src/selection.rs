@@ -25,10 +25,6 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub(crate) fn pvcs(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.pvcs.keys()
-    }
-
     pub(crate) fn has_pvc(&self, key: &ObjectKey) -> bool {
         self.pvcs.contains_key(key)
     }
@@ -81,6 +77,14 @@ impl Index {
 
     pub(crate) fn remove_policy(&mut self, key: &ObjectKey) {
         self.policies.remove(key);
+    }
+
+    /// The policies whose selectors match the PVC.
+    pub(crate) fn selecting<'a>(&'a self, pvc: &'a ObjectKey) -> impl Iterator<Item = &'a ObjectKey> {
+        let from = self.policies.range(ObjectKey::new(&pvc.namespace, "")..);
+        from.take_while(|(key, _)| key.namespace == pvc.namespace)
+            .filter(|(_, (_, matching))| matching.contains(&pvc.name))
+            .map(|(key, _)| key)
     }
 
     /// The index of the source that selects the PVC.

@@ -1,6 +1,9 @@
 //! Applies watch events to the cached objects and their indexes, and works out which objects to reconcile as
 //! a result.
 
+mod health;
+
+use super::health::PvcState;
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::store::{Store, Stored, Term};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
@@ -87,7 +90,7 @@ impl Observed {
             labels: workload::selectable(&pvc.metadata),
             populator: workload::populator(pvc).map(str::to_owned),
             created_by: workload::created_by_restore(pvc).map(str::to_owned),
-            created_empty_at: workload::created_empty_at(pvc),
+            state: Arc::new(PvcState::of(pvc)),
         };
         Self::Pvc(key, view)
     }
@@ -102,7 +105,7 @@ pub struct PvcView {
     populator: Option<String>,
     /// The UID of the Restore that created the PVC.
     created_by: Option<String>,
-    created_empty_at: Option<jiff::Timestamp>,
+    state: Arc<PvcState>,
 }
 
 /// The cached fields of a namespace.
@@ -181,8 +184,10 @@ pub struct State {
     pub(super) selection: selection::Index,
     pub(super) terminating_pvcs: BTreeSet<ObjectKey>,
     pub(super) deleted_temporary_pvcs: u64,
-    /// The creation time of each PVC that was created without data.
-    pub(super) created_empty_at: HashMap<ObjectKey, jiff::Timestamp>,
+    /// The PVCs that are not being deleted.
+    pub(super) pvcs: HashMap<ObjectKey, Arc<PvcState>>,
+    /// The PVCs whose health each repository has yet to evaluate again.
+    pub(super) changed_pvcs: HashMap<RepositoryKey, BTreeSet<ObjectKey>>,
     /// The Restore that each selectable PVC names as its volume populator.
     populators: BTreeMap<ObjectKey, ObjectKey>,
     /// The policies that list each PVC by name.
@@ -379,8 +384,8 @@ impl State {
             Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
             Kind::Namespace => self.namespaces.keys().cloned().map(AnyKey::Namespace).collect(),
             Kind::Pvc => self
-                .selection
-                .pvcs()
+                .pvcs
+                .keys()
                 .chain(&self.terminating_pvcs)
                 .cloned()
                 .map(AnyKey::Pvc)
@@ -404,7 +409,7 @@ impl State {
             }
             Observed::Restore(new) => {
                 let key = ObjectKey::of(new.as_ref());
-                self.remove(&AnyKey::Restore(key.clone()), dirty);
+                self.replace_restore(&key, Some(&new), dirty);
                 self.restores_by_uid
                     .extend(new.metadata.uid.clone().map(|uid| (uid, key.clone())));
                 // A restore into a PVC that was bound empty resolves the failure of that PVC's populator.
@@ -428,16 +433,14 @@ impl State {
                 {
                     self.populators.insert(key.clone(), populator.clone());
                 }
-                self.set_pvc(&key, view.labels, dirty);
-                self.created_empty_at
-                    .extend(view.created_empty_at.map(|at| (key, at)));
+                self.set_pvc(&key, view.labels, Some(view.state), dirty);
                 let creator = view
                     .created_by
                     .and_then(|uid| self.restores_by_uid.get(&uid).cloned());
                 dirty.extend(populator.into_iter().chain(creator).map(Dirty::Restore));
             }
             Observed::TerminatingPvc(key) => {
-                self.set_pvc(&key, None, dirty);
+                self.set_pvc(&key, None, None, dirty);
                 self.terminating_pvcs.insert(key);
             }
             Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
@@ -467,6 +470,7 @@ impl State {
             AnyKey::Policy(key) => {
                 if let Some(old) = self.policies.remove(key) {
                     self.unlink_policy(key, &old);
+                    self.sources_changed(&old, dirty);
                     self.selection.remove_policy(key);
                     self.policy_changed(key, dirty);
                 }
@@ -474,6 +478,7 @@ impl State {
             AnyKey::Schedule(key) => {
                 if let Some(old) = self.schedules.remove(key) {
                     self.unlink_schedule(key, &old);
+                    self.requeue_scheduled_policies(&old, dirty);
                     self.schedule_changed(key, old.metadata.uid.as_deref(), dirty);
                 }
             }
@@ -484,6 +489,7 @@ impl State {
                     self.unlink_snapshot(&old);
                     self.first_seen.remove(old.uid());
                     self.source_changed(&old, dirty);
+                    self.backup_health_changed(&old, dirty);
                 }
             }
             AnyKey::DeletedSnapshot(key) => {
@@ -493,12 +499,7 @@ impl State {
                         .map(|old| bin_queue(&old.spec.snapshot.unique_id)),
                 );
             }
-            AnyKey::Restore(key) => {
-                if let Some(uid) = self.restores.remove(key).and_then(|old| old.metadata.uid.clone()) {
-                    self.restores_by_uid.remove(&uid);
-                }
-                dirty.insert(Dirty::Restore(key.clone()));
-            }
+            AnyKey::Restore(key) => self.replace_restore(key, None, dirty),
             AnyKey::Maintenance(key) => {
                 if let Some(old) = self.maintenances.remove(key) {
                     self.maintenance_changed(key, &old, dirty);
@@ -515,7 +516,7 @@ impl State {
                 }
             }
             AnyKey::Pvc(key) => {
-                self.set_pvc(key, None, dirty);
+                self.set_pvc(key, None, None, dirty);
                 self.populators.remove(key);
                 let is_temporary =
                     key.name.starts_with(names::PRIME_PREFIX) || key.name.ends_with(names::TEST_COPY_SUFFIX);
@@ -527,6 +528,16 @@ impl State {
                 }
             }
         }
+    }
+
+    /// Removes the cached version of a Restore, which the caller may replace with `new`.
+    fn replace_restore(&mut self, key: &ObjectKey, new: Option<&Restore>, dirty: &mut BTreeSet<Dirty>) {
+        let old = self.restores.remove(key);
+        if let Some(uid) = old.as_ref().and_then(|old| old.metadata.uid.as_ref()) {
+            self.restores_by_uid.remove(uid);
+        }
+        self.restore_health_changed(old.as_deref(), new, dirty);
+        dirty.insert(Dirty::Restore(key.clone()));
     }
 
     // --- repositories
@@ -556,6 +567,7 @@ impl State {
         dirty: &mut BTreeSet<Dirty>,
     ) {
         dirty.insert(Dirty::Repository(key.clone()));
+        dirty.insert(Dirty::Health(key.clone()));
         dirty.insert(Dirty::DeletionQueue(self.queue_of(key)));
         dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
         let known = |r: &RepositoryView| (r.status.clone(), r.metadata.generation);
@@ -641,10 +653,20 @@ impl State {
     fn set_policy(&mut self, new: Arc<SnapshotPolicy>, dirty: &mut BTreeSet<Dirty>) {
         let key = ObjectKey::of(new.as_ref());
         let old = self.policies.insert(key.clone(), Arc::clone(&new));
+        // Starting a deletion also changes the generation.
+        let is_edited = old
+            .as_ref()
+            .is_none_or(|old| old.metadata.generation != new.metadata.generation);
         if let Some(old) = &old {
             self.unlink_policy(&key, old);
+            if is_edited {
+                self.sources_changed(old, dirty);
+            }
         }
         self.selection.set_policy(&key, &new);
+        if is_edited {
+            self.sources_changed(&new, dirty);
+        }
         for pvc in selection::named(&new) {
             link(&mut self.policies_by_pvc, pvc, key.clone());
         }
@@ -652,21 +674,34 @@ impl State {
             link(&mut self.policies_by_repository, repository, key.clone());
         }
         dirty.insert(Dirty::Policy(key.clone()));
+        // A schedule's `Ready` condition presents the health of its policies.
+        let summary = |p: &SnapshotPolicy| Some(p.status.as_ref()?.health.as_ref()?.summary.clone());
+        if old.as_deref().and_then(summary) != summary(&new) {
+            dirty.extend(self.schedules_of(&key));
+        }
         let relevant = |p: &SnapshotPolicy| (p.metadata.generation, p.metadata.labels.clone());
         if old.is_none_or(|o| relevant(&o) != relevant(&new)) {
             self.policy_changed(&key, dirty);
         }
     }
 
-    fn set_pvc(&mut self, key: &ObjectKey, labels: Option<selection::Labels>, dirty: &mut BTreeSet<Dirty>) {
+    fn set_pvc(
+        &mut self,
+        key: &ObjectKey,
+        labels: Option<selection::Labels>,
+        state: Option<Arc<PvcState>>,
+        dirty: &mut BTreeSet<Dirty>,
+    ) {
         self.terminating_pvcs.remove(key);
-        self.created_empty_at.remove(key);
-        if self.selection.has_pvc(key) != labels.is_some() {
-            let policies = self.policies_by_pvc.get(key).into_iter().flatten();
-            dirty.extend(policies.cloned().map(Dirty::Policy));
-        }
+        let mut has_changed =
+            self.pvcs.remove(key) != state || self.selection.has_pvc(key) != labels.is_some();
+        self.pvcs.extend(state.map(|state| (key.clone(), state)));
         for policy in self.selection.set_pvc(key, labels) {
             self.policy_changed(&policy, dirty);
+            has_changed = true;
+        }
+        if has_changed {
+            self.pvc_health_changed(key, dirty);
         }
     }
 
@@ -723,6 +758,7 @@ impl State {
     fn set_schedule(&mut self, new: Arc<SnapshotSchedule>, dirty: &mut BTreeSet<Dirty>) {
         let key = ObjectKey::of(new.as_ref());
         let old = self.schedules.insert(key.clone(), Arc::clone(&new));
+        self.schedule_health_changed(old.as_deref(), &new, dirty);
         if let Some(old) = &old {
             self.unlink_schedule(&key, old);
             if old.metadata.uid != new.metadata.uid {
@@ -769,7 +805,7 @@ impl State {
             .keys()
             .filter(|k| k.namespace().is_none_or(|n| n == name))
         {
-            dirty.insert(Dirty::Repository(key.clone()));
+            dirty.extend([Dirty::Repository(key.clone()), Dirty::Health(key.clone())]);
         }
         // The namespace's labels can grant or revoke access to a ClusterRepository.
         let policies = self.policies.range(ObjectKey::new(name, "")..);
@@ -814,6 +850,7 @@ impl State {
         }
         self.snapshot_changed(&new, dirty);
         self.source_changed(&new, dirty);
+        self.backup_health_changed(&new, dirty);
     }
 
     /// The holds in a bin depend on the snapshots that each source keeps.
@@ -1163,6 +1200,7 @@ impl State {
     pub(super) fn everything(&self) -> BTreeSet<Dirty> {
         let mut dirty = BTreeSet::new();
         dirty.extend(self.repositories.keys().cloned().map(Dirty::Repository));
+        dirty.extend(self.repositories.keys().cloned().map(Dirty::Health));
         dirty.extend(
             self.repositories
                 .keys()

@@ -16,7 +16,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 /// Below this number of Snapshots, the memory saved is not worth the decoding.
 pub(crate) const COMPRESS_FROM: usize = 5_000;
-const TERMS: usize = 8;
+const TERMS: usize = 9;
 /// The compression dictionary. Its contents affect only the compression ratio.
 const TYPICAL: &str = include_str!("store/typical.json");
 /// The part of the dictionary for the entries of a recycle bin.
@@ -43,6 +43,8 @@ pub enum Term<'a> {
     Namespace(&'a str),
     Uid(&'a str),
     Policy(ObjectKey),
+    /// The namespace and [`SnapshotView::pvc`].
+    Pvc(&'a str, &'a str),
     /// The UID of the owning SnapshotSchedule.
     Schedule(&'a str),
     /// The recorded snapshot ID.
@@ -66,6 +68,7 @@ fn terms(view: &SnapshotView) -> [Option<Term<'_>>; TERMS] {
         view.metadata.namespace.as_deref().map(Term::Namespace),
         Some(Term::Uid(view.uid())),
         view.policy().map(Term::Policy),
+        view.pvc().map(|pvc| Term::Pvc(namespace, pvc)),
         view.schedule_owner().map(|(uid, _)| Term::Schedule(uid)),
         view.snapshot_id().map(Term::SnapshotId),
         start.map(|at| Term::StartSecond(at.as_second())),

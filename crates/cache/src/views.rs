@@ -69,6 +69,9 @@ pub struct SnapshotStatusView {
     /// What the backup recorded about its source. Write-only: not cached.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub source: Option<Box<holdfast_api::restore::RecordedSource>>,
+    /// What the repository records about a discovered or adopted snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discovered: Option<Box<DiscoveredView>>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Sizes and file counts.
@@ -99,6 +102,15 @@ pub struct SnapshotStatusView {
     pub deletion: Option<DeletionStatus>,
     /// All conditions, because a merge patch replaces the whole list.
     pub conditions: Vec<Condition>,
+}
+
+/// The small fields of [`holdfast_api::snapshot::Discovered`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DiscoveredView {
+    pub other_cluster: Option<String>,
+    pub last_good_backup_time: Option<jiff::Timestamp>,
+    pub inconsistent: bool,
 }
 
 /// The fields of a SnapshotSchedule that affect the deletion of its Snapshots.
@@ -230,6 +242,35 @@ impl SnapshotView {
             .pvc
             .rsplit('/')
             .next()
+    }
+
+    /// The PVC that was backed up. For a snapshot that another tool took, the name comes from the recorded path.
+    #[must_use]
+    pub fn pvc(&self) -> Option<&str> {
+        let from_path = || {
+            let identity = self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()?;
+            identity.source_path.strip_prefix("/pvc/")?.rsplit('/').next()
+        };
+        self.recorded_pvc()
+            .or_else(from_path)
+            .filter(|name| holdfast_api::reference::is_name(name))
+    }
+
+    /// The start of the backup, or else the creation of the object.
+    #[must_use]
+    pub fn started_at(&self) -> jiff::Timestamp {
+        let recorded = self
+            .status
+            .as_ref()
+            .and_then(|status| status.timing.as_ref()?.start_time);
+        let created = self.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        recorded.or(created).unwrap_or_default()
+    }
+
+    /// The value of `status.discovered`.
+    #[must_use]
+    pub fn discovered(&self) -> Option<&DiscoveredView> {
+        self.status.as_ref()?.discovered.as_deref()
     }
 
     /// Whether the Snapshot has the finalizer that keeps it until its `afterSnapshot` hooks have run.

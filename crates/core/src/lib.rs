@@ -10,6 +10,7 @@ pub mod catalog;
 pub mod command;
 pub mod deletion;
 pub mod hash;
+pub mod health;
 pub mod identity;
 pub mod jobs;
 pub mod periodic;

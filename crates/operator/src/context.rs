@@ -66,6 +66,8 @@ pub struct Context {
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
     pub bin_reviews: Mutex<HashMap<String, Review>>,
+    /// What earlier reconciles found out about the PVCs of each repository.
+    pub health: Mutex<HashMap<RepositoryKey, Arc<tokio::sync::Mutex<crate::health::Tracker>>>>,
     /// The backup hooks that this process is running.
     pub hooks: crate::backup::exec::HookRunner,
     /// Notified whenever a backup uses a VolumeSnapshot, which shows that the optional CRD is installed.
@@ -103,6 +105,7 @@ impl Context {
             skipped_caches: Default::default(),
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),
+            health: Mutex::default(),
             hooks: Default::default(),
             volume_snapshot_used: Default::default(),
             client,
@@ -155,6 +158,8 @@ pub struct Endpoint {
 pub struct Queues {
     /// Repositories of both kinds.
     pub repositories: Arc<Queue<RepositoryKey>>,
+    /// Repositories whose PVCs or namespaces may have changed their health.
+    pub health: Arc<Queue<RepositoryKey>>,
     pub policies: Arc<Queue<ObjectKey>>,
     pub schedules: Arc<Queue<ObjectKey>>,
     /// Snapshots that are not being deleted.
@@ -172,6 +177,7 @@ impl Queues {
         for key in dirty {
             match key {
                 Dirty::Repository(key) => self.repositories.add(key),
+                Dirty::Health(key) => self.health.add_after(key, Duration::from_millis(500)),
                 Dirty::Policy(key) => self.policies.add_after(key, Duration::from_secs(1)),
                 Dirty::Schedule(key) => self.schedules.add_after(key, Duration::from_millis(500)),
                 Dirty::Snapshot(key) => self.snapshots.add(key),

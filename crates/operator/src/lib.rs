@@ -12,6 +12,7 @@ pub mod catalog;
 pub mod context;
 pub mod controllers;
 pub mod deletion;
+pub mod health;
 pub mod identity;
 pub mod jobs;
 pub mod metrics;

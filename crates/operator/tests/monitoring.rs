@@ -77,6 +77,8 @@ fn scrape() -> String {
         &repository,
         Some(&serde_json::from_value(scanned).expect("a status")),
     );
+    let reporter = holdfast_operator::cache::Dirty::Health(repository.clone());
+    metrics.pvc_problems(reporter, [Default::default()].into());
     metrics.refused("a", Reason::RepositoryReadOnly);
     metrics.replication("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);
     metrics.verification("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);

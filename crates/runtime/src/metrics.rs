@@ -70,6 +70,8 @@ label! {
         Replication = "RepositoryReplication",
         /// The pending deletions of a physical repository.
         DeletionQueue = "DeletionQueue",
+        /// The health of the PVCs that a repository has backups of.
+        Health = "Health",
         /// An Artifact, which records a backup's storage usage.
         Artifact = "Artifact",
         /// The ResourceQuotas of a namespace.

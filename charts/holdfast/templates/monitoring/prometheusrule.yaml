@@ -22,7 +22,9 @@ spec:
     {{- range $groups }}
     {{- $rules := $.Files.Get (printf "alerts/%s.yaml" .) }}
     {{- with $.Values.monitoring.prometheusRule.backupStaleAfterSeconds }}
-    {{- $rules = $rules | replace "172800" (printf "%d" (int64 .)) }}
+    {{- $end := `"BackupsOverdue|NoBackup"})` }}
+    {{- $age := "time() - max by (namespace, policy, pvc) (kopiur_pvc_last_backup_success_timestamp_seconds > 0)" }}
+    {{- $rules = $rules | replace $end (printf "%s or %s > %d" $end $age (int64 .)) }}
     {{- end }}
     {{- with $.Values.monitoring.prometheusRule.runbooks }}
     {{- $rules = $rules | replace "docs/runbooks/" (printf "%s/" (trimSuffix "/" .)) }}

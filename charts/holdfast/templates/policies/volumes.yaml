@@ -98,13 +98,27 @@ spec:
       expression: >-
         request.resource.resource == 'persistentvolumeclaims' && dyn(oldObject).status.phase == 'Pending'
         && 'kopiur.home-operations.com/created-by-restore' in dyn(oldObject).metadata.?annotations.orValue({})
+    # On any other PVC, the operator only records restores and accepted losses.
+    - name: records
+      expression: >-
+        ['last-restore', 'restore-unfinished', 'loss-accepted'].map(name, 'kopiur.home-operations.com/' + name)
+    - name: onlyRecords
+      expression: >-
+        ['labels', 'finalizers', 'ownerReferences'].all(field,
+        dyn(object).metadata[?field].orValue(null) == dyn(oldObject).metadata[?field].orValue(null))
+        && [dyn(object), dyn(oldObject)].all(version, version.metadata.?annotations.orValue({}).all(key,
+        key in variables.records
+        || dyn(object).metadata.?annotations[?key] == dyn(oldObject).metadata.?annotations[?key]))
   validations:
-    - expression: request.operation != 'UPDATE' || (variables.reservation && dyn(object).spec == dyn(oldObject).spec)
+    - expression: >-
+        request.operation != 'UPDATE'
+        || (dyn(object).spec == dyn(oldObject).spec && (variables.reservation || variables.onlyRecords))
       reason: Forbidden
-      message: the operator may change only the metadata of unbound PVCs that it created
+      message: the operator may change only its own annotations, and the metadata of unbound PVCs that it created
       messageExpression: >-
         request.userInfo.username + ' may not change ' + request.name
-        + ': the operator may change only the metadata of unbound PVCs that it created. Report this as a Holdfast bug.'
+        + ': the operator may change only its own annotations, and the metadata of unbound PVCs that it created. Report '
+        + 'this as a Holdfast bug.'
     - expression: >-
         request.operation != 'DELETE' || variables.reservation || request.name.startsWith('holdfast-stage-')
         || (request.resource.resource == 'persistentvolumeclaims' && request.name.startsWith('holdfast-cache-'))

@@ -154,8 +154,11 @@ reasons! {
             "Another policy uses the same repository, username, hostname and path, which would merge their histories. Change `spec.identity` on one of them.";
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
         SourceShrank: Error, NoCommand,
-            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. `kubectl holdfast doctor` reports this until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
-        PvcRecreated: Error, NoCommand, "The PVC was created again without the data of its backups. `kubectl holdfast doctor` reports this until the PVC is restored, its size recovers, or you accept the loss.";
+            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. The problem lasts until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
+        PvcRecreated: Error, NoCommand, "The PVC was created again without the data of its backups. The problem lasts until you restore the PVC or accept the loss.";
+        PvcMissing: Error, NoCommand, "A PVC does not exist, but it has backups. Restore it, or accept the loss. If no policy names the PVC, the error becomes a warning after a week.";
+        NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";
+        RestoreIncomplete: Error, NoCommand, "A restore into the PVC failed, was deleted or is being retried, so files may be missing or partly written. Let the Restore finish, or roll the PVC back again.";
         PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
         PvcRecoverable: Warning, Run(&["kubectl holdfast restore --all -n {namespace}"]), "A PVC does not exist, but it has backups. Only `kubectl holdfast doctor` and `status` report this.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
@@ -170,6 +173,9 @@ reasons! {
         BlockedOnUnreadableRun: Error, Upgrade, "A Snapshot of this schedule has an unrecognized phase. Upgrade Holdfast.";
         FanoutTooLarge: Error, Edit(This, "narrow spec.policySelector or the policy's pvcSelector"), "A schedule's `policySelector` or a policy's `pvcSelector` matches too many objects, so no backups run. Narrow it, or use several schedules or policies.";
         RepositoryDefaultsDisagree: Warning, Edit(This, "set spec.schedule.timezone"), "The repositories of the selected policies have conflicting `scheduleDefaults`. Unset fields fall back to UTC and no jitter.";
+        RestoreTestFailed: Error, NoCommand, "The last run of a restore test failed, so the application may not work with its newest backup.";
+        NoBackup: Error, NewBackup, "All backups of a PVC were deleted, or the PVC has none after a day and no SnapshotSchedule runs its policy.";
+        BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and is ready again after a success.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
     }
@@ -286,11 +292,9 @@ reasons! {
         OperatorUnavailable: Error, NoCommand, "The operator has no available replica, so no backup or restore starts. If it is installed in another namespace, pass `--operator-namespace`.";
         NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";
-        RestoreTestFailed: Error, NoCommand, "The last run of a restore test failed, so the application may not work with its newest backup.";
         RestoreTestOverdue: Error, NoCommand, "A restore test has no result a day after its scheduled time.";
         RestoreTestOutdated: Warning, NoCommand, "The application has a new image, or a PVC that its restore tests do not cover. Update the test with `kubectl holdfast protect --test`.";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
         CheckFailed: Error, Run(&["kubectl holdfast doctor {scope}"]), "The [notification Job](../notifications.md) cannot read the cluster, or a namespace has too many objects to check.";
-        NoBackup: Error, NewBackup, "A PVC has no backup after a day, and no SnapshotSchedule runs its policy. Create a schedule, or back up manually.";
     }
 }

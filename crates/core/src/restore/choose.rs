@@ -1,6 +1,7 @@
 //! Chooses the backups from which one or more volumes are restored. The mover passes a repository listing, and the
 //! plugin passes Snapshots, so a Restore, `rollback` and `restore --all` follow one rule.
 
+use crate::retention::shrink::{LOOKBACK, shrank};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -108,6 +109,6 @@ fn much_larger<'a, T>(
     let bytes = backup.size_bytes?;
     earlier
         .filter(|other| other.size_bytes.is_some())
-        .take(if bytes == 0 { usize::MAX } else { 10 })
-        .find(|other| other.size_bytes > Some(bytes.saturating_mul(10)))
+        .take(if bytes == 0 { usize::MAX } else { LOOKBACK })
+        .find(|other| other.size_bytes.is_some_and(|old| shrank(old, bytes)))
 }

@@ -5,7 +5,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 /// Number of earlier backups that a new backup is compared with.
-const LOOKBACK: usize = 10;
+pub(crate) const LOOKBACK: usize = 10;
 /// How long the source must be back to half its size before an exemption ends.
 const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 

@@ -12,6 +12,7 @@ mod catalog;
 mod command;
 mod deletion;
 mod differential;
+mod health;
 mod identity;
 mod jobs;
 mod periodic;

@@ -33,6 +33,10 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> RecordedProtection {
             managed_by: Manager::of(&schedule.metadata),
         }
     });
+    let health = policy.status.iter().flat_map(|status| &status.health);
+    let mut entries = health.flat_map(|health| &health.pvcs);
+    let entry = entries
+        .find(|entry| entry.pvc == inputs.source.pvc() && entry.repository == inputs.repository.key.name());
     RecordedProtection {
         policy: key.name,
         managed_by: Manager::of(&policy.metadata),
@@ -44,6 +48,7 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> RecordedProtection {
         user: user(spec.mover.as_ref(), &inputs.mover),
         hooks: spec.hooks.clone(),
         test: test(cache, policy),
+        last_good_backup_time: entry.and_then(|entry| Some(entry.last_good_backup.as_ref()?.start_time)),
         truncated: false,
     }
 }

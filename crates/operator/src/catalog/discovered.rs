@@ -6,6 +6,7 @@
 
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotStatusView};
+use holdfast_api::protection::RecordedProtection;
 use holdfast_api::shared::{DeletionPolicy, Identity, Origin};
 use holdfast_api::snapshot::{
     Discovered, DisplayValues, RecordedSnapshot, Resolved, ResolvedSource, Snapshot, SnapshotPhase,
@@ -167,7 +168,13 @@ pub fn ready_patch(
     let mut patch =
         holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     patch["observedGeneration"] = json!(generation);
+    let record = listed
+        .metadata
+        .protection
+        .as_deref()
+        .and_then(RecordedProtection::decode);
     patch["discovered"] = json!(Discovered {
+        last_good_backup_time: record.and_then(|record| record.last_good_backup_time),
         other_cluster: None,
         capacity: listed.metadata.capacity.clone(),
         storage_class_name: listed.metadata.class.clone(),

@@ -31,6 +31,7 @@ use crate::cache::CachedNamespace;
 use crate::cache::Term;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::health::namespaces::Scanned;
 use crate::identity;
 use crate::repository_state::access::allows;
 use crate::repository_state::batch_log::BatchLog;
@@ -126,6 +127,7 @@ async fn synchronize(
             now: ctx.clock.now(),
         },
     };
+    let scanned = Scanned::of(ctx, view, listing, |listed| original_namespace(ctx, view, listed));
     let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
     let mut summary = apply::apply(ctx, &scan, &plan, &journal).await?;
     if plan.without_namespace
@@ -158,6 +160,7 @@ async fn synchronize(
         catalog.other_clusters.clone_from(&other_clusters);
         catalog.unplaced.clone_from(&unplaced);
         catalog.last_scan_started_at = Some(started);
+        scanned.record(&mut status.pvc_health, started);
         journal.report(status, all_recorded_at, now);
     })
     .await?;

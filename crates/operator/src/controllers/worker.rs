@@ -6,7 +6,9 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
 use crate::periodic::{maintenance, replication};
-use crate::{backup, browse, deletion, purge, repository, restore, restore_test, retention, schedule};
+use crate::{
+    backup, browse, deletion, health, purge, repository, restore, restore_test, retention, schedule,
+};
 use holdfast_api::events;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
@@ -52,6 +54,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
     for _ in 0..ctx.settings.reconcile_concurrency.max(1) {
         spawn! {
             repositories: Repository, Repository => reconcile_repository;
+            health: Health, Health => health::reconcile_repository;
             policies: SnapshotPolicy, Policy => reconcile_policy;
             schedules: SnapshotSchedule, Schedule => schedule::reconcile;
             snapshots: Snapshot, Snapshot => reconcile_snapshot;
@@ -92,7 +95,7 @@ async fn is_paused(ctx: &Context, kind: Kind, key: &Dirty) -> bool {
     let Some(manager) = foreign_writes::recent_writer(&metadata, ctx.clock.now()) else {
         return false;
     };
-    let kind = if let Dirty::Repository(key) = key {
+    let kind = if let Dirty::Repository(key) | Dirty::Health(key) = key {
         key.kind()
     } else {
         kind.as_str()
@@ -222,11 +225,12 @@ pub async fn reconcile_restore(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     }
 }
 
-/// Reconciles a SnapshotPolicy's retention and verification. A failure of one does not skip the other.
+/// Reconciles a SnapshotPolicy's retention, verification and health. A failure of one does not skip the others.
 async fn reconcile_policy(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let retention = Box::pin(retention::reconcile(ctx, key)).await;
     let verification = Box::pin(crate::periodic::verification::reconcile(ctx, key)).await;
-    Ok(retention?.sooner(verification?))
+    let health = Box::pin(health::reconcile_policy(ctx, key)).await;
+    Ok(retention?.sooner(verification?).sooner(health?))
 }
 
 /// Reconciles a repository's connection and web UI. A failure of one does not skip the other.

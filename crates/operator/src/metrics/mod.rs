@@ -12,7 +12,7 @@ pub use labels::{
     BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult, MemberOutcome,
     ProbeOutcome, RepositoryKind,
 };
-pub use objects::{LastBackup, PolicySummary};
+pub use objects::{LastBackup, PolicySummary, PvcProblem};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

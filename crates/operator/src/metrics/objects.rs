@@ -2,6 +2,7 @@
 //! dashboard and alerts query.
 
 use super::{BackupMetrics, ByName, set};
+use crate::cache::Dirty;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_api::Restore;
 use holdfast_api::repository::RepositoryStatus;
@@ -12,7 +13,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The state of a policy's backups.
 #[derive(Debug, Clone, Default)]
@@ -39,6 +40,19 @@ pub struct LastBackup {
     pub bytes: i64,
     /// Number of files.
     pub files: i64,
+}
+
+/// The labels of an open problem. A missing namespace has no `pvc`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct PvcProblem {
+    pub namespace: String,
+    pub pvc: String,
+    /// Empty if the repository reports the problem.
+    pub policy: String,
+    pub repository: String,
+    pub reason: String,
+    /// `error` or `warning`. Alerts have a label `severity` of their own.
+    pub level: &'static str,
 }
 
 /// A gauge's name, help text and value. `None` removes the series.
@@ -149,6 +163,9 @@ pub(super) struct Families {
     pvcs: Family<OfPvc, Gauge>,
     /// The PVCs of each policy that have a series in `pvcs`.
     exported_pvcs: Mutex<HashMap<ObjectKey, Vec<String>>>,
+    problems: Family<PvcProblem, Gauge>,
+    /// The series in `problems` of each policy and repository.
+    exported_problems: Mutex<HashMap<Dirty, HashSet<PvcProblem>>>,
     phases: Family<Phase, Gauge>,
     refusals: Family<Refusal, Counter>,
 }
@@ -163,6 +180,8 @@ impl Families {
                 "Unix time at which the last successful backup of a policy's PVC finished, or 0 if it has none",
             ),
             exported_pvcs: Mutex::default(),
+            problems: runtime.leader_gauge("kopiur_pvc_problem", "1 for each open problem of a PVC, and for each deleted namespace that has backups"),
+            exported_problems: Mutex::default(),
             phases: runtime.leader_gauge(
                 "kopiur_resource_phase",
                 "1 for the current phase of a Repository, ClusterRepository or Restore",
@@ -217,6 +236,21 @@ impl BackupMetrics {
             set(family, &labels, summary.as_ref().and_then(value));
         }
         self.objects.set_pvcs(key, summary.unwrap_or_default().pvcs);
+    }
+
+    /// Replaces the problems that one policy or repository reports.
+    pub fn pvc_problems(&self, reporter: Dirty, problems: HashSet<PvcProblem>) {
+        let mut exported = self.objects.exported_problems.lock();
+        for labels in exported.remove(&reporter).unwrap_or_default().union(&problems) {
+            set(
+                &self.objects.problems,
+                labels,
+                problems.contains(labels).then_some(1),
+            );
+        }
+        if !problems.is_empty() {
+            exported.insert(reporter, problems);
+        }
     }
 
     /// Sets the phase and size of a repository object. `None` removes the series.

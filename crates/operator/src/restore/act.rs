@@ -13,6 +13,7 @@ use crate::jobs::pod::colocation;
 use crate::jobs::{self, MoverJob, Owner, StartError};
 use crate::repository_state::damage;
 use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
+use holdfast_api::snapshot::RunFailure;
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
@@ -188,6 +189,7 @@ async fn select(
         status.resolved = Some(snapshot);
         status.job = None;
         status.attempts = None;
+        status.retried_failure = None;
         status.next_attempt_at = None;
         if let Some(name) = Target::of(&facts.restore).pvc_name(facts) {
             let pvc = PvcIdentity {
@@ -242,7 +244,15 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
         if writes && job.job.metadata.deletion_timestamp.is_none() {
             status.job_uid = Some(job.job.uid().to_owned());
         }
-        if let Some(progress) = ctx.results.progress().of(&id) {
+        // A new attempt counts the files of the earlier ones again, so only more than their total is progress.
+        let reached = status
+            .progress
+            .as_ref()
+            .map_or(0, |progress| progress.bytes_restored);
+        if let Some(progress) = ctx.results.progress().of(&id)
+            && (status.retried_failure.is_none() || progress.done() > reached)
+        {
+            status.retried_failure = None;
             status.progress = Some(RestoreProgress {
                 bytes_restored: progress.done(),
                 bytes_total: progress.total(),
@@ -289,6 +299,11 @@ async fn retry(
     };
     status::update(ctx, facts, |status| {
         status.attempts = Some(attempts);
+        // A retry at a given time only waits for a backup to appear.
+        status.retried_failure = at.is_none().then(|| RunFailure {
+            class: reason.reason().to_string(),
+            message: cause.to_owned(),
+        });
         status.next_attempt_at = Some(next);
         status.job = None;
         status.job_uid = None;

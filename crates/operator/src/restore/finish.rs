@@ -4,7 +4,7 @@ use super::cleanup::{delete_job, delete_jobs, release_job};
 use super::destination::{Target, new_pvc};
 use super::facts::RestoreFacts;
 use super::step::Written;
-use super::{status, write};
+use super::{record, status, write};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Owner};
 use crate::metrics::BackupResult;
@@ -47,6 +47,7 @@ fn set_statistics(status: &mut RestoreStatus, written: &Written, now: Timestamp)
         bytes_total: Some(signed(written.bytes)),
         files_restored: signed(written.files),
     });
+    status.retried_failure = None;
     status.not_restored = written.not_set.as_ref().map(not_restored);
     let timing = status.timing.get_or_insert_default();
     timing.end_time = Some(now);
@@ -120,6 +121,8 @@ async fn end_with(
     });
     after.target_unchanged = failed && write::is_target_unchanged(facts);
     after.next_attempt_at = None;
+    after.retried_failure = None;
+    record::ended(ctx, facts, &after, reason, now).await?;
     status::mark_attempted(&mut after, facts);
     status::set_phase(&mut after, facts, reason, message, now);
     if status::update(ctx, facts, |status| *status = after).await? {

@@ -22,6 +22,7 @@ mod finish;
 mod job;
 mod observe;
 mod pvcs;
+mod record;
 mod select;
 mod stage;
 mod start;

@@ -90,6 +90,10 @@ pub async fn writing(
         target.pvc_name(facts).unwrap_or_default(),
         user.uid.unwrap_or_default()
     );
+    // The Job is created only after the status names it.
+    if facts.status().job.is_some() {
+        super::record::started(ctx, facts, now).await?;
+    }
     let record = |status: &mut RestoreStatus| {
         // From the first start until the Restore ends, an admission policy keeps new pods off an existing volume.
         status

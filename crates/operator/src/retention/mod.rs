@@ -7,7 +7,6 @@ mod act;
 mod adoption;
 mod cleanup;
 pub mod decide;
-mod metrics;
 mod report;
 mod restorable;
 mod shrink;
@@ -37,7 +36,6 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);
     let Some(policy) = policy else {
-        ctx.metrics.policy(key, None);
         return Ok(Next::Settled);
     };
     if !ctx.cache.is_synced() {
@@ -70,7 +68,6 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     };
 
     let facts = observe(&ctx.cache, key, policy);
-    ctx.metrics.policy(key, Some(metrics::summarize(&facts)));
     let decision = decide(&facts, now);
     tracing::debug!(reason = %decision.reason, backups = decision.active, prunes = decision.prune.len(), "evaluated retention");
     let next = act::apply(ctx, facts, decision, now).await?;

@@ -2,28 +2,12 @@
 //! (`docs/design/retention.md#sources-that-shrink`). The recent sizes are stored in the policy's status.
 
 use super::decide::{PolicyDecision, PolicyFacts};
-use crate::cache::retention::{counts, ended_at, group};
+use crate::cache::retention::{counts, ended_at, group, size_history};
 use crate::cache::views::SnapshotView;
 use holdfast_api::policy::{BackupSize, SourceSizes};
-use holdfast_core::retention::shrink::{Backup, Exemption, SizeHistory};
+use holdfast_core::retention::shrink::{Backup, SizeHistory};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
-
-fn load(stored: &SourceSizes) -> SizeHistory {
-    let backup = |size: &BackupSize| Backup {
-        id: size.id.clone(),
-        ended_at: size.ended_at,
-        bytes: size.bytes.try_into().unwrap_or_default(),
-    };
-    let exemption = |size: &BackupSize| Exemption {
-        backup: backup(size),
-        recovered_at: size.recovered_at,
-    };
-    SizeHistory {
-        recent: stored.recent.iter().map(backup).collect(),
-        exempt: stored.exempt.iter().map(exemption).collect(),
-    }
-}
 
 fn store(source: String, history: SizeHistory) -> SourceSizes {
     let size = |Backup { id, ended_at, bytes }, recovered_at| BackupSize {
@@ -69,7 +53,7 @@ pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
     let mut exempt = BTreeMap::new();
     for (source, mut views) in groups {
         let known = stored.iter().find(|sizes| sizes.source == source);
-        let mut history = known.map(load).unwrap_or_default();
+        let mut history = known.map(size_history).unwrap_or_default();
         let pvc = views.iter().find_map(|view| view.recorded_pvc());
         let created_empty = pvc.and_then(|pvc| facts.created_empty_at.get(pvc)).copied();
         history.update(views.iter().filter_map(backup).collect(), created_empty, now);

@@ -35,7 +35,7 @@ pub async fn apply(
     let wake_at = plan
         .wake_at
         .into_iter()
-        .chain(super::health::next_check(observed, now))
+        .chain(observed.health.iter().filter_map(|one| one.health.recheck_at))
         .min();
     let Some(slot) = plan.run else {
         report(ctx, observed, &plan, now).await?;

@@ -7,7 +7,6 @@ mod act;
 mod cleanup;
 mod create;
 mod defaults;
-mod health;
 mod history;
 mod observe;
 mod replace;

@@ -5,6 +5,7 @@ use super::defaults::{self, Effective};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
+use crate::health::{self, Evaluated};
 use crate::targets::scheduled_name;
 use crate::targets::{self, Target};
 use holdfast_api::schedule::{ConcurrencyPolicy, ScheduleTimes, Slot, SnapshotScheduleSpec};
@@ -23,6 +24,8 @@ pub struct ObservedSchedule {
     pub policies_suspended: bool,
     /// The Snapshots that the schedule owns.
     pub children: Vec<Arc<SnapshotView>>,
+    /// The health of the PVCs of the schedule's policies.
+    pub health: Vec<Evaluated>,
     /// The effective time zone and jitter.
     pub effective: Effective,
     /// The run times, or a validation message.
@@ -35,8 +38,6 @@ pub struct ObservedSchedule {
 pub struct ScheduledPolicy {
     /// The policy, source and repository.
     pub target: Target,
-    /// The end of the target's last successful backup, scheduled or not.
-    pub last_success: Option<Timestamp>,
     /// The schedule's Snapshots for this target.
     pub children: Vec<Arc<SnapshotView>>,
 }
@@ -66,13 +67,17 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let status = schedule.status.clone().unwrap_or_default();
     let next = status.next_schedule.as_ref();
     let slot = next.map_or(created_at, |s| s.at);
+    let health = policies.iter().flat_map(|policy| {
+        let snapshots = ctx.cache.snapshots_of_policy(&ObjectKey::of(&**policy));
+        health::of_targets(ctx, policy, &snapshots, ctx.clock.now())
+    });
+    let health = health.collect();
     let ready: Vec<ScheduledPolicy> = policies
         .into_iter()
         .filter(|p| is_ready(p))
         .flat_map(|policy| targets::of(&ctx.cache, &policy))
         .map(|target| ScheduledPolicy {
             children: children_of(&schedule, &target, &children),
-            last_success: target.last_success(&ctx.cache),
             target,
         })
         .collect();
@@ -100,6 +105,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         ready,
         policies_suspended,
         children,
+        health,
         effective,
         timetable,
         facts,

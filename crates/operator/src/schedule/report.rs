@@ -91,7 +91,7 @@ pub async fn report(
     let (mut ready, mut reason, mut message) = ready_condition(plan.wait, plan.missed);
     if ready
         && !observed.facts.suspend
-        && let Some((state, problem)) = super::health::problem(observed, now)
+        && let Some((state, problem)) = problem(observed)
     {
         (ready, reason, message) = (false, state, problem);
     }
@@ -110,7 +110,6 @@ pub async fn report(
         }
         status.next_schedule = Some(next_slot.clone());
         status.consecutive_failures = failures;
-        status.overdue = super::health::overdue(observed, now);
         if let Some(snapshot) = succeeded {
             let at = snapshot.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
             let known = status
@@ -137,6 +136,26 @@ pub async fn report(
         .set(list, reason, &message, generation, now);
     })
     .await
+}
+
+/// The reason and message of the first problem that shows that the schedule produces no backups.
+fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
+    let mut problems = observed.health.iter().flat_map(|one| &one.entry.problems);
+    problems.find_map(|problem| {
+        // Other obstacles are common during a rollout, and count only once they make a backup late.
+        let reason = [
+            Reason::QuotaExceeded,
+            Reason::BackupFailed,
+            Reason::BackupsOverdue,
+        ]
+        .into_iter()
+        .find(|reason| problem.reason == *reason || problem.cause.as_deref() == Some(reason.as_str()))?;
+        let details = match &problem.snapshot {
+            Some(name) => format!("See Snapshot {name}."),
+            None => "Check the conditions of its latest Snapshot.".to_owned(),
+        };
+        Some((reason, format!("{} {details}", problem.message)))
+    })
 }
 
 /// Sets the conditions that appear only once their problem has occurred.

@@ -149,17 +149,15 @@ async fn pvc_without_a_backup_is_stale_until_it_is_removed() {
     let overdue = async || {
         fixture.retention().await;
         fixture.schedule_now().await;
-        fixture.server.get(&schedule).unwrap()["status"]["overdue"].take()
+        fixture.server.get(&policy_path()).unwrap()["status"]["health"]["pvcs"][1]["problems"][0]["reason"]
+            .take()
     };
     let has_backup = |pvc: &str| {
         let text = fixture.ctx.metrics.runtime.text();
         let (_, value) = text.split_once(&format!(r#"pvc="{pvc}"}} "#))?;
         Some(!value.starts_with('0'))
     };
-    assert_eq!(
-        overdue().await,
-        json!([{ "policy": "p", "pvc": "db-1", "repository": "nas" }])
-    );
+    assert_eq!(overdue().await, "BackupsOverdue");
     assert_eq!(["db-0", "db-1"].map(has_backup), [Some(true), Some(false)]);
     fixture.server.remove(&format!("{PVCS}/db-1"));
     assert_eq!(overdue().await, Value::Null);

@@ -318,6 +318,9 @@ impl Fixture {
     pub async fn retention(&self) {
         let key = ObjectKey::new("backup", "p");
         retention::reconcile(&self.ctx, &key).await.expect("reconcile");
+        holdfast_operator::health::reconcile_policy(&self.ctx, &key)
+            .await
+            .expect("health");
     }
 
     /// Number of Snapshots that are annotated with this cause.

@@ -4,7 +4,7 @@ use super::{GROUP, due, named, schedule_path};
 use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
 use crate::jobs::stuck_jobs::reject_pods;
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::retention;
+use holdfast_operator::health;
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -99,7 +99,7 @@ async fn same_snapshot_is_retried_until_the_obstacle_is_gone_and_reported_once()
         assert_eq!(fixture.event_count(reason), 1);
         let policy = ObjectKey::new("backup", "web");
         settle(&fixture, async || {
-            retention::reconcile(&fixture.ctx, &policy).await.unwrap()
+            health::reconcile_policy(&fixture.ctx, &policy).await.unwrap()
         })
         .await;
         let failures =

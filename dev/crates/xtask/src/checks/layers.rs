@@ -23,6 +23,7 @@ const LAYERS: &[&str] = &[
     "settings",
     "context",
     "repository_state",
+    "health",
     "jobs",
     FEATURE,
     "controllers",
@@ -54,6 +55,7 @@ const RESTORE_LAYERS: &[&str] = &[
     "step",
     "job",
     "status",
+    "record",
     "cleanup",
     "destination::existing_pvc",
     "destination::new_pvc",
@@ -83,6 +85,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "jobs::driver::last_success::LastSuccess"),
     ("context", "jobs::volumes::persistent_cache::SkippedCaches"),
     ("context", "recycle_bin::Review"),
+    ("context", "health::Tracker"),
     // The bin and the delete Jobs are stages of one reconcile, whose state is in `deletion`.
     ("deletion", "purge"),
     ("deletion", "recycle_bin"),

@@ -1,0 +1,251 @@
+//! The published health of PVCs, and the annotations that record acceptances (`docs/design/health.md`).
+
+use crate::names;
+use holdfast_core::health::{self, Health};
+use holdfast_core::reasons::{Reason, Severity};
+use jiff::Timestamp;
+use kube::api::ObjectMeta;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+use std::collections::BTreeMap;
+
+/// Health of the PVCs that a policy backs up.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PolicyHealth {
+    /// `Healthy`, or the reason of the most urgent problem and the number of others. For display only.
+    pub summary: String,
+    /// One entry for each PVC and repository, followed by at most 100 former PVCs of the policy that have a problem.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pvcs: Vec<PvcHealth>,
+    /// Number of former PVCs with a problem that `pvcs` has no room for.
+    pub omitted_pvcs: Option<u32>,
+    /// Generation of the policy that was evaluated.
+    pub observed_generation: Option<i64>,
+}
+
+/// Problems of the PVCs that have backups in a repository, but no policy.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RepositoryHealth {
+    /// `None`, or the reason of the most urgent problem and the number of others. For display only.
+    pub summary: String,
+    /// At most 100 PVCs that have a problem, errors first. Namespaces share the entries equally.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pvcs: Vec<PvcHealth>,
+    /// Number of PVCs with a problem that `pvcs` has no room for.
+    pub omitted_pvcs: Option<u32>,
+    /// At most 1,000 deleted namespaces that this cluster has backed up, latest backup first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_namespaces: Vec<MissingNamespace>,
+    /// Number of namespaces that `missingNamespaces` has no room for.
+    pub omitted_namespaces: Option<u32>,
+    /// Copies of at most 1,000 `loss-accepted` annotations, by `NAMESPACE/PVC`, which outlast the annotated objects.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accepted_losses: BTreeMap<String, Timestamp>,
+}
+
+/// Health of one PVC's backups in one repository.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PvcHealth {
+    /// Namespace of the PVC.
+    pub namespace: String,
+    /// Name of the PVC.
+    pub pvc: String,
+    /// Name of the Repository or ClusterRepository.
+    pub repository: String,
+    /// Newest backup that has the PVC's data. Neither a safety backup nor one that was taken after an open loss.
+    pub last_good_backup: Option<GoodBackup>,
+    /// The PVC does not exist, and a user has accepted that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retired: bool,
+    /// Open problems, most urgent first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
+}
+
+/// A backup that has a PVC's data.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GoodBackup {
+    /// Name of the Snapshot.
+    pub snapshot: String,
+    /// Start of the backup.
+    pub start_time: Timestamp,
+    /// Logical size in bytes.
+    pub size_bytes: Option<i64>,
+}
+
+/// An open problem of a PVC.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Problem {
+    /// PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank, SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked,
+    /// BackupFailed, BackupsOverdue, NoBackup or RestoreTestFailed. Later versions can add reasons.
+    pub reason: String,
+    /// Error or Warning.
+    pub severity: ProblemSeverity,
+    /// When the problem began, or else when the operator first saw it.
+    pub since: Timestamp,
+    /// One sentence that describes the problem.
+    pub message: String,
+    /// Reason of the underlying failure or wait, such as QuotaExceeded.
+    pub cause: Option<String>,
+    /// Snapshot that has the details. It may have been deleted.
+    pub snapshot: Option<String>,
+    /// Restore that has the details. It may have been deleted.
+    pub restore: Option<String>,
+    /// Value of the annotation `loss-accepted` that ends this problem and no later one. Unset if a user cannot accept it.
+    pub accept_with: Option<Timestamp>,
+}
+
+/// Urgency of a problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub enum ProblemSeverity {
+    /// The state may be intended.
+    Warning,
+    /// Data or protection is missing.
+    #[serde(other)]
+    Error,
+}
+
+impl From<Severity> for ProblemSeverity {
+    fn from(severity: Severity) -> Self {
+        match severity {
+            Severity::Warning => Self::Warning,
+            Severity::Normal | Severity::Transient | Severity::Error => Self::Error,
+        }
+    }
+}
+
+/// A deleted namespace whose PVCs have backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MissingNamespace {
+    /// Name of the namespace.
+    pub name: String,
+    /// Number of its PVCs that have backups and were not retired.
+    pub pvc_count: u32,
+    /// Start of the newest of those backups.
+    pub last_backup_time: Timestamp,
+    /// When the operator first missed the namespace.
+    pub since: Timestamp,
+    /// Error, and Warning after a week.
+    pub severity: ProblemSeverity,
+}
+
+impl MissingNamespace {
+    /// The key and value of the ClusterRepository's annotation that accepts this loss and no later one.
+    #[must_use]
+    pub fn acceptance(&self) -> (String, Timestamp) {
+        (namespace_key(&self.name), health::covering(self.last_backup_time))
+    }
+}
+
+/// The key of the ClusterRepository's annotation that accepts the loss of a namespace.
+#[must_use]
+pub fn namespace_key(namespace: &str) -> String {
+    format!("{}{namespace}", names::NAMESPACE_LOSS_ACCEPTED_PREFIX)
+}
+
+/// The value of [`names::LOSS_ACCEPTED`] on a PVC or Snapshot, if it is a valid time.
+#[must_use]
+pub fn accepted_before(metadata: &ObjectMeta) -> Option<Timestamp> {
+    metadata
+        .annotations
+        .as_ref()?
+        .get(names::LOSS_ACCEPTED)?
+        .parse()
+        .ok()
+}
+
+/// The last complete restore of a whole backup into a PVC. Its JSON is the value of [`names::LAST_RESTORE`].
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LastRestore {
+    /// UID of the PVC, so that a copy of its manifest does not count as restored.
+    pub pvc_uid: String,
+    /// End of the restore.
+    pub time: Timestamp,
+    /// Start of the backup.
+    pub backup_time: Timestamp,
+    /// Logical size of the backup in bytes.
+    pub size_bytes: Option<u64>,
+    /// When the PVC first received a backup from before its creation.
+    pub refilled_at: Option<Timestamp>,
+}
+
+impl LastRestore {
+    /// Reads the record of this PVC.
+    #[must_use]
+    pub fn of(pvc: &ObjectMeta) -> Option<Self> {
+        let record: Self = serde_json::from_str(pvc.annotations.as_ref()?.get(names::LAST_RESTORE)?).ok()?;
+        (pvc.uid.as_ref() == Some(&record.pvc_uid)).then_some(record)
+    }
+}
+
+/// A restore that began to overwrite a whole PVC. Its JSON is the value of [`names::RESTORE_UNFINISHED`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct UnfinishedRestore {
+    /// UID of the PVC.
+    pub pvc_uid: String,
+    /// Name of the Restore.
+    pub restore: String,
+    /// When its first Job was created.
+    pub time: Timestamp,
+}
+
+impl UnfinishedRestore {
+    /// Reads the record of this PVC.
+    #[must_use]
+    pub fn of(pvc: &ObjectMeta) -> Option<Self> {
+        let record: Self =
+            serde_json::from_str(pvc.annotations.as_ref()?.get(names::RESTORE_UNFINISHED)?).ok()?;
+        (pvc.uid.as_ref() == Some(&record.pvc_uid) && crate::reference::is_name(&record.restore))
+            .then_some(record)
+    }
+}
+
+impl PvcHealth {
+    /// Converts the result of [`health::evaluate`].
+    #[must_use]
+    pub fn new(namespace: &str, pvc: &str, repository: &str, health: &Health) -> Self {
+        let problems = health.problems.iter().map(|problem| Problem {
+            reason: problem.kind.reason().to_string(),
+            severity: problem.severity.into(),
+            since: problem.evidence.since,
+            message: problem.message(pvc),
+            cause: problem.evidence.cause.map(|cause| cause.to_string()),
+            snapshot: problem.evidence.snapshot.clone(),
+            restore: problem.evidence.restore.clone(),
+            accept_with: problem.accept_with,
+        });
+        Self {
+            namespace: namespace.to_owned(),
+            pvc: pvc.to_owned(),
+            repository: repository.to_owned(),
+            last_good_backup: health.last_good.as_ref().map(|backup| GoodBackup {
+                snapshot: backup.name.clone(),
+                start_time: backup.started_at,
+                size_bytes: backup.bytes.and_then(|bytes| bytes.try_into().ok()),
+            }),
+            retired: health.is_retired,
+            problems: problems.collect(),
+        }
+    }
+
+    /// The open problem with this reason.
+    #[must_use]
+    pub fn problem(&self, reason: Reason) -> Option<&Problem> {
+        self.problems.iter().find(|problem| problem.reason == reason)
+    }
+}

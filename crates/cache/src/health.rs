@@ -1,0 +1,199 @@
+//! Converts a PVC and its Snapshots to the inputs of [`holdfast_core::health`] (`docs/design/health.md`).
+//!
+//! The operator adds what it knows about policies and Restores. The plugin calls [`of_pvc`] where it has no published
+//! result to present.
+
+use crate::keys::ObjectKey;
+use crate::retention;
+use crate::views::SnapshotView;
+use holdfast_api::conditions::{self, HasConditions as _};
+use holdfast_api::health::{LastRestore, PvcHealth, UnfinishedRestore, accepted_before};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{names, workload};
+use holdfast_core::health::{Backup, Evidence, Facts, Restored, Volume, covering, evaluate};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use std::sync::Arc;
+
+/// How far an acceptance may be ahead of the clock and the newest backup. A later one would hide future losses.
+const MAX_SKEW: SignedDuration = SignedDuration::from_mins(10);
+
+/// What a PVC's metadata says about its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PvcState {
+    pub uid: String,
+    pub volume: Volume,
+    /// The value of [`names::LOSS_ACCEPTED`].
+    pub accepted_before: Option<Timestamp>,
+    /// The PVC has [`names::UNPROTECTED_LABEL`].
+    pub needs_no_backups: bool,
+    /// The value of [`names::RESTORE_UNFINISHED`].
+    pub unfinished_restore: Option<UnfinishedRestore>,
+}
+
+impl PvcState {
+    #[must_use]
+    pub fn of(pvc: &PersistentVolumeClaim) -> Self {
+        let has_label = |key| pvc.labels().get(key).is_some_and(|value| value == "true");
+        let restored = LastRestore::of(&pvc.metadata).map(|last| Restored {
+            at: last.time,
+            backup_started_at: last.backup_time,
+            bytes: last.size_bytes,
+            refilled_at: last.refilled_at,
+        });
+        Self {
+            uid: pvc.uid().unwrap_or_default(),
+            volume: Volume {
+                created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
+                created_empty: workload::created_empty_at(pvc).is_some(),
+                size_varies: has_label(names::SIZE_VARIES_LABEL),
+                restored,
+            },
+            accepted_before: accepted_before(&pvc.metadata),
+            needs_no_backups: has_label(names::UNPROTECTED_LABEL),
+            unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
+        }
+    }
+}
+
+/// Evaluates a PVC as if it had no policy. `snapshots` are those whose [`SnapshotView::pvc`] is `key`. A restore that is
+/// still writing to the PVC counts as incomplete.
+#[must_use]
+pub fn of_pvc(
+    key: &ObjectKey,
+    pvc: Option<&PersistentVolumeClaim>,
+    snapshots: &[Arc<SnapshotView>],
+    now: Timestamp,
+) -> PvcHealth {
+    let state = pvc
+        .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
+        .map(PvcState::of);
+    let mut facts = facts(state.as_ref(), snapshots, now);
+    accept_if_retired(&mut facts, state.as_ref());
+    let health = evaluate(&facts, now);
+    let good = health.last_good.as_ref().map(|backup| &backup.name);
+    let view = snapshots
+        .iter()
+        .find(|view| view.metadata.name.as_ref() == good)
+        .or(snapshots.first());
+    let repository = view.and_then(|view| view.recorded_repository());
+    let repository = repository.as_ref().map_or("", |key| key.name());
+    PvcHealth::new(&key.namespace, &key.name, repository, &health)
+}
+
+/// The facts that follow from a PVC and its Snapshots alone.
+#[must_use]
+pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Facts {
+    // A backup from another namespace can be restored here, but says nothing about a PVC that has the same name.
+    let relevant = snapshots
+        .iter()
+        .filter(|view| pvc.is_none() || is_of_own_namespace(view));
+    let mut backups: Vec<_> = relevant
+        .filter_map(|view| Some((backup(view, now)?, view)))
+        .collect();
+    backups.sort_by_key(|(backup, _)| backup.started_at);
+    let newest = backups.iter().max_by_key(|(backup, _)| !backup.is_foreign);
+    let held = snapshots.iter().filter_map(|view| {
+        let since = view.metadata.deletion_timestamp.as_ref()?.0;
+        conditions::is_true(view.conditions(), conditions::DELETION_HELD).then(|| Evidence {
+            snapshot: view.metadata.name.clone(),
+            ..Evidence::since(since)
+        })
+    });
+    // A backup fails on a half-restored volume. It can copy the volume before it starts, but not before it is requested.
+    let intact_at =
+        newest.and_then(|(backup, view)| Some(view.creation_timestamp()?.0.min(backup.started_at)));
+    let unfinished = pvc
+        .and_then(|pvc| pvc.unfinished_restore.clone())
+        .filter(|restore| intact_at <= Some(restore.time));
+    Facts {
+        volume: pvc.map(|pvc| pvc.volume.clone()),
+        accepted_before: acceptance(pvc, snapshots, now),
+        known_good: newest.and_then(|(backup, view)| {
+            Some(view.discovered()?.last_good_backup_time?.min(backup.started_at))
+        }),
+        // A Snapshot is discovered when its policy is gone, so this needs no stored time, which a tenant could not read.
+        missing_since: newest
+            .filter(|(_, view)| view.is_discovered())
+            .and_then(|(_, view)| Some(view.creation_timestamp()?.0)),
+        held: held.min_by_key(|evidence| evidence.since),
+        unfinished_restore: unfinished.map(|record| Evidence {
+            restore: Some(record.restore),
+            ..Evidence::since(record.time)
+        }),
+        backups: backups.into_iter().map(|(backup, _)| backup).collect(),
+        ..Facts::default()
+    }
+}
+
+/// The latest acceptance on a PVC and its Snapshots.
+#[must_use]
+pub fn acceptance(
+    pvc: Option<&PvcState>,
+    snapshots: &[Arc<SnapshotView>],
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let latest = snapshots
+        .iter()
+        .map(|view| view.started_at())
+        .fold(now, Timestamp::max);
+    let values = snapshots
+        .iter()
+        .filter_map(|view| accepted_before(&view.metadata));
+    let values = values.chain(pvc.and_then(|pvc| pvc.accepted_before));
+    values.filter(|time| time.duration_since(latest) < MAX_SKEW).max()
+}
+
+/// Accepts every loss of a PVC that is labelled as needing no backups, and returns whether it is. Call this only if no
+/// policy backs up the PVC.
+pub fn accept_if_retired(facts: &mut Facts, pvc: Option<&PvcState>) -> bool {
+    let is_retired = pvc.is_some_and(|pvc| pvc.needs_no_backups);
+    if is_retired {
+        let all = facts.backups.last().map(|newest| covering(newest.started_at));
+        facts.accepted_before = facts.accepted_before.max(all);
+    }
+    is_retired
+}
+
+/// `None` for a safety backup, and for one that is unfinished, possibly inconsistent, gone or being deleted.
+fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
+    let discovered = view.discovered().cloned().unwrap_or_default();
+    if view.phase() == Some(SnapshotPhase::Failed)
+        || view.metadata.deletion_timestamp.is_some()
+        || view.is_safety_backup()
+        || view.is_vanished()
+        || view.restarted_pod().is_some()
+        || discovered.inconsistent
+    {
+        return None;
+    }
+    let stats = view.status.as_ref()?.stats.as_ref();
+    let username = view.source().map(|source| source.username).unwrap_or_default();
+    // Only Holdfast records the name of the PVC.
+    let is_ours =
+        discovered.other_cluster.is_none() && view.recorded_pvc().is_some() && is_of_own_namespace(view);
+    Some(Backup {
+        name: view.name_any(),
+        id: view.snapshot_id()?.to_owned(),
+        series: format!("{username}@{}", retention::group(view)?),
+        started_at: view.started_at(),
+        ended_at: retention::ended_at(view, now).unwrap_or(view.started_at()),
+        bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
+        is_foreign: view.policy().is_none() && !is_ours,
+    })
+}
+
+/// A Repository, and a ClusterRepository's `fallbackNamespace`, also show the backups of other namespaces.
+fn is_of_own_namespace(view: &SnapshotView) -> bool {
+    let namespace = view.metadata.namespace.as_deref().unwrap_or_default();
+    // A ClusterRepository's `hostnameExpr` can put the namespace anywhere in the hostname.
+    let is_shared = view
+        .recorded_repository()
+        .is_some_and(|key| key.namespace().is_none());
+    view.policy().is_some()
+        || view.source().is_some_and(|source| {
+            source.hostname.split('.').next() == Some(namespace)
+                || (is_shared && source.hostname.contains(namespace))
+        })
+}

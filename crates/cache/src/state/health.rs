@@ -1,0 +1,135 @@
+//! Works out which policies and repositories must evaluate a PVC's health again after a watch event.
+
+use super::{Kind, State, is_finished, link};
+use crate::keys::ObjectKey;
+use crate::views::SnapshotView;
+use crate::{Dirty, Term, selection};
+use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule, names};
+use kube::ResourceExt as _;
+use std::collections::BTreeSet;
+
+impl State {
+    pub(crate) fn policies_of_pvc<'a>(&'a self, pvc: &'a ObjectKey) -> impl Iterator<Item = &'a ObjectKey> {
+        let naming = self.policies_by_pvc.get(pvc).into_iter().flatten();
+        naming.chain(self.selection.selecting(pvc)).filter(|key| {
+            self.policies
+                .get(key)
+                .is_some_and(|policy| policy.metadata.deletion_timestamp.is_none())
+        })
+    }
+
+    /// Requeues the PVC's present and former policies, and the repositories that its namespace can use.
+    pub(super) fn pvc_health_changed(&mut self, pvc: &ObjectKey, dirty: &mut BTreeSet<Dirty>) {
+        dirty.extend(self.policies_of_pvc(pvc).cloned().map(Dirty::Policy));
+        // Everything is evaluated once the initial lists are complete.
+        if self.synced.len() < Kind::ALL.len() {
+            return;
+        }
+        let snapshots = self.snapshots.candidates(&Term::Pvc(&pvc.namespace, &pvc.name));
+        dirty.extend(
+            snapshots
+                .filter_map(|(_, stored)| stored.view().policy())
+                .map(Dirty::Policy),
+        );
+        // Until the next scan, a repository can have backups that no Snapshot shows.
+        for repository in self.repositories.keys() {
+            if repository.namespace().is_none_or(|own| own == pvc.namespace) {
+                link(&mut self.changed_pvcs, repository.clone(), pvc.clone());
+                dirty.insert(Dirty::Health(repository.clone()));
+            }
+        }
+    }
+
+    pub(super) fn backup_health_changed(&mut self, view: &SnapshotView, dirty: &mut BTreeSet<Dirty>) {
+        if is_finished(view)
+            && let Some((name, repository)) = view.pvc().zip(view.recorded_repository())
+        {
+            let pvc = ObjectKey::new(view.key().namespace, name);
+            dirty.extend(self.policies_of_pvc(&pvc).cloned().map(Dirty::Policy));
+            // An acceptance also applies to the PVC's backups in other repositories.
+            if view.annotation(names::LOSS_ACCEPTED).is_some() {
+                self.pvc_health_changed(&pvc, dirty);
+            }
+            link(&mut self.changed_pvcs, repository.clone(), pvc);
+            dirty.insert(Dirty::Health(repository));
+        }
+    }
+
+    /// The PVCs of this version of a policy may pass to or from another policy or a repository.
+    pub(super) fn sources_changed(&mut self, policy: &SnapshotPolicy, dirty: &mut BTreeSet<Dirty>) {
+        let key = ObjectKey::of(policy);
+        let selected = self.selection.matching(&key).into_iter().flatten();
+        let selected = selected.map(|name| ObjectKey::new(&key.namespace, name));
+        for pvc in selection::named(policy).chain(selected).collect::<Vec<_>>() {
+            self.pvc_health_changed(&pvc, dirty);
+        }
+    }
+
+    pub(super) fn restore_health_changed(
+        &mut self,
+        old: Option<&Restore>,
+        new: Option<&Restore>,
+        dirty: &mut BTreeSet<Dirty>,
+    ) {
+        // Most updates only report progress.
+        let relevant = |restore: &Restore| {
+            let status = restore.status.as_ref()?;
+            let is_deleted = restore.metadata.deletion_timestamp.is_some();
+            Some((
+                status.phase,
+                status.retried_failure.clone(),
+                restore.test_status().last_run,
+                is_deleted,
+            ))
+        };
+        if old.and_then(relevant) == new.and_then(relevant) {
+            return;
+        }
+        for restore in old.into_iter().chain(new) {
+            let namespace = restore.namespace().unwrap_or_default();
+            if let Some(pvc) = restore.filled_pvc() {
+                self.pvc_health_changed(&ObjectKey::new(namespace, pvc), dirty);
+            } else if restore.is_test()
+                && let Some(policy) = &restore.spec.source.from_policy
+            {
+                dirty.insert(Dirty::Policy(ObjectKey::new(namespace, &policy.name)));
+            }
+        }
+    }
+
+    /// The times of a schedule determine when its policies are late.
+    pub(super) fn schedule_health_changed(
+        &self,
+        old: Option<&SnapshotSchedule>,
+        new: &SnapshotSchedule,
+        dirty: &mut BTreeSet<Dirty>,
+    ) {
+        let relevant = |schedule: &SnapshotSchedule| {
+            let next = schedule
+                .status
+                .as_ref()
+                .and_then(|status| status.next_schedule.clone());
+            (schedule.metadata.generation, next)
+        };
+        if old.map(relevant) != Some(relevant(new)) {
+            for schedule in old.into_iter().chain([new]) {
+                self.requeue_scheduled_policies(schedule, dirty);
+            }
+        }
+    }
+
+    pub(super) fn requeue_scheduled_policies(
+        &self,
+        schedule: &SnapshotSchedule,
+        dirty: &mut BTreeSet<Dirty>,
+    ) {
+        let key = ObjectKey::of(schedule);
+        dirty.extend(Self::schedule_policy(&key, schedule).map(Dirty::Policy));
+        if let Some(selector) = &schedule.spec.policy_selector {
+            let from = self.policies.range(ObjectKey::new(&key.namespace, "")..);
+            let local = from.take_while(|(policy, _)| policy.namespace == key.namespace);
+            let selected = local.filter(|(_, policy)| selector.selects(policy.labels()));
+            dirty.extend(selected.map(|(policy, _)| Dirty::Policy(policy.clone())));
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Decides whether a PVC is missing, was re-created or has shrunk, and which backup still has its data
+//! (`docs/design/health.md#losses`).
+
+use super::{Backup, Evidence, Facts, Health, Kind, Problem, Volume, covering, warning_at};
+use crate::reasons::Severity;
+use crate::retention::shrink::{self, has_recovered};
+use jiff::Timestamp;
+
+/// Returns the last good backup, and at most one problem.
+pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
+    let backups = own_history(facts);
+    let mut health = Health::default();
+    let Some(&newest) = backups.last() else {
+        health.is_retired = facts.volume.is_none() && facts.accepted_before.is_some();
+        return health;
+    };
+    let is_accepted = |backup: &Backup| Some(backup.started_at) < facts.accepted_before;
+    let larger = lost_by_shrinking(facts, &backups, now);
+    let has_data = |backup: &&Backup| {
+        larger.is_none_or(|old| backup.started_at <= old.started_at || is_as_large(backup.bytes, old))
+    };
+    // The backups between a PVC's re-creation and its restore are of the new, empty volume, whatever their size.
+    let unfilled = facts.volume.as_ref().filter(|volume| volume.created_empty);
+    let unfilled = unfilled.and_then(|volume| Some(volume.created_at..volume.restored?.refilled_at?));
+    let is_unfilled = |backup: &Backup| unfilled.iter().any(|period| period.contains(&backup.started_at));
+    let was_undone = facts.volume.as_ref().is_some_and(lacks_earlier_data);
+    let mut good = backups
+        .iter()
+        .copied()
+        .filter(|backup| has_data(backup) && (was_undone || !is_unfilled(backup)));
+    let mut last_good = good.clone().next_back().unwrap_or(newest);
+
+    let loss = if let Some(volume) = &facts.volume {
+        let earlier = good.rfind(|backup| backup.started_at < volume.created_at);
+        let earlier = earlier.filter(|backup| backup.bytes != Some(0) && !is_accepted(backup));
+        if let Some(earlier) = earlier
+            && lacks_earlier_data(volume)
+        {
+            last_good = earlier;
+            Some((
+                Kind::Recreated,
+                volume.created_at,
+                newest.started_at.max(volume.created_at),
+            ))
+        } else if larger.is_some_and(|old| !is_accepted(old) && !was_refilled_since(volume, newest, old)) {
+            let first_small = backups
+                .iter()
+                .find(|backup| backup.started_at > last_good.started_at);
+            Some((
+                Kind::Shrunk,
+                first_small.unwrap_or(&newest).started_at,
+                newest.started_at,
+            ))
+        } else {
+            None
+        }
+    } else if is_accepted(newest) {
+        health.is_retired = true;
+        None
+    } else {
+        Some((
+            Kind::Missing,
+            facts.missing_since.unwrap_or(now),
+            covering(newest.started_at),
+        ))
+    };
+
+    if let Some((kind, since, accept_with)) = loss {
+        let may_be_intended = facts.protection.is_none()
+            && (last_good.is_foreign || (kind == Kind::Missing && health.is_due(warning_at(since), now)));
+        health.problems.push(Problem {
+            kind,
+            severity: if may_be_intended {
+                Severity::Warning
+            } else {
+                Severity::Error
+            },
+            evidence: Evidence::since(since),
+            accept_with: Some(accept_with),
+        });
+    }
+    health.last_good = Some(last_good.clone());
+    health
+}
+
+/// The backups without those of a cluster or tool that went on after this PVC appeared, and so has a volume of its own.
+fn own_history(facts: &Facts) -> Vec<&Backup> {
+    let first_own = facts.backups.iter().find(|backup| !backup.is_foreign);
+    let created = facts.volume.iter().map(|volume| volume.created_at);
+    let appeared = created.chain(first_own.map(|backup| backup.started_at)).min();
+    let mut backups: Vec<_> = facts.backups.iter().collect();
+    if appeared.is_some_and(|at| {
+        backups
+            .iter()
+            .any(|backup| backup.is_foreign && backup.started_at >= at)
+    }) {
+        backups.retain(|backup| !backup.is_foreign);
+    }
+    backups
+}
+
+/// Whether the volume's contents do not descend from a backup that is older than the PVC. Sizes prove nothing here,
+/// because a new database is as large as a small one with data.
+fn lacks_earlier_data(volume: &Volume) -> bool {
+    let is_restored = volume.restored.is_some_and(|restored| {
+        restored.backup_started_at < volume.created_at
+            || restored
+                .refilled_at
+                .is_some_and(|at| at <= restored.backup_started_at)
+    });
+    volume.created_empty && !is_restored
+}
+
+/// The largest backup whose size the newest one has not regained, by the rule with which retention exempts it.
+fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) -> Option<&'a Backup> {
+    let newest = *backups.last()?;
+    let volume = facts.volume.as_ref();
+    if volume.is_some_and(|volume| volume.size_varies) {
+        return None;
+    }
+    let series = backups
+        .iter()
+        .copied()
+        .filter(|backup| backup.series == newest.series);
+    let sized = series.clone().filter_map(|backup| {
+        Some(shrink::Backup {
+            id: backup.id.clone(),
+            ended_at: backup.ended_at,
+            bytes: backup.bytes?,
+        })
+    });
+    // Retention may not have seen the newest backups yet, and never sees those without a policy.
+    let mut sizes = facts.sizes.clone();
+    sizes.update(sized.collect(), None, now);
+    sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
+
+    let restored = volume.and_then(|volume| volume.restored);
+    // Data that was restored after an acceptance can be lost again.
+    let accepted = facts.accepted_before.map(|time| match restored {
+        Some(restored) if time <= restored.at => time.min(restored.backup_started_at),
+        Some(_) | None => time,
+    });
+    // Accepting that every backup's data is gone does not make an empty backup the good one.
+    let accepted = accepted.filter(|time| *time <= newest.started_at);
+    // The labels and records that excused a drop were deleted with the earlier PVC, but their effect is known.
+    let known_good = facts
+        .known_good
+        .filter(|time| volume.is_none_or(|volume| *time < volume.created_at));
+    let is_settled = |old: &Backup| {
+        let matches_restore = restored.is_some_and(|restored| {
+            (old.started_at..=newest.started_at).contains(&restored.at)
+                && restored.backup_started_at <= old.started_at
+                && restored
+                    .bytes
+                    .zip(newest.bytes)
+                    .is_some_and(|(then, new)| has_recovered(then, new, false))
+        });
+        Some(old.started_at) < accepted.max(known_good) || is_as_large(newest.bytes, old) || matches_restore
+    };
+    series
+        .filter(|old| sizes.is_exempt(&old.id) && !is_settled(old))
+        .max_by_key(|old| old.bytes)
+}
+
+/// Whether the volume got the data of `old` back after the `newest` backup.
+fn was_refilled_since(volume: &Volume, newest: &Backup, old: &Backup) -> bool {
+    match volume.restored {
+        // A restore of a backup that already shows the loss brings nothing back.
+        Some(restored) => {
+            restored.at > newest.started_at
+                && (restored.backup_started_at <= old.started_at || is_as_large(restored.bytes, old))
+        }
+        None => !volume.created_empty && volume.created_at > newest.started_at,
+    }
+}
+
+fn is_as_large(bytes: Option<u64>, old: &Backup) -> bool {
+    old.bytes
+        .zip(bytes)
+        .is_some_and(|(old, new)| has_recovered(old, new, false))
+}

@@ -1,0 +1,328 @@
+//! Decides the health of one PVC: its last good backup and its open problems (`docs/design/health.md`).
+//!
+//! Statuses, metrics, alerts and the plugin present the result of [`evaluate`]. Nothing that deletes data reads it.
+
+mod loss;
+
+use crate::reasons::{Reason, Severity};
+use crate::retention::shrink::SizeHistory;
+use crate::schedule::Timetable;
+use crate::schedule::status::overdue_at;
+use jiff::{SignedDuration, Timestamp};
+
+/// How long a missing PVC or namespace is an error if no policy names it.
+const MISSING_IS_ERROR_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// How long a PVC whose policy has no schedule may be without its first backup.
+const FIRST_BACKUP: SignedDuration = SignedDuration::from_hours(24);
+/// How long a backup may wait for something that usually resolves itself.
+pub const MAX_WAIT: SignedDuration = SignedDuration::from_mins(30);
+
+crate::causes! {
+    /// The kinds of problem, most urgent first.
+    Kind {
+        Missing => PvcMissing,
+        HalfRestored => RestoreIncomplete,
+        Recreated => PvcRecreated,
+        Shrunk => SourceShrank,
+        Held => SnapshotDeletionHeld,
+        Damaged => SnapshotsDamaged,
+        Blocked => BackupBlocked,
+        Failing => BackupFailed,
+        Late => BackupsOverdue,
+        NoBackup => NoBackup,
+        TestFailing => RestoreTestFailed,
+    }
+}
+
+/// What is known about one PVC.
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// `None` if the PVC does not exist or is being deleted.
+    pub volume: Option<Volume>,
+    /// The backups that can be restored, oldest first, without safety backups.
+    pub backups: Vec<Backup>,
+    /// What retention has stored about the series of the newest backup.
+    pub sizes: SizeHistory,
+    /// The PVC may lack the data of the backups that started before this time.
+    pub accepted_before: Option<Timestamp>,
+    /// The start of the last good backup according to an earlier evaluation.
+    pub known_good: Option<Timestamp>,
+    /// When the PVC was first missed, if that is known.
+    pub missing_since: Option<Timestamp>,
+    /// A restore that has left the volume partly written, or that is being retried without progress.
+    pub unfinished_restore: Option<Evidence>,
+    /// A backup whose deletion awaits approval.
+    pub held: Option<Evidence>,
+    /// `None` if no policy backs up the PVC.
+    pub protection: Option<Protection>,
+}
+
+/// A PVC that exists.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Volume {
+    /// The PVC's creation.
+    pub created_at: Timestamp,
+    /// Neither a Restore nor a data source filled the PVC when it was created.
+    pub created_empty: bool,
+    /// A user has accepted every drop in size.
+    pub size_varies: bool,
+    /// The last complete restore of a whole backup.
+    pub restored: Option<Restored>,
+}
+
+/// A complete restore of a whole backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Restored {
+    /// The end of the restore.
+    pub at: Timestamp,
+    /// The start of the backup.
+    pub backup_started_at: Timestamp,
+    /// The backup's logical size.
+    pub bytes: Option<u64>,
+    /// When the PVC first received a backup from before its creation.
+    pub refilled_at: Option<Timestamp>,
+}
+
+/// A backup that can be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Backup {
+    /// The name of the Snapshot.
+    pub name: String,
+    /// The ID in the repository.
+    pub id: String,
+    /// Only backups of one series have comparable sizes, because another policy may exclude other files.
+    pub series: String,
+    pub started_at: Timestamp,
+    pub ended_at: Timestamp,
+    /// The logical size.
+    pub bytes: Option<u64>,
+    /// Another cluster or tool took the backup, and no policy has adopted it.
+    pub is_foreign: bool,
+}
+
+/// How a policy backs up a PVC to one repository. Safety backups count nowhere.
+#[derive(Debug, Default)]
+pub struct Protection {
+    /// Since when the policy has covered the PVC.
+    pub since: Timestamp,
+    /// The policy or the repository is suspended.
+    pub is_suspended: bool,
+    /// The schedules that run the policy and are not suspended.
+    pub schedules: Vec<Schedule>,
+    /// The start and end of the last successful backup, even if it can no longer be restored.
+    pub last_success: Option<(Timestamp, Timestamp)>,
+    /// The backups that have failed or are being retried, each since its start.
+    pub failures: Vec<Evidence>,
+    /// What keeps backups from starting.
+    pub waits: Vec<Evidence>,
+    /// Whether a backup is pending or running.
+    pub has_unfinished: bool,
+    /// Damage that the last verification found.
+    pub damage: Option<Evidence>,
+    /// A restore test whose last run failed.
+    pub failed_test: Option<Evidence>,
+}
+
+/// A schedule that is not suspended.
+#[derive(Debug)]
+pub struct Schedule {
+    pub timetable: Timetable,
+    pub created_at: Timestamp,
+    /// The scheduled time of the last run that started.
+    pub last_run: Option<Timestamp>,
+}
+
+/// When a problem began, and where its details are.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Evidence {
+    pub since: Timestamp,
+    /// The reason of the underlying failure or wait, if this version knows it.
+    pub cause: Option<Reason>,
+    /// The name of a Snapshot.
+    pub snapshot: Option<String>,
+    /// The name of a Restore.
+    pub restore: Option<String>,
+}
+
+impl Evidence {
+    /// Evidence without an object.
+    #[must_use]
+    pub fn since(since: Timestamp) -> Self {
+        Self {
+            since,
+            ..Self::default()
+        }
+    }
+}
+
+/// An open problem.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    pub kind: Kind,
+    /// `Error` or `Warning`.
+    pub severity: Severity,
+    pub evidence: Evidence,
+    /// The value of [`Facts::accepted_before`] that ends this problem. `None` if a user cannot accept it.
+    pub accept_with: Option<Timestamp>,
+}
+
+impl Problem {
+    /// One sentence about the PVC named `pvc`. It has no output of a Job, because notifications send it elsewhere.
+    #[must_use]
+    pub fn message(&self, pvc: &str) -> String {
+        let since = self.evidence.since;
+        match (self.kind, self.evidence.cause) {
+            (Kind::Missing, _) => format!("PVC {pvc} does not exist, but it has backups."),
+            (Kind::HalfRestored, _) => {
+                format!("A restore of PVC {pvc} has not finished, so files may be missing or partly written.")
+            }
+            (Kind::Recreated, _) => format!("PVC {pvc} was re-created at {since:.0}, and was not restored."),
+            (Kind::Shrunk, _) => format!("PVC {pvc} has lost nearly all its data."),
+            (Kind::Held, _) => format!("Backups of PVC {pvc} were deleted, and the deletion is held."),
+            (Kind::Damaged, _) => format!("Backups of PVC {pvc} are damaged."),
+            (Kind::Blocked, Some(Reason::QuotaExceeded)) => {
+                format!("Backups of PVC {pvc} are blocked by quota.")
+            }
+            (Kind::Blocked, Some(Reason::SourcePvcMissing)) => {
+                format!("PVC {pvc} does not exist, so it cannot be backed up.")
+            }
+            (Kind::Blocked, _) => format!("Backups of PVC {pvc} cannot start."),
+            (Kind::Failing, _) => format!("The last backup of PVC {pvc} failed."),
+            (Kind::Late, _) => {
+                format!("PVC {pvc} has had no successful backup for at least two scheduled runs.")
+            }
+            (Kind::NoBackup, _) => format!("PVC {pvc} has no backup."),
+            (Kind::TestFailing, _) => format!("The last restore test of PVC {pvc} failed."),
+        }
+    }
+}
+
+/// The health of one PVC.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Health {
+    /// The newest backup that has the PVC's data.
+    pub last_good: Option<Backup>,
+    /// At most one of each kind, most urgent first.
+    pub problems: Vec<Problem>,
+    /// The PVC does not exist, and a user has accepted that.
+    pub is_retired: bool,
+    /// The number of failed backups since the last successful one.
+    pub consecutive_failures: usize,
+    /// When the result can change although the facts do not.
+    pub recheck_at: Option<Timestamp>,
+}
+
+impl Health {
+    fn report(&mut self, kind: Kind, evidence: Option<Evidence>) {
+        self.problems.extend(evidence.map(|evidence| Problem {
+            kind,
+            severity: Severity::Error,
+            evidence,
+            accept_with: None,
+        }));
+    }
+
+    /// Whether `deadline` has passed. If not, the result is valid only until then.
+    fn is_due(&mut self, deadline: Timestamp, now: Timestamp) -> bool {
+        if deadline > now {
+            self.recheck_at = Some(self.recheck_at.map_or(deadline, |at| at.min(deadline)));
+        }
+        deadline <= now
+    }
+}
+
+/// Evaluates a PVC at `now`.
+#[must_use]
+pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
+    let mut health = loss::evaluate(facts, now);
+    health.report(Kind::HalfRestored, facts.unfinished_restore.clone());
+    health.report(Kind::Held, facts.held.clone());
+    if let Some(protection) = &facts.protection {
+        health.report(Kind::Damaged, protection.damage.clone());
+        // The backups of a PVC that is gone fail and fall behind, which says nothing new.
+        if let Some(volume) = &facts.volume {
+            health.report(Kind::TestFailing, protection.failed_test.clone());
+            check_attempts(&mut health, protection, now);
+            check_age(&mut health, facts, volume, protection, now);
+        } else if facts.backups.is_empty() && !health.is_retired {
+            let cause = Some(Reason::SourcePvcMissing);
+            health.report(
+                Kind::Blocked,
+                Some(Evidence {
+                    cause,
+                    ..Evidence::since(protection.since)
+                }),
+            );
+        }
+    }
+    health.problems.sort_by_key(|problem| problem.kind);
+    health
+}
+
+fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) {
+    let succeeded = protection.last_success.map(|(start, _)| start);
+    let failures = protection
+        .failures
+        .iter()
+        .filter(|failure| Some(failure.since) > succeeded);
+    health.consecutive_failures = failures.clone().count();
+    health.report(
+        Kind::Failing,
+        failures.max_by_key(|failure| failure.since).cloned(),
+    );
+
+    let blocking = protection
+        .waits
+        .iter()
+        .find(|wait| match wait.cause.map(Reason::severity) {
+            Some(Severity::Normal | Severity::Warning) => false,
+            Some(Severity::Transient) => health.is_due(after(wait.since, MAX_WAIT), now),
+            Some(Severity::Error) | None => true,
+        });
+    if !protection.is_suspended {
+        health.report(Kind::Blocked, blocking.cloned());
+    }
+}
+
+fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &Protection, now: Timestamp) {
+    if protection.is_suspended {
+        return;
+    }
+    let covered = protection.since.max(volume.created_at);
+    let succeeded = protection.last_success.map(|(_, end)| end);
+    let deadlines = protection.schedules.iter().filter_map(|schedule| {
+        let since = covered.max(schedule.created_at).max(succeeded.unwrap_or(covered));
+        // An unfinished run blocks later runs, even if it was due before the last success, such as a manual backup.
+        let last_run = protection.has_unfinished.then_some(since).or(schedule.last_run);
+        overdue_at(&schedule.timetable, since, last_run)
+    });
+    let late = deadlines.min().filter(|at| health.is_due(*at, now));
+    health.report(Kind::Late, late.map(Evidence::since));
+
+    if facts.backups.is_empty() && facts.held.is_none() {
+        // A schedule's first backup is judged by the schedule.
+        let first = protection
+            .schedules
+            .is_empty()
+            .then(|| after(covered, FIRST_BACKUP));
+        let due = succeeded.or(first).filter(|at| health.is_due(*at, now));
+        health.report(Kind::NoBackup, due.map(Evidence::since));
+    }
+}
+
+/// When a PVC or namespace that has been missing `since` then, and that no policy names, becomes a warning.
+#[must_use]
+pub fn warning_at(since: Timestamp) -> Timestamp {
+    after(since, MISSING_IS_ERROR_FOR)
+}
+
+/// The acceptance that covers a backup which started at `started_at`. The margin allows for the precision of listings.
+#[must_use]
+pub fn covering(started_at: Timestamp) -> Timestamp {
+    after(started_at, SignedDuration::from_secs(1))
+}
+
+/// Saturates, because any client of a repository can write its times.
+fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
+    time.checked_add(duration).unwrap_or(Timestamp::MAX)
+}

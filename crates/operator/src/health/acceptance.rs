@@ -1,0 +1,156 @@
+//! Makes the acceptance of a loss outlast the object that a user annotated, without letting it cover a later loss
+//! (`docs/design/health.md#acceptance`).
+
+use super::bounds;
+use super::observe::Pvc;
+use crate::cache::CachedNamespace;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use holdfast_api::health::{accepted_before, namespace_key};
+use holdfast_api::{names, workload};
+use holdfast_core::health::{Facts, covering};
+use holdfast_runtime::read;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use kube::api::{ListParams, Patch};
+use serde_json::json;
+use std::collections::{BTreeMap, HashMap};
+
+/// Maximum length of `status.pvcHealth.acceptedLosses`.
+const MAX_STORED: usize = 1_000;
+
+/// The acceptance that a repository has for the PVC or its namespace.
+pub fn stored(repository: &RepositoryView, pvc: &ObjectKey) -> Option<Timestamp> {
+    let health = repository.status.pvc_health.as_ref();
+    let own = health.and_then(|health| health.accepted_losses.get(&pvc.to_string()));
+    own.copied().max(of_namespace(repository, &pvc.namespace))
+}
+
+pub fn of_namespace(repository: &RepositoryView, namespace: &str) -> Option<Timestamp> {
+    repository.annotation(&namespace_key(namespace))?.parse().ok()
+}
+
+/// Adds to `status.pvcHealth.acceptedLosses`. If that is full, the namespace with the most entries loses its oldest.
+pub fn store(stored: &mut BTreeMap<String, Timestamp>, new: &BTreeMap<ObjectKey, Timestamp>) {
+    stored.extend(new.iter().map(|(pvc, time)| (pvc.to_string(), *time)));
+    if stored.len() > MAX_STORED {
+        let mut all: Vec<_> = std::mem::take(stored).into_iter().collect();
+        all.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
+        let all = bounds::in_turns(all.into_iter(), |(key, _)| {
+            key.split('/').next().unwrap_or_default()
+        });
+        stored.extend(all.into_iter().take(MAX_STORED));
+    }
+}
+
+/// Copies the acceptance in `facts` to the PVC's newest Snapshot, where a tenant can read it, and returns the value for
+/// the repository. Only the deletion of a PVC that `is_retired` is accepted in advance.
+pub async fn copy(
+    ctx: &Context,
+    pvc: &Pvc,
+    facts: &Facts,
+    is_retired: bool,
+) -> Result<Option<Timestamp>, Error> {
+    let Some((mut value, newest)) = facts.accepted_before.zip(facts.backups.last()) else {
+        return Ok(None);
+    };
+    if let Some(state) = &pvc.state
+        && !is_retired
+        && value > newest.started_at
+    {
+        // This value would hide the PVC's deletion, so only the PVC itself may have it. The other copies are lowered
+        // once the cache shows the annotation.
+        if state.accepted_before < Some(value) {
+            let patch =
+                json!({ "metadata": { "uid": state.uid, "annotations": { names::LOSS_ACCEPTED: value } } });
+            let api = ctx.api::<PersistentVolumeClaim>(&pvc.key.namespace);
+            ctx.writer
+                .patch_unversioned(&api, &pvc.key.name, &Patch::Merge(patch))
+                .await?;
+            return Ok(Some(value));
+        }
+        value = newest.started_at;
+    }
+    let live = pvc
+        .snapshots
+        .iter()
+        .filter(|view| view.metadata.deletion_timestamp.is_none());
+    let mut has_copy = live
+        .clone()
+        .any(|view| accepted_before(&view.metadata) >= Some(value));
+    // Each repository has another newest backup, so all of them lower only what covers the newest of any.
+    let latest = crate::cache::health::facts(pvc.state.as_deref(), &pvc.snapshots, value)
+        .backups
+        .pop();
+    let limit = latest.map_or(value, |backup| backup.started_at.max(value));
+    for view in live.collect::<Vec<_>>() {
+        if accepted_before(&view.metadata) > Some(limit) || (!has_copy && view.name_any() == newest.name) {
+            let patch = json!({ "metadata": { "annotations": { names::LOSS_ACCEPTED: value } } });
+            ctx.writer.update(&**view, patch).await?;
+            has_copy = true;
+        }
+    }
+    Ok(Some(value))
+}
+
+/// The StatefulSets of each namespace, which are listed when they are first needed.
+#[derive(Default)]
+pub struct StatefulSets(HashMap<String, Vec<StatefulSet>>);
+
+impl StatefulSets {
+    /// Accepts the loss of a PVC whose StatefulSet no longer has its replica.
+    pub async fn accept_scale_in(
+        &mut self,
+        ctx: &Context,
+        pvc: &ObjectKey,
+        facts: &mut Facts,
+    ) -> Result<(), Error> {
+        let ordinal = pvc
+            .name
+            .rsplit_once('-')
+            .and_then(|(_, ordinal)| ordinal.parse().ok());
+        if let Some((ordinal, newest)) = ordinal.zip(facts.backups.last())
+            && facts.volume.is_none()
+            && !newest.is_foreign
+            && facts.accepted_before <= Some(newest.started_at)
+            && ctx.cache.namespace(&pvc.namespace) == CachedNamespace::Live
+        {
+            if !self.0.contains_key(&pvc.namespace) {
+                let sets = read::list(&ctx.api(&pvc.namespace), &ListParams::default()).await?;
+                self.0.insert(pvc.namespace.clone(), sets);
+            }
+            if self.0[&pvc.namespace]
+                .iter()
+                .any(|set| was_scaled_in(set, &pvc.name, ordinal, newest.started_at))
+            {
+                facts.accepted_before = Some(covering(newest.started_at));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A StatefulSet without replicas is only stopped, and one that is younger than the backup was installed again. Neither
+/// has handed the PVC's data to other replicas.
+fn was_scaled_in(set: &StatefulSet, pvc: &str, ordinal: i32, backed_up_at: Timestamp) -> bool {
+    let Some(spec) = &set.spec else {
+        return false;
+    };
+    let first = spec
+        .ordinals
+        .as_ref()
+        .and_then(|ordinals| ordinals.start)
+        .unwrap_or(0);
+    let replicas = spec.replicas.unwrap_or(1);
+    let mut templates = spec.volume_claim_templates.iter().flatten();
+    replicas > 0
+        && !(first..first.saturating_add(replicas)).contains(&ordinal)
+        && set
+            .creation_timestamp()
+            .is_some_and(|created| created.0 <= backed_up_at)
+        && templates
+            .any(|template| workload::is_from_claim_template(pvc, &template.name_any(), &set.name_any()))
+}

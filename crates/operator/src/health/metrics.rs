@@ -1,0 +1,113 @@
+//! Converts the health of PVCs to gauges.
+
+use super::Evaluated;
+use crate::cache::Dirty;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::views::SnapshotView;
+use crate::context::Context;
+use crate::metrics::{LastBackup, PolicySummary, PvcProblem};
+use holdfast_api::health::{MissingNamespace, ProblemSeverity, PvcHealth};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::reasons::Reason;
+use std::collections::HashSet;
+
+pub fn export_policy<'a>(ctx: &Context, key: &ObjectKey, pvcs: impl Iterator<Item = &'a PvcHealth>) {
+    let series = pvcs.flat_map(|entry| series(entry, &key.name));
+    ctx.metrics
+        .pvc_problems(Dirty::Policy(key.clone()), series.collect());
+}
+
+pub fn export_repository(
+    ctx: &Context,
+    key: &RepositoryKey,
+    pvcs: &[&PvcHealth],
+    namespaces: &[MissingNamespace],
+) {
+    let of_namespaces = namespaces.iter().map(|namespace| PvcProblem {
+        namespace: namespace.name.clone(),
+        repository: key.name().to_owned(),
+        reason: Reason::NamespaceMissing.to_string(),
+        level: level(namespace.severity),
+        ..PvcProblem::default()
+    });
+    let series = pvcs
+        .iter()
+        .flat_map(|entry| series(entry, ""))
+        .chain(of_namespaces);
+    ctx.metrics
+        .pvc_problems(Dirty::Health(key.clone()), series.collect());
+}
+
+fn series(entry: &PvcHealth, policy: &str) -> impl Iterator<Item = PvcProblem> {
+    entry.problems.iter().map(move |problem| PvcProblem {
+        namespace: entry.namespace.clone(),
+        pvc: entry.pvc.clone(),
+        policy: policy.to_owned(),
+        repository: entry.repository.clone(),
+        reason: problem.reason.clone(),
+        level: level(problem.severity),
+    })
+}
+
+fn level(severity: ProblemSeverity) -> &'static str {
+    match severity {
+        ProblemSeverity::Error => "error",
+        ProblemSeverity::Warning => "warning",
+    }
+}
+
+/// The values of Kopiur's gauges. With several targets, sizes add up, and the worst target determines the rest.
+pub fn summarize(targets: &[Evaluated]) -> PolicySummary {
+    let mut summary = PolicySummary::default();
+    let mut pending = HashSet::new();
+    for Evaluated {
+        health,
+        entry,
+        attempts,
+    } in targets.iter().filter(|one| !one.health.is_retired)
+    {
+        let in_phase = |phase| {
+            attempts
+                .iter()
+                .filter(move |view| view.phase() == Some(phase) && view.metadata.deletion_timestamp.is_none())
+        };
+        summary.consecutive_failures = summary.consecutive_failures.max(health.consecutive_failures);
+        // A Snapshot that has not been split yet belongs to several targets.
+        pending.extend(
+            in_phase(SnapshotPhase::Pending)
+                .filter(|view| !view.is_failing())
+                .map(|view| view.uid()),
+        );
+        let last = in_phase(SnapshotPhase::Succeeded)
+            .max_by_key(|view| view.started_at())
+            .and_then(|view| measure(view));
+        let ended_at = last.map_or(0, |last| last.ended_at);
+        let oldest = summary.pvcs.entry(entry.pvc.clone()).or_insert(ended_at);
+        *oldest = ended_at.min(*oldest);
+        if let Some(own) = last {
+            summary.last = Some(summary.last.map_or(own, |other| LastBackup {
+                ended_at: own.ended_at.min(other.ended_at),
+                seconds: own.seconds.max(other.seconds),
+                bytes: own.bytes.saturating_add(other.bytes),
+                files: own.files.saturating_add(other.files),
+            }));
+        }
+    }
+    summary.pending = pending.len();
+    summary
+}
+
+fn measure(view: &SnapshotView) -> Option<LastBackup> {
+    let status = view.status.as_ref()?;
+    let timing = status.timing.as_ref()?;
+    let stats = status.stats.clone().unwrap_or_default();
+    Some(LastBackup {
+        ended_at: timing.end_time?.as_second(),
+        seconds: timing.duration_seconds.unwrap_or_default(),
+        bytes: stats.size_bytes,
+        files: stats
+            .files_new
+            .saturating_add(stats.files_modified)
+            .saturating_add(stats.files_unchanged),
+    })
+}

@@ -1,0 +1,17 @@
+//! Publishes the health of each PVC, which [`holdfast_core::health`] decides, in a status and as metrics
+//! (`docs/design/health.md`).
+//!
+//! A PVC is reported by the policies that back it up or still have Snapshots of it, and otherwise by the repositories
+//! that have its backups. A deleted namespace is reported by its ClusterRepository.
+
+mod acceptance;
+mod bounds;
+mod metrics;
+pub mod namespaces;
+mod observe;
+mod policy;
+mod protection;
+mod repository;
+
+pub use policy::{Evaluated, of_targets, reconcile as reconcile_policy};
+pub use repository::{Tracker, reconcile as reconcile_repository};

@@ -1,0 +1,245 @@
+//! Evaluates the PVCs of a SnapshotPolicy, and publishes the result in its `status.health`.
+
+use super::observe::Pvc;
+use super::{acceptance, bounds, metrics, protection};
+use crate::cache::health::accept_if_retired;
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::retention::size_history;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::repository_state::scan;
+use crate::targets::{self, Target};
+use holdfast_api::health::{PolicyHealth, PvcHealth};
+use holdfast_api::{SnapshotPolicy, diff};
+use holdfast_core::health::{Facts, Health, evaluate};
+use holdfast_runtime::queue::Next;
+use holdfast_runtime::read;
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// How often a PVC whose backups await a scan is evaluated. A scan that finds none causes no event.
+const SCAN_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+
+/// The health of one PVC of a policy in one repository.
+pub struct Evaluated {
+    pub health: Health,
+    /// What the status shows.
+    pub entry: PvcHealth,
+    /// The policy's Snapshots for this PVC and repository, without safety backups.
+    pub attempts: Vec<Arc<SnapshotView>>,
+}
+
+/// Publishes the health of a policy's PVCs, and returns when time alone can change it.
+pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
+    if !ctx.cache.is_synced() {
+        return Ok(Next::Settled);
+    }
+    let now = ctx.clock.now();
+    let policy = ctx.cache.policy(key);
+    // The repositories take over the PVCs of a policy that is being deleted.
+    let Some(policy) = policy
+        .as_ref()
+        .filter(|policy| policy.metadata.deletion_timestamp.is_none())
+    else {
+        ctx.metrics.policy(key, None);
+        metrics::export_policy(ctx, key, [].iter());
+        if let Some(policy) = policy {
+            publish(ctx, &policy, None).await?;
+        }
+        return Ok(Next::Settled);
+    };
+    let snapshots = ctx.cache.snapshots_of_policy(key);
+    let current = of_targets(ctx, policy, &snapshots, now);
+    let mut former = Vec::new();
+    for name in snapshots
+        .iter()
+        .filter_map(|view| view.pvc())
+        .collect::<BTreeSet<_>>()
+    {
+        former.extend(of_former_pvc(ctx, policy, name, now).await?);
+    }
+    let all = current.iter().chain(&former);
+    let entries = all.clone().map(|one| &one.entry);
+    ctx.metrics.policy(key, Some(metrics::summarize(&current)));
+    metrics::export_policy(ctx, key, entries.clone());
+
+    let (listed, omitted_pvcs) = bounds::most_urgent(former.iter().map(|one| &one.entry));
+    let health = PolicyHealth {
+        summary: if current.is_empty() && former.is_empty() {
+            "NoPvcs".to_owned()
+        } else {
+            bounds::summary(entries, &[]).unwrap_or_else(|| "Healthy".to_owned())
+        },
+        pvcs: current
+            .iter()
+            .map(|one| one.entry.clone())
+            .chain(listed)
+            .collect(),
+        omitted_pvcs,
+        observed_generation: policy.metadata.generation,
+    };
+    let recheck_at = all.filter_map(|one| one.health.recheck_at).min();
+    publish(ctx, policy, Some(health)).await?;
+    Ok(recheck_at.map_or(Next::Settled, |at| at.duration_since(now).into()))
+}
+
+async fn publish(ctx: &Context, policy: &SnapshotPolicy, health: Option<PolicyHealth>) -> Result<(), Error> {
+    if published(policy) == health.as_ref() {
+        return Ok(());
+    }
+    // Retention has usually just written the status, which the cache does not show yet.
+    let key = ObjectKey::of(policy);
+    if let Some(latest) = read::find::<SnapshotPolicy>(&ctx.api(&key.namespace), &key.name).await?
+        && latest.uid() == policy.uid()
+        && let Some(patch) = diff::merge_patch(&published(&latest), &health.as_ref())
+    {
+        ctx.writer
+            .update_status(&latest, json!({ "health": patch }))
+            .await?;
+    }
+    Ok(())
+}
+
+fn published(policy: &SnapshotPolicy) -> Option<&PolicyHealth> {
+    policy.status.as_ref()?.health.as_ref()
+}
+
+fn previous<'a>(policy: &'a SnapshotPolicy, pvc: &str, repository: &str) -> Option<&'a PvcHealth> {
+    published(policy)?
+        .pvcs
+        .iter()
+        .find(|entry| entry.pvc == pvc && entry.repository == repository)
+}
+
+/// Evaluates each PVC that the policy names or selects, in each of its repositories. `snapshots` are the policy's.
+#[must_use]
+pub fn of_targets(
+    ctx: &Context,
+    policy: &Arc<SnapshotPolicy>,
+    snapshots: &[Arc<SnapshotView>],
+    now: Timestamp,
+) -> Vec<Evaluated> {
+    let all = targets::of(&ctx.cache, policy);
+    let valid = all.iter().filter(|target| !target.pvc_name().is_empty());
+    valid
+        .filter_map(|target| of_target(ctx, target, snapshots, now))
+        .collect()
+}
+
+fn of_target(
+    ctx: &Context,
+    target: &Target,
+    snapshots: &[Arc<SnapshotView>],
+    now: Timestamp,
+) -> Option<Evaluated> {
+    let (cache, policy) = (&*ctx.cache, &*target.policy);
+    let key = ObjectKey::of(policy);
+    let repository_key = target.repository_key()?;
+    // A namespace that may not use the repository learns nothing about it.
+    let repository = cache
+        .repository(&repository_key)
+        .filter(|view| !cache.excludes(&view.key, &key.namespace));
+    let pvc = Pvc::read(cache, ObjectKey::new(&key.namespace, target.pvc_name()));
+    let previous = previous(policy, target.pvc_name(), repository_key.name());
+
+    // Backups of an earlier policy or in an earlier repository count, unless another entry reports them.
+    let policies = cache.policies_of_pvc(&pvc.key);
+    let repositories: Vec<_> = keys::repositories(policy).collect();
+    let is_relevant = |view: &SnapshotView| {
+        view.policy()
+            .is_none_or(|other| other == key || !policies.contains(&other))
+            && view
+                .recorded_repository()
+                .is_none_or(|other| other == repository_key || !repositories.contains(&other))
+    };
+    let mut facts = pvc.facts(cache, repository.as_deref(), is_relevant, previous, now);
+    add_sizes(&mut facts, policy);
+    let attempts = snapshots.iter().filter(|view| {
+        target.covers(view)
+            && !view.is_safety_backup()
+            && view.recorded_pvc().is_none_or(|name| name == pvc.key.name)
+    });
+    let attempts: Vec<_> = attempts.cloned().collect();
+    let mut protection = protection::observe(cache, target, repository.as_deref(), &attempts, now);
+    protection::remember(&mut protection, &facts, previous);
+    facts.protection = Some(protection);
+
+    let mut health = evaluate(&facts, now);
+    let mut entry = PvcHealth::new(&key.namespace, &pvc.key.name, repository_key.name(), &health);
+    // Deleting a schedule removes its Snapshots, until a scan brings them back.
+    if let Some(previous) = previous.filter(|previous| previous.last_good_backup.is_some())
+        && facts.backups.is_empty()
+        && facts.held.is_none()
+        && repository.is_some_and(|view| awaits_scan(ctx, &view, now))
+    {
+        entry = previous.clone();
+        health.recheck_at = Some(now + SCAN_POLL_INTERVAL);
+    }
+    Some(Evaluated {
+        health,
+        entry,
+        attempts,
+    })
+}
+
+fn awaits_scan(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> bool {
+    let catalog = repository.status.catalog.as_ref();
+    catalog.is_some_and(|catalog| catalog.failures == 0 && scan::is_imminent(ctx, catalog, now))
+}
+
+/// Evaluates a PVC that has left the policy, as a selected one does when it is deleted. `None` if it has no problem.
+async fn of_former_pvc(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    name: &str,
+    now: Timestamp,
+) -> Result<Option<Evaluated>, Error> {
+    let policy_key = ObjectKey::of(policy);
+    let key = ObjectKey::new(&policy_key.namespace, name);
+    if !ctx.cache.policies_of_pvc(&key).is_empty() {
+        return Ok(None);
+    }
+    let pvc = Pvc::read(&ctx.cache, key);
+    let newest = pvc.snapshots.iter().max_by_key(|view| view.started_at());
+    let Some(repository) = newest.and_then(|view| view.recorded_repository()) else {
+        return Ok(None);
+    };
+    if pvc.former_policy(&ctx.cache) != Some(policy_key) {
+        return Ok(None);
+    }
+    let previous = previous(policy, name, repository.name());
+    let mut facts = pvc.facts(
+        &ctx.cache,
+        ctx.cache.repository(&repository).as_deref(),
+        |_| true,
+        previous,
+        now,
+    );
+    add_sizes(&mut facts, policy);
+    accept_if_retired(&mut facts, pvc.state.as_deref());
+    // The repository records a scale-in at about the same time. Without this check, the error would show for a moment.
+    if previous.is_some_and(|previous| previous.problems.is_empty()) {
+        acceptance::StatefulSets::default()
+            .accept_scale_in(ctx, &pvc.key, &mut facts)
+            .await?;
+    }
+    let health = evaluate(&facts, now);
+    let entry = PvcHealth::new(&pvc.key.namespace, name, repository.name(), &health);
+    Ok((!entry.problems.is_empty()).then(|| Evaluated {
+        health,
+        entry,
+        attempts: Vec::new(),
+    }))
+}
+
+/// Adds the sizes that retention has stored, which include those of pruned backups.
+fn add_sizes(facts: &mut Facts, policy: &SnapshotPolicy) {
+    let retention = policy.status.iter().flat_map(|status| &status.retention);
+    let mut stored = retention.flat_map(|retention| &retention.sizes);
+    let newest = facts.backups.iter().rfind(|backup| !backup.is_foreign);
+    let sizes = newest.and_then(|backup| stored.find(|sizes| backup.series.ends_with(&sizes.source)));
+    facts.sizes = sizes.map(size_history).unwrap_or_default();
+}

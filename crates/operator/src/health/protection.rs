@@ -1,0 +1,207 @@
+//! Collects the facts about how a policy backs up, verifies and tests one PVC.
+
+use crate::cache::Cache;
+use crate::cache::keys::ObjectKey;
+use crate::cache::retention::ended_at;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::targets::Target;
+use holdfast_api::conditions::{self, HasConditions as _, READY, SOURCES_READY, VERIFIED};
+use holdfast_api::health::PvcHealth;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
+use holdfast_core::health::{Evidence, Facts, Protection, Schedule};
+use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use std::sync::Arc;
+
+/// `attempts` are the target's Snapshots without safety backups.
+pub fn observe(
+    cache: &Cache,
+    target: &Target,
+    repository: Option<&RepositoryView>,
+    attempts: &[Arc<SnapshotView>],
+    now: Timestamp,
+) -> Protection {
+    let policy = &*target.policy;
+    let mut since = policy.creation_timestamp().map(|time| time.0).unwrap_or_default();
+    if !target.is_whole_policy() {
+        // The PVC may have been added later, and no backup was due before the first run that included it.
+        let created = attempts.iter().filter_map(|view| view.creation_timestamp()).min();
+        let is_scheduled = !cache.schedules_of(policy).is_empty();
+        let exists = cache
+            .pvc(&ObjectKey::new(
+                policy.namespace().unwrap_or_default(),
+                target.pvc_name(),
+            ))
+            .is_some();
+        since = created.map_or(if is_scheduled && exists { now } else { since }, |time| time.0);
+    }
+    let mut protection = Protection {
+        since,
+        is_suspended: policy.spec.suspend || repository.is_some_and(|view| view.spec.suspend),
+        schedules: cache
+            .schedules_of(policy)
+            .iter()
+            .filter_map(|one| schedule(one))
+            .collect(),
+        damage: damage(target, repository),
+        failed_test: failed_test(cache, policy),
+        ..Protection::default()
+    };
+    for view in attempts {
+        add_attempt(&mut protection, view, now);
+    }
+    // With several targets, these conditions describe only the first that has a problem.
+    let obstacles = [READY, SOURCES_READY]
+        .into_iter()
+        .filter_map(|kind| obstacle(policy.conditions(), kind));
+    protection
+        .waits
+        .extend(obstacles.filter(|wait| target.is_whole_policy() || wait.cause == Some(Reason::InvalidSpec)));
+    // The cache knows sooner than the conditions whether the PVC exists.
+    protection
+        .waits
+        .retain(|wait| wait.cause != Some(Reason::SourcePvcMissing));
+    protection
+}
+
+fn add_attempt(protection: &mut Protection, view: &SnapshotView, now: Timestamp) {
+    let snapshot = view.metadata.name.clone();
+    let started = view.started_at();
+    let ready = obstacle(view.conditions(), READY);
+    if view.is_failing() {
+        let retried = view.interrupted().and_then(|retry| retry.failure.as_ref());
+        let cause = match retried {
+            Some(failure) if view.phase() != Some(SnapshotPhase::Failed) => Reason::parse(&failure.class),
+            Some(_) | None => ready.as_ref().and_then(|ready| ready.cause),
+        };
+        protection.failures.push(Evidence {
+            cause,
+            snapshot: snapshot.clone(),
+            ..Evidence::since(started)
+        });
+    } else if view.snapshot_id().is_some()
+        || matches!(
+            view.phase(),
+            Some(SnapshotPhase::Succeeded | SnapshotPhase::Unchanged)
+        )
+    {
+        let times = (started, ended_at(view, now).unwrap_or(started));
+        protection.last_success = protection.last_success.max(Some(times));
+    }
+    if view.metadata.deletion_timestamp.is_none()
+        && matches!(
+            view.phase(),
+            Some(SnapshotPhase::Pending | SnapshotPhase::Running)
+        )
+    {
+        protection.has_unfinished = true;
+        // Between attempts, the condition repeats the failure.
+        if view.interrupted().is_none_or(|retry| retry.failure.is_none()) {
+            protection
+                .waits
+                .extend(ready.map(|wait| Evidence { snapshot, ..wait }));
+        }
+    }
+}
+
+/// Adds the successes and the failure whose Snapshots the policy no longer has. Deleting a Snapshot repairs nothing.
+pub fn remember(protection: &mut Protection, facts: &Facts, previous: Option<&PvcHealth>) {
+    let discovered = facts.backups.iter().rfind(|backup| !backup.is_foreign);
+    protection.last_success = protection
+        .last_success
+        .max(discovered.map(|backup| (backup.started_at, backup.ended_at)));
+    let Some(previous) = previous else {
+        return;
+    };
+    if protection.last_success.is_none() {
+        let emptied = previous
+            .problem(Reason::NoBackup)
+            .or(previous.problem(Reason::SnapshotDeletionHeld));
+        let good = previous.last_good_backup.as_ref().map(|backup| backup.start_time);
+        if facts.backups.is_empty()
+            && let Some(time) = good.or(emptied.map(|problem| problem.since))
+        {
+            protection.last_success = Some((Timestamp::MIN, time));
+        }
+    }
+    if let Some(failed) = previous.problem(Reason::BackupFailed)
+        && protection
+            .failures
+            .iter()
+            .all(|failure| failure.since < failed.since)
+    {
+        protection.failures.push(Evidence {
+            cause: failed.cause.as_deref().and_then(Reason::parse),
+            snapshot: failed.snapshot.clone(),
+            ..Evidence::since(failed.since)
+        });
+    }
+}
+
+/// The reason of a condition that is False.
+fn obstacle(list: &[Condition], kind: &conditions::Type) -> Option<Evidence> {
+    let condition = conditions::get(list, kind).filter(|condition| condition.status == "False")?;
+    Some(Evidence {
+        cause: Reason::parse(&condition.reason),
+        ..Evidence::since(condition.last_transition_time.0)
+    })
+}
+
+/// The status has the time zone and jitter that the schedule inherits from its repository.
+fn schedule(schedule: &SnapshotSchedule) -> Option<Schedule> {
+    if schedule.spec.schedule.suspend {
+        return None;
+    }
+    let status = schedule.status.as_ref()?;
+    let next = status.next_schedule.as_ref()?;
+    let cron = next.cron.as_ref().unwrap_or(&schedule.spec.schedule.cron);
+    Some(Schedule {
+        timetable: holdfast_api::shared::timetable(
+            cron,
+            next.timezone.as_deref(),
+            next.jitter.as_deref(),
+            &schedule.uid()?,
+        )
+        .ok()?,
+        created_at: schedule.creation_timestamp()?.0,
+        last_run: status.last_schedule.as_ref().map(|slot| slot.at),
+    })
+}
+
+fn damage(target: &Target, repository: Option<&RepositoryView>) -> Option<Evidence> {
+    let is_damage = |found: &Evidence| found.cause == Some(Reason::SnapshotsDamaged);
+    // No backup can be restored from a repository that cannot be listed.
+    let unlistable = repository.and_then(|view| obstacle(&view.status.conditions, READY));
+    unlistable.filter(is_damage).or_else(|| {
+        let status = target.policy.status.as_ref()?;
+        let found = obstacle(&status.conditions, VERIFIED).filter(is_damage)?;
+        let suffix = format!("/{}", target.id());
+        let mut runs = status.verifications.iter();
+        (target.is_whole_policy() || runs.any(|(key, run)| key.ends_with(&suffix) && run.damage.is_some()))
+            .then_some(found)
+    })
+}
+
+/// A test runs the application on all its PVCs, so a failure counts for each PVC of the policy.
+fn failed_test(cache: &Cache, policy: &SnapshotPolicy) -> Option<Evidence> {
+    let key = ObjectKey::of(policy);
+    cache.restores_in(&key.namespace).iter().find_map(|restore| {
+        restore
+            .spec
+            .source
+            .from_policy
+            .as_ref()
+            .filter(|source| source.name == key.name && restore.is_test())?;
+        let run = restore
+            .test_status()
+            .last_run
+            .filter(|run| run.failure.is_some())?;
+        Some(Evidence {
+            restore: restore.metadata.name.clone(),
+            ..Evidence::since(run.end_time)
+        })
+    })
+}
