@@ -3,3 +3,4 @@
 pub mod elsewhere;
 pub mod missing;
 pub mod protection;
+pub mod review;

@@ -4,18 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use holdfast_api::hooks::Hook;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::{PolicyIdentity, Retention};
-use holdfast_api::protection::{RecordedProtection, RecordedSchedule, RecordedTest};
+use holdfast_api::protection::{RecordedProtection, RecordedSchedule};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
 use holdfast_cache::retention::keep;
-use holdfast_core::command::quote;
 use holdfast_core::retention::{Completed, retain};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use super::review;
 use crate::backups::choice::{Choice, cluster, has_own_hostname, owner, started};
 use crate::backups::{retention, snapshots};
 use crate::client::objects;
@@ -29,26 +28,16 @@ use crate::protection::{new_policy, schedule};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Setting {
     /// Commands that run in the application's pods.
+    #[value(skip)]
     Hooks,
     /// Restore tests, which run a command on a copy of the data.
+    #[value(skip)]
     Tests,
     /// Retention that would prune an existing backup.
     Pruning,
     /// Backups as root, which `--allow-root` confirms.
     #[value(skip)]
     Root,
-}
-
-impl Setting {
-    /// The value of `--confirm`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Hooks => "hooks",
-            Self::Tests => "tests",
-            Self::Pruning => "pruning",
-            Self::Root => "root",
-        }
-    }
 }
 
 /// The objects of one namespace from which its recovery is planned.
@@ -159,7 +148,7 @@ pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item =
 impl<'a> LostPolicy<'a> {
     /// Returns `None` if nothing is missing.
     fn new(
-        record: RecordedProtection,
+        mut record: RecordedProtection,
         backups: BTreeMap<&'a str, &'a Snapshot>,
         objects: &'a NamespaceObjects,
     ) -> Option<Self> {
@@ -170,6 +159,9 @@ impl<'a> LostPolicy<'a> {
         let is_ours = record.managed_by.is_none();
         if is_ours && existing.is_some_and(|own| !own.annotations().contains_key(names::RECOVERED)) {
             return None;
+        }
+        if let Some(test) = &mut record.test {
+            review::restrict(test, backups.keys().copied());
         }
         // All PVCs of the policy count, because a repeated command or a selector can add the others.
         let owners: BTreeSet<_> = backups.values().map(|backup| owner(backup)).collect();
@@ -309,8 +301,7 @@ impl<'a> LostPolicy<'a> {
         (path != format!("/pvc/{pvc}")).then(|| path.to_owned())
     }
 
-    /// The restore tests for the restored `pvcs`. A recorded pod passes the same filter as an application's pod, so a
-    /// forged one gets no access to Secrets, the API, the node or live data.
+    /// The restore tests for the restored `pvcs`.
     pub fn tests(
         &self,
         policy: &SnapshotPolicy,
@@ -332,18 +323,21 @@ impl<'a> LostPolicy<'a> {
         tests.collect()
     }
 
-    /// What the user confirms with `setting`, in full.
-    pub fn describe_setting(&self, setting: Setting) -> Vec<String> {
+    /// Whether the test can be created from its recorded pods, without the application.
+    pub fn can_create_test(&self, allows_root: bool) -> bool {
+        self.record.test.as_ref().is_some_and(|test| {
+            !test.pods.is_empty() && (allows_root || !test.pods.iter().any(pod::may_run_as_root))
+        })
+    }
+
+    /// Everything that `setting` applies, as indented lines.
+    pub fn describe_setting(&self, setting: Setting) -> Result<String> {
         let record = &self.record;
         match setting {
-            Setting::Hooks => describe_hooks(record),
-            Setting::Tests => record.test.iter().flat_map(describe_test).collect(),
-            Setting::Root => vec![describe_user(record)],
-            Setting::Pruning => vec![format!(
-                "{}. Existing backups that these rules do not keep: {}",
-                describe_retention(record),
-                self.pruned
-            )],
+            Setting::Hooks => review::content(&record.hooks),
+            Setting::Tests => review::content(&record.test),
+            Setting::Root => review::content(&record.user),
+            Setting::Pruning => Ok(format!("  {}\n", describe_retention(record))),
         }
     }
 }
@@ -404,8 +398,18 @@ pub fn describe(title: &str, pvcs: &[&str], record: &RecordedProtection) -> Stri
     lines.extend(rules.map(|rules| format!("Excludes: {}", rules.join(", "))));
     lines.push(format!("Copy method: {:?}", record.copy_method));
     lines.push(describe_user(record));
-    lines.extend(describe_hooks(record));
-    lines.extend(record.test.iter().flat_map(describe_test));
+    lines.extend(
+        record
+            .hooks
+            .as_ref()
+            .map(|_| "Hooks: only if you confirm them".to_owned()),
+    );
+    lines.extend(
+        record
+            .test
+            .as_ref()
+            .map(|_| "Restore test: only if you confirm it".to_owned()),
+    );
     if record.truncated {
         lines.push(
             "The restore test, exclusions or hooks were too large to record. Set them again.".to_owned(),
@@ -448,69 +452,4 @@ fn describe_user(record: &RecordedProtection) -> String {
         Some(uid) => format!("User: {uid}"),
         None => "User: the application's user".to_owned(),
     }
-}
-
-fn describe_hooks(record: &RecordedProtection) -> Vec<String> {
-    let Some(hooks) = &record.hooks else {
-        return Vec::new();
-    };
-    let stages = [
-        ("before", &hooks.before_snapshot),
-        ("after", &hooks.after_snapshot),
-    ];
-    let mut lines = Vec::new();
-    for (stage, hooks) in stages {
-        lines.extend(
-            hooks
-                .iter()
-                .filter_map(|hook| describe_hook(stage, hook))
-                .flatten(),
-        );
-    }
-    if lines.is_empty() {
-        lines.push("Hooks: yes".to_owned());
-    }
-    lines
-}
-
-fn describe_hook(stage: &str, hook: &Hook) -> Option<Vec<String>> {
-    let exec = hook.workload_exec.as_ref()?;
-    let selector = &exec.pod_selector;
-    let labels = selector
-        .match_labels
-        .iter()
-        .map(|(key, value)| format!("{key}={value}"));
-    let expressions = selector.match_expressions.iter();
-    let terms: Vec<_> = labels
-        .chain(expressions.filter_map(|term| serde_json::to_string(term).ok()))
-        .collect();
-    let pod = match terms.as_slice() {
-        [] => "any pod".to_owned(),
-        terms => format!("a pod with {}", terms.join(",")),
-    };
-    let container = exec.container.as_ref().map(|name| format!(", container {name}"));
-    let command: Vec<_> = exec.command.iter().map(|word| quote(word)).collect();
-    let heading = format!(
-        "Hook {stage} each backup, in {pod}{}:",
-        container.unwrap_or_default()
-    );
-    Some(with_script(heading, &command.join(" ")))
-}
-
-fn describe_test(test: &RecordedTest) -> Vec<String> {
-    if test.script.is_empty() && test.pods.is_empty() {
-        return vec!["Restore test: yes".to_owned()];
-    }
-    let containers = test.pods.iter().filter_map(|pod| pod.containers.first());
-    let images: BTreeSet<_> = containers.filter_map(|own| own.image.as_deref()).collect();
-    let images = images.iter().map(|image| format!(", in the image {image}"));
-    with_script(
-        format!("Restore test{}:", images.collect::<String>()),
-        &test.script,
-    )
-}
-
-fn with_script(heading: String, script: &str) -> Vec<String> {
-    let lines = script.trim().lines().map(|line| format!("  {line}"));
-    std::iter::once(heading).chain(lines).collect()
 }

@@ -133,8 +133,12 @@ impl Flags {
 
     /// Prints a paragraph at once. It goes to stderr if stdout is for JSON or YAML.
     pub fn say(&self, text: &str) -> Result<()> {
+        self.say_verbatim(&output::wrap(text))
+    }
+
+    /// Like [`Self::say`], but keeps the lines as they are, because a line break changes a script.
+    pub fn say_verbatim(&self, text: &str) -> Result<()> {
         transcript::record(text.trim_end().to_owned());
-        let text = output::wrap(text);
         if self.output.is_structured() {
             eprintln!("{text}");
             return Ok(());

@@ -48,7 +48,7 @@ pub struct Args {
     /// policies and schedules that their backups record. By default, the command asks.
     #[arg(long, requires = "all", conflicts_with = "source")]
     original_gone: bool,
-    /// With --all, also apply these recorded settings. Review them in the plan first. By default, the command asks.
+    /// With --all, let the recorded retention prune existing backups. Review it in the plan first. By default, the command asks.
     #[arg(
         long,
         value_name = "SETTING",

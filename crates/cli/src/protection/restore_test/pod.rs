@@ -5,9 +5,10 @@
 use holdfast_api::names;
 use holdfast_core::command::quote;
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, EnvVar, EphemeralVolumeSource, PersistentVolumeClaim, PersistentVolumeClaimSpec,
-    PersistentVolumeClaimTemplate, PersistentVolumeClaimVolumeSource, PodSpec, ResourceRequirements,
-    SecurityContext, TypedObjectReference, Volume, VolumeMount, VolumeResourceRequirements,
+    Affinity, Capabilities, Container, EnvVar, EphemeralVolumeSource, PersistentVolumeClaim,
+    PersistentVolumeClaimSpec, PersistentVolumeClaimTemplate, PersistentVolumeClaimVolumeSource,
+    PodSecurityContext, PodSpec, ResourceRequirements, SeccompProfile, SecurityContext, TypedObjectReference,
+    Volume, VolumeMount, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt as _;
@@ -16,23 +17,6 @@ use kube::api::ObjectMeta;
 use super::subject::Subject;
 use crate::client::text::printable;
 use crate::protection::restore_test::RestoreTest;
-
-/// The capabilities that the baseline Pod Security Standard allows a container to add.
-const BASELINE_CAPABILITIES: [&str; 13] = [
-    "AUDIT_WRITE",
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "MKNOD",
-    "NET_BIND_SERVICE",
-    "SETFCAP",
-    "SETGID",
-    "SETPCAP",
-    "SETUID",
-    "SYS_CHROOT",
-];
 
 /// The container command that runs `script` and stops at its first failure.
 pub fn shell_command(script: &str) -> Vec<String> {
@@ -59,8 +43,10 @@ pub fn describe_command(command: &[String]) -> String {
 }
 
 /// The pod of a test without its command, and with the application's PVCs instead of their copies. [`build`] turns it
-/// back into the same test.
+/// back into a test.
 pub fn to_record(mut pod: PodSpec) -> PodSpec {
+    // A new cluster has other nodes, and a forged record must not reach those that are reserved.
+    (pod.affinity, pod.node_selector, pod.tolerations) = (None, None, None);
     for container in &mut pod.containers {
         container.command = None;
     }
@@ -115,7 +101,15 @@ pub fn build(
         image_pull_secrets: source.image_pull_secrets,
         node_selector: source.node_selector,
         runtime_class_name: source.runtime_class_name,
-        security_context: source.security_context,
+        security_context: source.security_context.map(|own| PodSecurityContext {
+            run_as_user: own.run_as_user,
+            run_as_group: own.run_as_group,
+            run_as_non_root: own.run_as_non_root,
+            fs_group: own.fs_group,
+            fs_group_change_policy: own.fs_group_change_policy,
+            supplemental_groups: own.supplemental_groups,
+            ..PodSecurityContext::default()
+        }),
         tolerations: source.tolerations,
         ..PodSpec::default()
     }
@@ -145,7 +139,7 @@ fn container(subject: &Subject<'_>, command: &[String]) -> Container {
         env: (!env.is_empty()).then_some(env),
         env_from: (!env_from.is_empty()).then_some(env_from),
         resources: source.resources.map(without_devices),
-        security_context: source.security_context.map(without_privileges),
+        security_context: security_context(&subject.pod),
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         ..Container::default()
     }
@@ -180,12 +174,43 @@ fn without_devices(mut resources: ResourceRequirements) -> ResourceRequirements 
     resources
 }
 
-fn without_privileges(mut context: SecurityContext) -> SecurityContext {
-    context.privileged = None;
-    if let Some(added) = context.capabilities.as_mut().and_then(|all| all.add.as_mut()) {
-        added.retain(|name| BASELINE_CAPABILITIES.contains(&name.trim_start_matches("CAP_")));
+/// The user of the pod's first container. Profiles and capabilities are never copied.
+fn security_context(pod: &PodSpec) -> Option<SecurityContext> {
+    let shared = pod.security_context.clone().unwrap_or_default();
+    let own = pod
+        .containers
+        .first()?
+        .security_context
+        .clone()
+        .unwrap_or_default();
+    let mut context = SecurityContext {
+        run_as_user: own.run_as_user.or(shared.run_as_user),
+        run_as_group: own.run_as_group,
+        run_as_non_root: own.run_as_non_root.or(shared.run_as_non_root),
+        read_only_root_filesystem: own.read_only_root_filesystem,
+        ..SecurityContext::default()
+    };
+    // The namespace of such a pod may enforce the restricted Pod Security Standard, which requires these values.
+    if context.run_as_non_root == Some(true) {
+        context.allow_privilege_escalation = Some(false);
+        context.capabilities = Some(Capabilities {
+            add: None,
+            drop: Some(vec!["ALL".into()]),
+        });
+        context.seccomp_profile = Some(SeccompProfile {
+            type_: "RuntimeDefault".into(),
+            localhost_profile: None,
+        });
     }
+    (context != SecurityContext::default()).then_some(context)
+}
+
+/// Whether the test's command runs as root, or as the image's user, which can be root.
+pub fn may_run_as_root(pod: &PodSpec) -> bool {
+    let context = security_context(pod).unwrap_or_default();
     context
+        .run_as_user
+        .map_or(context.run_as_non_root != Some(true), |uid| uid == 0)
 }
 
 /// A generic ephemeral volume that the test's Restore fills with the newest backup of `pvc`.

@@ -71,7 +71,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let created = create_namespaces(connection, args, &backups, &recoveries, &consent, &mut problems).await?;
     recoveries.retain(|recovery| recovery.unplaced.is_empty());
     recoveries.extend(plan_created(&created, args, &mut problems)?);
-    consent.settings = questions::confirm_settings(&recoveries, &created, consent.is_original_gone, args)?;
+    questions::confirm_settings(&recoveries, args, &mut consent)?;
     let report = Box::pin(restore(connection, args, &recoveries, &consent, &mut problems)).await?;
 
     let mut paragraphs = report.describe(connection, args).await;
@@ -91,6 +91,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     for paragraph in paragraphs {
         args.flags.say(&format!("\n{paragraph}"))?;
     }
+    report.offer_commands(args)?;
     problems.into_result()
 }
 
@@ -158,7 +159,7 @@ async fn ask(
     questions::confirm_plan(recoveries, args)?;
     Ok(Consent {
         is_original_gone,
-        settings: BTreeSet::new(),
+        settings: BTreeMap::new(),
         root,
     })
 }

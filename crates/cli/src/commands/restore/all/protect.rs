@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use super::namespace::{NamespaceRecovery, is_restored, title};
-use super::questions::Consent;
+use super::questions::{Consent, how_to_allow_root};
 use super::{Problems, read, repeat};
 use crate::backups::choice::{self, Choice};
 use crate::backups::runs;
@@ -22,7 +22,8 @@ use crate::client::text::word;
 use crate::commands::restore::Args;
 use crate::diagnosis::inventory::Inventory;
 use crate::protection::{new_policy, persistent_cache, restore_test};
-use crate::recovery::protection::{self, LostPolicy, Setting};
+use crate::recovery::protection::{LostPolicy, Setting};
+use crate::recovery::review;
 
 /// What the user has to know or do after the command.
 #[derive(Default)]
@@ -31,14 +32,12 @@ pub struct Report {
     waiting: Vec<String>,
     /// The policies that lack each unconfirmed setting.
     left_out: BTreeMap<Setting, Vec<String>>,
-    /// The namespaces whose policies lack root.
-    without_root: BTreeSet<String>,
     /// The namespaces that got hooks.
     with_hooks: BTreeSet<String>,
     /// The commands for what the backups do not record.
     unrecorded: Vec<Command>,
-    /// The commands for the restore tests that need their application.
-    tests: Vec<Command>,
+    /// The commands that add the hooks and restore tests that were not confirmed.
+    offers: Vec<String>,
 }
 
 /// Writes the lost policies of the namespace's restored PVCs. A policy that fails is added to `problems`.
@@ -66,8 +65,8 @@ pub async fn run(
     report
         .unrecorded
         .extend(protect_commands(&others, &current.policies, namespace));
-    let confirmed = consent.settings_in(namespace);
     for lost in &policies {
+        let confirmed = consent.settings_of(namespace, &lost.record.policy);
         let pvcs: Vec<_> = lost.backups.keys().filter_map(|name| restored(name)).collect();
         let name = title(args, namespace, &lost.record.policy);
         if let Some(tool) = lost.record.managed_by
@@ -92,14 +91,20 @@ pub async fn run(
                 problems.add(namespace, message);
                 continue;
             }
+            let names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
             if lost.record.managed_by.is_none() {
-                let names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
                 args.flags
                     .say(&format!("Policy {name} backs up PVC {} again.", names.join(", ")))?;
             }
-            report.add_left_out(lost.needs.difference(&confirmed), &name, namespace);
+            for &setting in lost.needs.difference(&confirmed) {
+                report.left_out.entry(setting).or_default().push(name.clone());
+                report.offers.extend(match setting {
+                    Setting::Hooks => Some(review::hooks_command(&lost.record, namespace)),
+                    Setting::Tests => review::test_command(&lost.record, namespace, &names),
+                    Setting::Pruning | Setting::Root => None,
+                });
+            }
         } else {
-            report.add_left_out(lost.needs.iter(), &name, namespace);
             report.waiting.push(name);
         }
     }
@@ -153,17 +158,6 @@ async fn write(
     for test in &tests {
         test.write(connection, stored.as_ref(), true).await?;
         test.write(connection, stored.as_ref(), false).await?;
-    }
-    if tests.is_empty() {
-        let protect = Command::new("protect").args(pvcs.iter().map(|pvc| pvc.name_any()));
-        let protect = protect
-            .option("--name", &lost.record.policy)
-            .option("--test", &recorded.script);
-        report.tests.push(
-            protect
-                .option("--test-container", &recorded.container)
-                .namespace(namespace),
-        );
     }
     Ok(())
 }
@@ -240,18 +234,17 @@ fn protect(policy: &str, pvcs: &[&str]) -> Command {
 }
 
 impl Report {
-    fn add_left_out<'a>(
-        &mut self,
-        settings: impl Iterator<Item = &'a Setting>,
-        policy: &str,
-        namespace: &str,
-    ) {
-        for setting in settings {
-            self.left_out.entry(*setting).or_default().push(policy.to_owned());
-            if *setting == Setting::Root {
-                self.without_root.insert(namespace.to_owned());
-            }
+    /// Prints the commands that add the hooks and tests that were not confirmed.
+    pub fn offer_commands(&self, args: &Args) -> Result<()> {
+        if self.offers.is_empty() {
+            return Ok(());
         }
+        args.flags.say(&format!(
+            "\n{} To add them, deploy the applications, and then read and run these commands:",
+            review::FORGERY_WARNING
+        ))?;
+        args.flags
+            .say_verbatim(&format!("    {}", self.offers.join("\n    ")))
     }
 
     /// Whether a policy waits for the confirmation that the original is gone.
@@ -261,66 +254,51 @@ impl Report {
 
     /// The paragraphs that end the command's output.
     pub async fn describe(&self, connection: &Connection, args: &Args) -> Vec<String> {
-        let mut paragraphs: Vec<_> = self.describe_left_out(connection, args).into_iter().collect();
+        let mut paragraphs = self.describe_left_out(connection, args);
         paragraphs.extend(self.describe_disabled_hooks(connection).await);
-        let lists = [
-            (
-                "To add the restore tests, deploy the applications, and then run:",
-                &self.tests,
-            ),
-            (
+        if !self.unrecorded.is_empty() {
+            let commands = self.unrecorded.iter().map(|command| format!("\n    {command}"));
+            paragraphs.push(format!(
                 "The backups of some PVCs record no settings. Start your applications and check their data. Then apply \
                  your policies, or create new ones. These have the default schedule, and their retention (--keep) can \
-                 prune the earlier backups:",
-                &self.unrecorded,
-            ),
-        ];
-        for (text, commands) in lists.into_iter().filter(|(_, commands)| !commands.is_empty()) {
-            let commands = commands.iter().map(|command| format!("\n    {command}"));
-            paragraphs.push(format!("{text}{}", commands.collect::<String>()));
+                 prune the earlier backups:{}",
+                commands.collect::<String>()
+            ));
         }
         paragraphs
     }
 
-    fn describe_left_out(&self, connection: &Connection, args: &Args) -> Option<String> {
+    fn describe_left_out(&self, connection: &Connection, args: &Args) -> Vec<String> {
         let lines = self.left_out.iter().map(|(setting, policies)| {
             let effect = match setting {
-                Setting::Hooks => "No hooks, so backups can be inconsistent",
-                Setting::Tests => "No restore test",
-                Setting::Pruning => "No retention, so every backup is kept",
-                Setting::Root => "No root, so backups can fail",
+                Setting::Hooks => "lacks its hooks, so its backups can be inconsistent.",
+                Setting::Tests => "lacks its restore test.",
+                Setting::Pruning => {
+                    "keeps every backup. To apply its retention, which deletes backups, repeat the command with \
+                     --confirm pruning."
+                }
+                Setting::Root => &format!("does not run as root, so its backups can fail. {}", how_to_allow_root()),
             };
-            format!("{effect}: policy {}", policies.join(", "))
+            format!("Policy {} {effect}", policies.join(", "))
         });
-        let text = if !self.waiting.is_empty() {
-            format!(
+        let mut paragraphs: Vec<_> = lines.collect();
+        if !self.waiting.is_empty() {
+            let command = repeat(args)
+                .flag_if("--yes", args.yes)
+                .flag("--original-gone")
+                .flag_if(
+                    "--system-namespaces",
+                    args.namespaces.system_namespaces == Some(true),
+                )
+                .options("--allow-root", &args.namespaces.allow_root)
+                .scope((!args.namespaces.all_namespaces).then_some(&connection.namespace));
+            paragraphs.push(format!(
                 "No backup is scheduled for policy {}. Once the PVCs are restored and the original is permanently \
-                 gone, apply the settings in the plan:",
+                 gone, run:\n    {command}",
                 self.waiting.join(", ")
-            )
-        } else if self.left_out.is_empty() {
-            return None;
-        } else {
-            let lines: Vec<_> = lines.collect();
-            let heading = "These recorded settings were not confirmed.";
-            protection::paragraph(heading, &lines) + "To apply them:"
-        };
-        let settings = self.left_out.keys().filter(|setting| **setting != Setting::Root);
-        let settings: Vec<_> = settings.map(|setting| setting.name()).collect();
-        let root: Vec<_> = self.without_root.iter().map(String::as_str).collect();
-        let list = |values: &[&str]| (!values.is_empty()).then(|| values.join(","));
-        let is_cluster = args.namespaces.all_namespaces;
-        let command = repeat(args)
-            .flag_if("--yes", args.yes)
-            .flag("--original-gone")
-            .flag_if(
-                "--system-namespaces",
-                args.namespaces.system_namespaces == Some(true),
-            )
-            .options("--confirm", list(&settings))
-            .options("--allow-root", list(&root))
-            .scope((!is_cluster).then_some(&connection.namespace));
-        Some(format!("{text}\n    {command}"))
+            ));
+        }
+        paragraphs
     }
 
     /// A warning if the operator is known not to run the recovered hooks.

@@ -1,7 +1,7 @@
 //! The separate questions of `restore --all`. `--yes` answers none of them, so that a script never acts on a forged
 //! backup or takes over from a cluster that still runs (`docs/design/plugin.md#recorded-protection`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_core::command::Command;
@@ -16,24 +16,26 @@ use crate::backups::catalog::catalog;
 use crate::backups::choice;
 use crate::client::text::printable;
 use crate::commands::restore::Args;
-use crate::recovery::protection::{self, NamespaceObjects, Setting};
+use crate::recovery::protection::Setting;
+use crate::recovery::review::FORGERY_WARNING;
 use crate::terminal::{namespaces, prompt, transcript};
 
 /// What the user has confirmed.
 #[derive(Debug, Default)]
 pub struct Consent {
     pub is_original_gone: bool,
-    /// Without [`Setting::Root`].
-    pub settings: BTreeSet<Setting>,
+    /// By namespace and policy, without [`Setting::Root`].
+    pub settings: BTreeMap<(String, String), BTreeSet<Setting>>,
     /// The namespaces whose Jobs may run as root.
     pub root: BTreeSet<String>,
 }
 
 impl Consent {
-    /// The confirmed settings of the namespace's policies.
-    pub fn settings_in(&self, namespace: &str) -> BTreeSet<Setting> {
+    /// The confirmed settings of a policy.
+    pub fn settings_of(&self, namespace: &str, policy: &str) -> BTreeSet<Setting> {
         let root = self.root.contains(namespace).then_some(Setting::Root);
-        self.settings.iter().copied().chain(root).collect()
+        let own = self.settings.get(&(namespace.to_owned(), policy.to_owned()));
+        own.into_iter().flatten().copied().chain(root).collect()
     }
 }
 
@@ -152,23 +154,13 @@ pub fn allow_root(
         .filter(|own| is_left_out(own))
         .map(|own| own.name())
         .collect();
-    if let Some(first) = left_out.first() {
-        let mut allowed = args.namespaces.allow_root.clone();
-        allowed.extend(left_out.iter().map(|name| (*name).to_owned()));
-        let system = args.namespaces.system_namespaces;
-        let command = with_answers(repeat(args), args)
-            .flag_if("--system-namespaces", system == Some(true))
-            .flag_if("--system-namespaces=false", system == Some(false))
-            .option("--allow-root", allowed.join(","));
+    for name in left_out {
         let message = format!(
-            "The backups need root, so nothing was restored. {} To allow root:\n    {}\nTo restore without root, \
-             create the namespace, and repeat the command.",
-            namespaces::ROOT_CONSEQUENCES,
-            command.scope((!args.namespaces.all_namespaces).then_some(first)),
+            "The backups ask for root, so nothing was restored. {} To restore without root, create the namespace, \
+             and repeat the command.",
+            how_to_allow_root()
         );
-        for name in &left_out {
-            problems.add(name, message.clone());
-        }
+        problems.add(name, message);
     }
     recoveries.retain(|own| !is_left_out(own));
     let mut without = consent.undecided.clone();
@@ -190,9 +182,18 @@ pub fn allow_root(
         .collect())
 }
 
+/// Explains `--allow-root`. No printed command adds that flag, because a forged backup can ask for root.
+pub fn how_to_allow_root() -> String {
+    format!(
+        "{} Anyone who has the repository's keys can make a backup ask for root. If you expect the request, repeat \
+         the command with --allow-root NAMESPACE.",
+        namespaces::ROOT_CONSEQUENCES
+    )
+}
+
 /// Adds the flags with which the user has answered questions other than those about root and system namespaces.
 fn with_answers(command: Command, args: &Args) -> Command {
-    let settings = args.confirm.iter().map(|setting| setting.name());
+    let settings = args.confirm.iter().map(|_| "pruning");
     command
         .flag_if("--yes", args.yes)
         .flag_if("--original-gone", args.original_gone)
@@ -249,53 +250,77 @@ pub fn confirm_plan(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Result
     prompt::confirm(&question, args.yes || new.is_empty())
 }
 
-/// Asks once about the recorded hooks, the restore tests and the retention that prunes, and returns the confirmed kinds.
-///
-/// Each question shows the settings in full. Without a question, this shows what the plan could not: the number of pruned
-/// backups, and the commands of the `created` namespaces.
+/// Asks about each recorded hook, restore test and retention that prunes. Policies with exactly the same content share a
+/// question. No flag confirms a hook or a test, because the repository can change between two commands.
 pub fn confirm_settings(
     recoveries: &[NamespaceRecovery<'_>],
-    created: &[NamespaceObjects],
-    is_original_gone: bool,
     args: &Args,
-) -> Result<BTreeSet<Setting>> {
-    let questions = [
-        (Setting::Hooks, "Run these hooks in your pods?"),
-        (Setting::Tests, "Run these restore tests?"),
-        (
-            Setting::Pruning,
-            "Apply these retention rules? Otherwise, the policies keep every backup.",
-        ),
-    ];
-    let lost: Vec<_> = recoveries
-        .iter()
-        .map(|own| (own.name(), own.lost_policies()))
-        .collect();
-    let mut confirmed: BTreeSet<_> = args.confirm.iter().copied().collect();
-    for (setting, question) in questions {
-        let asks = is_original_gone && can_ask(args) && !confirmed.contains(&setting);
-        let shown = lost.iter().filter(|(namespace, _)| {
-            asks || setting == Setting::Pruning || created.iter().any(|own| own.namespace == *namespace)
-        });
-        let mut text = String::new();
-        for (namespace, policies) in shown {
-            for policy in policies.iter().filter(|policy| policy.needs.contains(&setting)) {
-                let heading = format!("Policy {}:", title(args, namespace, &policy.record.policy));
-                text.push_str(&protection::paragraph(
-                    &heading,
-                    &policy.describe_setting(setting),
-                ));
+    consent: &mut Consent,
+) -> Result<()> {
+    let mut contents = BTreeMap::<_, Vec<_>>::new();
+    for recovery in recoveries {
+        let allows_root = recovery.objects.allows_root || consent.root.contains(recovery.name());
+        for lost in recovery.lost_policies() {
+            for &setting in &lost.needs {
+                if setting != Setting::Tests || lost.can_create_test(allows_root) {
+                    let policies = contents
+                        .entry((setting, lost.describe_setting(setting)?))
+                        .or_default();
+                    policies.push((recovery.name(), lost.record.policy.clone(), lost.pruned));
+                }
             }
         }
-        if text.is_empty() {
+    }
+    for ((setting, content), policies) in contents {
+        let (heading, warning, question) = match setting {
+            Setting::Hooks => (
+                "Hooks",
+                FORGERY_WARNING.to_owned(),
+                "Run these hooks in your pods?",
+            ),
+            Setting::Tests => (
+                "Restore test",
+                FORGERY_WARNING.to_owned(),
+                "Run this test on copies of the PVCs?",
+            ),
+            Setting::Pruning => {
+                let pruned: usize = policies.iter().map(|(_, _, pruned)| pruned).sum();
+                let warning = format!(
+                    "These rules delete {}. Anyone who has the repository's keys can forge them.",
+                    units::count(pruned, "existing backup")
+                );
+                (
+                    "Retention",
+                    warning,
+                    "Apply these rules? Otherwise, every backup is kept.",
+                )
+            }
+            Setting::Root => continue,
+        };
+        // The command's report then has the content, in the commands that apply it.
+        if consent.is_original_gone && !can_ask(args) && setting != Setting::Pruning {
             continue;
         }
-        args.flags.say(text.trim_end())?;
-        if asks {
-            args.flags
-                .say("Anyone who has the repository's keys could have written these settings.")?;
-            confirmed.extend(prompt::ask(question)?.then_some(setting));
+        let titles = policies
+            .iter()
+            .map(|(namespace, name, _)| title(args, namespace, name));
+        args.flags.say(&format!(
+            "\n{heading} of policy {}:",
+            namespaces::list(&titles.collect())
+        ))?;
+        args.flags.say_verbatim(content.trim_end())?;
+        args.flags.say(&warning)?;
+        if args.confirm.contains(&setting)
+            || (consent.is_original_gone && can_ask(args) && prompt::ask(question)?)
+        {
+            for (namespace, name, _) in policies {
+                consent
+                    .settings
+                    .entry((namespace.to_owned(), name))
+                    .or_default()
+                    .insert(setting);
+            }
         }
     }
-    Ok(confirmed)
+    Ok(())
 }

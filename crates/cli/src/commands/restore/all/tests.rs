@@ -245,58 +245,11 @@ impl Test {
 }
 
 #[tokio::test]
-async fn printed_command_brings_back_the_earlier_settings() {
-    let mut settings = dangerous();
-    settings["selector"] = json!({ "matchLabels": { "app": "db" } });
-    let test = Test::new(&["a"], [1, 2].map(|day| backup("a", day, &settings)).into());
-    let output = test.run("restore --all --yes -n a").await;
-    for expected in [
-        "@hourly (Europe/Berlin)",
-        "1 daily",
-        "/cache",
-        "dump",
-        "check $$",
-        "db:1",
-        "User: root",
-    ] {
-        assert!(output.contains(expected), "{expected}: {output}");
-    }
-    assert_eq!(test.names("persistentvolumeclaims"), ["a/data"]);
-    assert!(test.names("snapshotpolicies").is_empty() && test.names("snapshotschedules").is_empty());
-
-    test.paste(&output, "--original-gone").await;
-    let spec = test.get("snapshotpolicies/a/db")["spec"].take();
-    assert_eq!(
-        spec["sources"][0]["pvcSelector"]["labelSelector"],
-        settings["selector"]
-    );
-    assert_eq!(
-        (&spec["retention"], &spec["hooks"]),
-        (&settings["retention"], &settings["hooks"])
-    );
-    assert_eq!(spec["files"], json!({ "ignoreRules": ["/cache"] }));
-    assert_eq!(spec["copyMethod"], "Direct");
-    assert_eq!(
-        spec["mover"],
-        json!({ "privilegedMode": true, "cache": { "mode": "Persistent" } })
-    );
-    assert_eq!(spec["credentialProjection"]["enabled"], true);
-    let times = test.get("snapshotschedules/a/db")["spec"]["schedule"].take();
-    assert_eq!(
-        (&times["cron"], &times["timezone"]),
-        (&json!("@hourly"), &json!("Europe/Berlin"))
-    );
-    let job = test.get("cronjobs/a/db-restore-test").to_string();
-    assert!(job.contains("check $$$$") && job.contains("ephemeral"), "{job}");
-    assert!(!job.contains("private") && !job.contains("claimName"), "{job}");
-    // One namespace does not speak for all that share the repository.
-    assert!(test.get(SHARED)["metadata"]["annotations"][names::REPLACES_CLUSTERS].is_null());
-}
-
-#[tokio::test]
-async fn yes_confirms_neither_hooks_tests_root_nor_pruning() {
+async fn pasted_command_applies_no_forged_hook_test_root_or_pruning() {
     let test = Test::new(&["a"], [1, 2].map(|day| backup("a", day, &dangerous())).into());
-    let output = test.run("restore --all --yes --original-gone -n a").await;
+    let output = test.run("restore --all --yes -n a").await;
+    assert!(test.names("snapshotpolicies").is_empty());
+    let output = test.paste(&output, "--original-gone").await;
     let spec = test.get("snapshotpolicies/a/db")["spec"].take();
     assert_eq!(spec["copyMethod"], "Direct", "{output}");
     assert!(
@@ -304,22 +257,9 @@ async fn yes_confirms_neither_hooks_tests_root_nor_pruning() {
     );
     assert!(test.names("cronjobs").is_empty());
     assert!(test.get("namespaces//a")["metadata"]["annotations"].is_null());
-
-    let output = test
-        .paste(&output, "--confirm hooks,tests,pruning --allow-root a")
-        .await;
-    assert!(!output.contains("not confirmed"), "{output}");
-    let spec = test.get("snapshotpolicies/a/db")["spec"].take();
-    assert_eq!(spec["sources"].as_array().unwrap().len(), 1);
-    assert_eq!(
-        (&spec["retention"], &spec["hooks"]),
-        (&dangerous()["retention"], &dangerous()["hooks"])
-    );
-    assert_eq!(
-        spec["mover"],
-        json!({ "privilegedMode": true, "cache": { "mode": "Persistent" } })
-    );
-    assert_eq!(test.names("cronjobs"), ["a/db-restore-test"]);
+    for expected in ["can forge", "podSelector", "dump", "--test 'check $$'"] {
+        assert!(output.contains(expected), "{expected}: {output}");
+    }
 }
 
 #[tokio::test]
@@ -384,7 +324,8 @@ async fn empty_cluster_gets_its_namespaces_back_although_one_fails() {
     assert_eq!(test.names("snapshotpolicies"), ["shop/db"]);
 
     test.0.lock().unwrap().broken = None;
-    test.paste(&output, "--allow-root root").await;
+    test.run("restore --all -A --yes --original-gone --allow-root root")
+        .await;
     assert_eq!(test.names("snapshotpolicies"), ["bad/db", "root/db", "shop/db"]);
     assert_eq!(test.names("restores").len(), 3);
     let level = |name| test.get(&format!("namespaces//{name}"))["metadata"]["labels"].take();
