@@ -27,6 +27,7 @@ pub mod maintenance;
 pub mod manifest;
 pub mod mover;
 pub mod names;
+mod new_pvc;
 pub mod one_time;
 pub mod policy;
 pub mod protection;

@@ -6,7 +6,7 @@
 use crate::hooks::Hooks;
 use crate::mover::MoverSpec;
 use crate::policy::{CopyMethod, Retention};
-use crate::shared::LabelSelector;
+use crate::shared::{AdoptionMode, DeletionPolicy, LabelSelector};
 use crate::source_options::Files;
 use k8s_openapi::api::core::v1::PodSpec;
 use kube::api::ObjectMeta;
@@ -74,6 +74,10 @@ pub struct RecordedProtection {
     pub schedules: Vec<RecordedSchedule>,
     /// `spec.retention`.
     pub retention: Option<Retention>,
+    /// `spec.defaultDeletionPolicy`, unless it is Delete.
+    pub deletion_policy: Option<DeletionPolicy>,
+    /// `spec.adoption`.
+    pub adoption: Option<AdoptionMode>,
     /// `spec.files`.
     pub files: Option<Files>,
     /// `spec.copyMethod`.
@@ -86,6 +90,9 @@ pub struct RecordedProtection {
     pub test: Option<RecordedTest>,
     /// The start of the PVC's last good backup, so that a recovery does not find a loss that was settled before it.
     pub last_good_backup_time: Option<jiff::Timestamp>,
+    /// Paths below `spec`, such as `mover.resources`, that the policy set and that are not recorded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unrecorded: Vec<String>,
     /// Settings were removed to meet [`SIZE_LIMIT`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,

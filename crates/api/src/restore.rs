@@ -492,6 +492,9 @@ pub struct RecordedVolume {
     pub access_modes: Vec<String>,
     /// Volume mode.
     pub volume_mode: Option<String>,
+    /// The volume was provisioned dynamically, so a new PVC of any class gets the same size.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub provisioned: bool,
     /// Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
     pub name: Option<String>,
     /// Node that the volume was provisioned for.

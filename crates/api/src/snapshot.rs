@@ -38,7 +38,8 @@ use std::collections::BTreeMap;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotSpec {
-    /// SnapshotPolicy that defines the backup. Unset on discovered Snapshots. Immutable.
+    /// SnapshotPolicy that defines the backup. Unset on discovered Snapshots. Immutable. For a safety backup
+    /// that sets `pvc` and `repository`, the policy need not exist.
     pub policy_ref: Option<PolicyRef>,
     /// Tags to write into the repository: at most 10.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -198,10 +199,8 @@ pub struct RecordedSnapshot {
 pub struct Discovered {
     /// ID of the cluster that took the snapshot, unless that is this cluster.
     pub other_cluster: Option<String>,
-    /// Requested size of the PVC that was backed up, such as `5Gi`.
-    pub capacity: Option<String>,
-    /// StorageClass of the PVC that was backed up.
-    pub storage_class_name: Option<String>,
+    /// Size, StorageClass and modes of the PVC that was backed up.
+    pub volume: Option<Box<crate::restore::RecordedVolume>>,
     /// Settings of the policy that took the backup, as JSON. Only the newest backups of a source show them.
     pub protection: Option<String>,
     /// Start of what was the PVC's last good backup when this backup began.

@@ -62,6 +62,14 @@ pub struct ListedMetadata {
     pub capacity: Option<String>,
     /// StorageClass of the source PVC.
     pub class: Option<String>,
+    /// Access modes of the source PVC, unless it had only ReadWriteOnce.
+    pub modes: Option<Vec<String>>,
+    /// The source was a block volume.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub block: bool,
+    /// The source volume was provisioned dynamically.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub provisioned: bool,
     /// ID of the run, which is a valid label value.
     pub run: Option<String>,
     /// The backup was taken before a rollback.
@@ -86,8 +94,12 @@ impl From<BackupMetadata> for ListedMetadata {
         let volume = tag.volume.unwrap_or_default();
         Self {
             pvc: tag.pvc.filter(|name| name.len() <= 253 && has_label_syntax(name)),
-            capacity: volume.capacity,
-            class: volume.storage_class_name,
+            block: volume.is_block(),
+            provisioned: volume.provisioned,
+            capacity: volume.capacity.filter(|size| size.len() <= 32),
+            class: volume.storage_class_name.filter(|name| name.len() <= 253),
+            modes: Some(volume.access_modes)
+                .filter(|modes| *modes != ["ReadWriteOnce"] && (1..=64).contains(&modes.concat().len())),
             run: tag.run.filter(|id| is_label_value(id)),
             safety: tag.safety,
             incomplete: tag.incomplete,

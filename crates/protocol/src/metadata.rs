@@ -69,6 +69,9 @@ pub struct SourceVolume {
     pub access_modes: Vec<String>,
     /// `spec.volumeMode`.
     pub volume_mode: Option<String>,
+    /// The volume was provisioned dynamically.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub provisioned: bool,
     /// The name of the PVC.
     pub name: Option<String>,
     /// The node that the volume was provisioned for, if its StorageClass uses `WaitForFirstConsumer`.

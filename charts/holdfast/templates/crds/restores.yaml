@@ -1460,6 +1460,11 @@ spec:
                         description: Node that the volume was provisioned for.
                         nullable: true
                         type: string
+                      provisioned:
+                        description: >-
+                          The volume was provisioned dynamically, so a new PVC of any class gets the same
+                          size.
+                        type: boolean
                       storageClassName:
                         description: StorageClass.
                         nullable: true

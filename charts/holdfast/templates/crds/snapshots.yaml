@@ -144,7 +144,8 @@ spec:
               policyRef:
                 description: >-
                   SnapshotPolicy that defines the backup. Unset on discovered Snapshots.
-                  Immutable.
+                  Immutable. For a safety backup that sets `pvc` and `repository`, the policy need not
+                  exist.
                 nullable: true
                 properties:
                   name:
@@ -310,10 +311,6 @@ spec:
                 description: What the repository records about a discovered or adopted snapshot.
                 nullable: true
                 properties:
-                  capacity:
-                    description: Requested size of the PVC that was backed up, such as `5Gi`.
-                    nullable: true
-                    type: string
                   inconsistent:
                     description: A pod restarted between the hooks, so the backup is restored only by name.
                     type: boolean
@@ -327,10 +324,50 @@ spec:
                       of a source show them.
                     nullable: true
                     type: string
-                  storageClassName:
-                    description: StorageClass of the PVC that was backed up.
+                  volume:
+                    description: Size, StorageClass and modes of the PVC that was backed up.
                     nullable: true
-                    type: string
+                    properties:
+                      accessModes:
+                        description: Access modes.
+                        items:
+                          type: string
+                        type: array
+                      capacity:
+                        description: Requested size, such as `5Gi`.
+                        nullable: true
+                        type: string
+                      helmRelease:
+                        description: Name of the Helm release that owned the PVC.
+                        nullable: true
+                        type: string
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Labels of the PVC.
+                        type: object
+                      name:
+                        description: Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+                        nullable: true
+                        type: string
+                      node:
+                        description: Node that the volume was provisioned for.
+                        nullable: true
+                        type: string
+                      provisioned:
+                        description: >-
+                          The volume was provisioned dynamically, so a new PVC of any class gets the same
+                          size.
+                        type: boolean
+                      storageClassName:
+                        description: StorageClass.
+                        nullable: true
+                        type: string
+                      volumeMode:
+                        description: Volume mode.
+                        nullable: true
+                        type: string
+                    type: object
                 type: object
               display:
                 description: Values formatted for `kubectl get`. Do not parse them.
@@ -929,6 +966,11 @@ spec:
                         description: Node that the volume was provisioned for.
                         nullable: true
                         type: string
+                      provisioned:
+                        description: >-
+                          The volume was provisioned dynamically, so a new PVC of any class gets the same
+                          size.
+                        type: boolean
                       storageClassName:
                         description: StorageClass.
                         nullable: true

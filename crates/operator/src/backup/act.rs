@@ -332,8 +332,9 @@ async fn start(
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
-    let protection = protection::record(&ctx.cache, inputs).encode();
-    let own_tags = [metadata.tag(), (PROTECTION_TAG.to_owned(), protection)];
+    let protection = protection::record(&ctx.cache, inputs);
+    let protection = protection.map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
+    let own_tags = std::iter::once(metadata.tag()).chain(protection);
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
@@ -357,7 +358,10 @@ async fn start(
     mover.apply_inherited(&settings);
     mover.report_to_operator(ctx, view.uid());
 
-    mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
+    // Only a stored policy can own a cache PVC.
+    if inputs.policy.metadata.uid.is_some() {
+        mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
+    }
     mover.project_credentials = inputs.project_credentials;
     mover.annotate(
         names::BACKUP_REPOSITORY_ID,

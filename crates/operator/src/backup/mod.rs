@@ -11,6 +11,7 @@ mod observe;
 mod progress;
 mod protection;
 mod quota;
+mod safety;
 mod split;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Gathers the state needed to reconcile a Snapshot. Only pending and running backups cause API reads.
 
-use super::{decide, hooks, split};
+use super::{decide, hooks, safety, split};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
@@ -143,14 +143,14 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
     }
     let errors = validate::snapshot(&snapshot.spec, Some(&namespace));
     require_valid(Reason::InvalidSpec, "", &errors)?;
-    let (key, policy) = active_policy(ctx, view)?;
+    let workloads = Workloads::of(&ctx.client, &namespace);
+    let (key, policy) = active_policy(ctx, view, &workloads).await?;
     let policy = select_target(ctx, view, &key, &policy)?;
     hooks::configured(ctx, view, &policy.spec)?;
     let repository = policy_repository(ctx, &key, &policy)?;
     repository
         .check_writable()
         .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
-    let workloads = Workloads::of(&ctx.client, &namespace);
     let mover = jobs::pod::security::backup_settings(&workloads, view, &policy, &repository).await?;
     if mover.needs_consent() {
         privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;
@@ -191,13 +191,21 @@ fn require_valid(reason: Reason, prefix: &str, errors: &[impl ToString]) -> Resu
     Err(blocked(reason, format!("{prefix}{}", errors.join("; "))))
 }
 
-fn active_policy(ctx: &Context, view: &SnapshotView) -> Result<(ObjectKey, Arc<SnapshotPolicy>), StartError> {
+async fn active_policy(
+    ctx: &Context,
+    view: &SnapshotView,
+    workloads: &Workloads,
+) -> Result<(ObjectKey, Arc<SnapshotPolicy>), StartError> {
     let Some(key) = view.policy() else {
         let message = "spec.policyRef is not set. Name the SnapshotPolicy that defines the backup.";
         return Err(blocked(Reason::InvalidSpec, message));
     };
     let unusable = |reason, problem| Err(blocked(reason, format!("SnapshotPolicy {key} {problem}")));
-    let Some(policy) = ctx.cache.policy(&key) else {
+    let policy = match ctx.cache.policy(&key) {
+        None => Box::pin(safety::default_policy(ctx, view, &key, workloads)).await?,
+        stored => stored,
+    };
+    let Some(policy) = policy else {
         return unusable(Reason::PolicyNotReady, "does not exist. Create it.");
     };
     if policy.metadata.deletion_timestamp.is_some() {

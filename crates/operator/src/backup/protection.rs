@@ -7,15 +7,31 @@ use holdfast_api::mover::MoverSpec;
 use holdfast_api::protection::{
     Manager, RecordedProtection, RecordedSchedule, RecordedTest, SCHEDULES_LIMIT,
 };
+use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{SnapshotPolicy, names};
 use kube::ResourceExt as _;
 
-/// The record for a backup with these inputs.
-pub fn record(cache: &Cache, inputs: &BackupInputs) -> RecordedProtection {
+/// The settings that a recovery resets to their defaults, and therefore names.
+const UNRECORDED: [&str; 12] = [
+    "repositories",
+    "volumeSnapshotClassName",
+    "staging",
+    "deletion",
+    "errorHandling",
+    "upload",
+    "failurePolicy",
+    "verification.deep",
+    "mover.resources",
+    "mover.nodeSelector",
+    "mover.tolerations",
+    "mover.affinity",
+];
+
+/// The record for a backup with these inputs. Returns `None` if its policy does not exist.
+pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection> {
     let key = ObjectKey::of(inputs.policy.as_ref());
     // The policy of the inputs is reduced to one source, which has lost its selector.
-    let whole = cache.policy(&key);
-    let policy = whole.as_deref().unwrap_or(&inputs.policy);
+    let policy = &*cache.policy(&key)?;
     let spec = &policy.spec;
     let selected = cache.selected_pvcs(policy, usize::MAX).into_iter();
     let mut selected = selected.filter(|(_, pvc)| pvc == inputs.source.pvc());
@@ -37,23 +53,29 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> RecordedProtection {
     let mut entries = health.flat_map(|health| &health.pvcs);
     let entry = entries
         .find(|entry| entry.pvc == inputs.source.pvc() && entry.repository == inputs.repository.key.name());
-    RecordedProtection {
+    let fields = serde_json::json!(spec);
+    let is_set = |path: &&str| !path.split('.').fold(&fields, |value, key| &value[key]).is_null();
+    Some(RecordedProtection {
         policy: key.name,
         managed_by: Manager::of(&policy.metadata),
         selector: selector.map(|selector| selector.label_selector.clone()),
         schedules: schedules.collect(),
         retention: spec.retention.clone(),
+        deletion_policy: Some(spec.default_deletion_policy).filter(|own| *own != DeletionPolicy::Delete),
+        adoption: spec.adoption,
         files: spec.files.clone(),
         copy_method: spec.copy_method,
         user: user(spec.mover.as_ref(), &inputs.mover),
         hooks: spec.hooks.clone(),
         test: test(cache, policy),
         last_good_backup_time: entry.and_then(|entry| Some(entry.last_good_backup.as_ref()?.start_time)),
+        unrecorded: UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect(),
         truncated: false,
-    }
+    })
 }
 
-/// The configured user. A user that is inherited from a root pod is marked as root, so that a recovery asks for it.
+/// The user and groups of the configured security context. Sets `privilegedMode` if they are inherited from a pod that
+/// runs as root, so that a recovery asks about root.
 fn user(configured: Option<&MoverSpec>, effective: &MoverSpec) -> Option<MoverSpec> {
     let mut user = configured?.identity_only();
     if effective.requests_privileges() && !user.requests_privileges() {

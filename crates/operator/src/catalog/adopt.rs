@@ -3,8 +3,8 @@
 //!
 //! The rule is `holdfast_core::catalog::adopt`, applied to the policies with the same user, host and path
 //! as the snapshot. A snapshot that retention would prune immediately is not adopted: adoption must neither
-//! cause a deletion nor loop between adopting and pruning. The exception is a snapshot of a cluster that a user has
-//! declared replaced.
+//! cause a deletion nor loop between adopting and pruning. The exceptions are the snapshots of a cluster that a user has
+//! declared replaced, and those from before a recovery, which asks about them.
 
 use super::adopted;
 use super::index::{Ambiguities, Protection};
@@ -15,8 +15,8 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::adoption;
 use crate::repository_state::journal::Entries;
 use crate::targets;
-use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
+use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::catalog::adopt::{
     Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,
 };
@@ -25,6 +25,7 @@ use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
+use kube::ResourceExt as _;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -328,15 +329,24 @@ fn pruned_immediately(
         ));
     }
     let pruned: BTreeSet<String> = retain(&all, keep.as_ref()).prune.into_iter().collect();
-    // Adopt a snapshot that retention would prune at once only if an approver declared its cluster replaced, and the
-    // prune deletes the data. A prune that keeps the data would lead to another adoption.
+    // Adopt a snapshot that retention would prune at once only if a user has agreed, and the prune deletes the data. A
+    // prune that keeps the data would lead to another adoption.
+    let is_recovered = adopter.policy.annotations().contains_key(names::RECOVERED);
     let may_prune = |entry: &Adoptee<'_>| {
         entry.deletion_policy == DeletionPolicy::Delete
-            && tagged(inputs, entry.listed) == Tagged::ReplacedCluster
+            && match tagged(inputs, entry.listed) {
+                Tagged::ReplacedCluster => true,
+                Tagged::ThisCluster => is_recovered && !taken_since(adopter, entry.listed),
+                Tagged::OtherCluster | Tagged::Untagged => false,
+            }
+    };
+    let is_exempt = |entry: &Adoptee<'_>| {
+        entry.listed.metadata.safety
+            && inputs.now.duration_since(entry.listed.start_time) < retention::SAFETY_BACKUP_RETENTION
     };
     let ids = selected
         .iter()
-        .filter(|entry| !may_prune(entry))
+        .filter(|entry| !may_prune(entry) && !is_exempt(entry))
         .map(|entry| entry.listed.snapshot_id.clone());
     ids.filter(|id| pruned.contains(&adopted::uid(id))).collect()
 }

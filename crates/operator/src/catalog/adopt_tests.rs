@@ -557,8 +557,8 @@ fn adopted_snapshot_keeps_what_the_repository_records() {
     let plan = planned(&listing, &given, &repository);
     let status = adopted::status(&repository, &plan.adopt[0].adoptee, Some(1), at(STARTED));
     assert_eq!(
-        status["discovered"],
-        json!({ "capacity": "5Gi", "storageClassName": "fast" })
+        status["discovered"]["volume"],
+        json!({ "capacity": "5Gi", "storageClassName": "fast", "accessModes": ["ReadWriteOnce"] })
     );
     assert_eq!(status["stats"]["incomplete"], true);
 }

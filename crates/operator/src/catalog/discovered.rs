@@ -176,8 +176,7 @@ pub fn ready_patch(
     patch["discovered"] = json!(Discovered {
         last_good_backup_time: record.and_then(|record| record.last_good_backup_time),
         other_cluster: None,
-        capacity: listed.metadata.capacity.clone(),
-        storage_class_name: listed.metadata.class.clone(),
+        volume: crate::jobs::volumes::recorded::listed(&listed.metadata),
         protection: listed.metadata.protection.clone(),
         inconsistent: listed.metadata.inconsistent,
     });

@@ -64,11 +64,20 @@ pub fn is_untrusted(ctx: &Context, view: &SnapshotView, job: &JobView) -> bool {
 #[must_use]
 pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consumer<'a> {
     let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
+    // A safety backup without a policy takes what the repository offers.
+    let without_policy = || {
+        let repository = view
+            .recorded_repository()
+            .and_then(|key| ctx.cache.repository(&key));
+        view.is_safety_backup() && repository.is_some_and(|own| own.allows_projection && !own.central)
+    };
     Consumer {
         owner: Owner::of(view),
         repository: view.recorded_repository(),
         unique_id: view.recorded_unique_id(),
-        requested: policy.is_some_and(|p| p.spec.credential_projection.iter().any(|c| c.enabled)),
+        requested: policy.map_or_else(without_policy, |p| {
+            p.spec.credential_projection.iter().any(|c| c.enabled)
+        }),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::jobs::pod::colocation::SELECTED_NODE;
 use holdfast_api::names;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::{RecordedSource, RecordedUser, RecordedVolume};
+use holdfast_protocol::chunks::ListedMetadata;
 use holdfast_protocol::metadata::{BackupUser, SourceVolume, is_label_value};
 use holdfast_protocol::restore::ResolvedSnapshot;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -20,6 +21,7 @@ const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
     let spec = pvc.spec.unwrap_or_default();
     let mut annotations = pvc.metadata.annotations.unwrap_or_default();
+    let provisioned = annotations.contains_key(names::STORAGE_PROVISIONER);
     let mut name_in = |key: &str| annotations.remove(key).filter(|name| is_name(name));
     let requests = spec.resources.and_then(|resources| resources.requests);
     let volume = SourceVolume {
@@ -27,6 +29,7 @@ pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
         capacity: requests.and_then(|mut requests| Some(requests.remove("storage")?.0)),
         access_modes: spec.access_modes.unwrap_or_default(),
         volume_mode: spec.volume_mode,
+        provisioned,
         name: pvc.metadata.name,
         node: name_in(SELECTED_NODE),
         helm_release: name_in(HELM_RELEASE),
@@ -48,12 +51,28 @@ pub fn source(found: &ResolvedSnapshot) -> RecordedSource {
             capacity: volume.capacity,
             access_modes: volume.access_modes,
             volume_mode: volume.volume_mode,
+            provisioned: volume.provisioned,
             name: volume.name,
             node: volume.node,
             helm_release: volume.helm_release,
             labels: volume.labels,
         }),
     }
+}
+
+/// Converts what a scan lists about the PVC. Returns `None` for a snapshot that another tool took.
+pub fn listed(metadata: &ListedMetadata) -> Option<Box<RecordedVolume>> {
+    Some(Box::new(RecordedVolume {
+        capacity: Some(metadata.capacity.clone()?),
+        storage_class_name: metadata.class.clone(),
+        access_modes: metadata
+            .modes
+            .clone()
+            .unwrap_or_else(|| vec!["ReadWriteOnce".to_owned()]),
+        volume_mode: metadata.block.then(|| "Block".to_owned()),
+        provisioned: metadata.provisioned,
+        ..RecordedVolume::default()
+    }))
 }
 
 fn user(user: &BackupUser) -> RecordedUser {

@@ -11,9 +11,9 @@ use crate::restore::pvcs::Pvc;
 use crate::restore::step::RestoreStep;
 use holdfast_api::names;
 use holdfast_api::reference::is_name;
-use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
+use holdfast_api::restore::{NewPvc, ResolvedRestore};
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::{RestoreReason, pvc_size_for};
+use holdfast_core::restore::RestoreReason;
 use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::{WriteError, ignore_gone};
@@ -179,23 +179,15 @@ async fn manifest(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<P
     Ok(pvc)
 }
 
-/// The spec of `spec.target.pvc`. Unset fields come from the PVC that was backed up, if its StorageClass provisions
-/// volumes in this cluster. The size and modes of a static volume say little about a new one.
+/// The spec of `spec.target.pvc`. Unset fields come from the PVC that was backed up.
 async fn spec(
     ctx: &Context,
     new: &NewPvc,
     resolved: Option<&ResolvedRestore>,
 ) -> Result<PersistentVolumeClaimSpec, Error> {
-    let NewPvc {
-        storage_class_name,
-        capacity,
-        access_modes,
-        name: _, // Part of the metadata.
-    } = new;
-    let mut recorded = resolved
+    let recorded = resolved
         .and_then(|resolved| resolved.volume.clone())
         .unwrap_or_default();
-    let is_block = recorded.volume_mode.as_deref() == Some("Block");
     // The name is untrusted and becomes part of a request path.
     let found = match recorded
         .storage_class_name
@@ -205,42 +197,19 @@ async fn spec(
         Some(name) => find(&Api::<StorageClass>::all(ctx.client.clone()), name).await?,
         None => None,
     };
-    if found.is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner") {
-        recorded = RecordedVolume {
-            volume_mode: is_block.then(|| "Block".to_owned()),
-            ..RecordedVolume::default()
-        };
-    }
-    let class = storage_class_name
-        .as_ref()
-        .or(recorded.storage_class_name.as_ref());
-    let is_writable = recorded
-        .access_modes
-        .iter()
-        .any(|mode| mode.starts_with("ReadWrite"));
-    let modes = if !access_modes.is_empty() {
-        access_modes.clone()
-    } else if is_writable && class == recorded.storage_class_name.as_ref() {
-        recorded.access_modes.clone()
-    } else {
-        vec!["ReadWriteOnce".to_owned()]
-    };
     let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
-    // Some provisioners do not enforce the size.
-    let fits =
-        |size: &String| amount::units(size).is_ok_and(|size| size > bytes || (is_block && size == bytes));
-    let size = capacity.clone().or(recorded.capacity.filter(fits));
-    let size = size.unwrap_or_else(|| match u64::try_from(bytes).unwrap_or(0) {
-        // An image needs no room for a filesystem.
-        bytes if is_block && bytes > 0 => format!("{}Mi", bytes.div_ceil(1 << 20)),
-        bytes => pvc_size_for(bytes).to_string(),
-    });
+    let NewPvc {
+        storage_class_name,
+        capacity,
+        access_modes,
+        name: _, // Part of the metadata.
+    } = new.with_defaults(&recorded, found.as_ref(), bytes, |size| amount::units(size).ok());
     Ok(PersistentVolumeClaimSpec {
-        storage_class_name: class.cloned(),
-        access_modes: Some(modes),
-        volume_mode: recorded.volume_mode,
+        storage_class_name,
+        access_modes: Some(access_modes),
+        volume_mode: recorded.is_block().then(|| "Block".to_owned()),
         resources: Some(VolumeResourceRequirements {
-            requests: Some([("storage".to_owned(), Quantity(size))].into()),
+            requests: capacity.map(|size| [("storage".to_owned(), Quantity(size))].into()),
             limits: None,
         }),
         ..PersistentVolumeClaimSpec::default()

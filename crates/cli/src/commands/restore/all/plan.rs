@@ -228,14 +228,11 @@ pub fn describe<'a>(rows: impl Iterator<Item = (&'a str, [String; 7])>, shows_na
 /// The capacity and the StorageClass of the PVC that was backed up, as the backup or a scan recorded them.
 fn recorded_volume(snapshot: &Snapshot) -> (Option<&str>, Option<&str>) {
     let source = snapshot.status.as_ref().and_then(|status| status.source.as_ref());
-    match (
-        source.and_then(|source| source.volume.as_ref()),
-        snapshots::discovered(snapshot),
-    ) {
-        (Some(volume), _) => (volume.capacity.as_deref(), volume.storage_class_name.as_deref()),
-        (None, Some(listed)) => (listed.capacity.as_deref(), listed.storage_class_name.as_deref()),
-        (None, None) => (None, None),
-    }
+    let taken = source.and_then(|source| source.volume.as_ref());
+    let volume = taken.or_else(|| snapshots::discovered(snapshot)?.volume.as_deref());
+    volume.map_or((None, None), |own| {
+        (own.capacity.as_deref(), own.storage_class_name.as_deref())
+    })
 }
 
 #[cfg(test)]
@@ -248,7 +245,9 @@ mod tests {
     fn plan_shows_the_volume_that_the_backup_or_a_scan_recorded() {
         let volume = json!({ "capacity": "5Gi", "storageClassName": "fast" });
         let all = [
-            discovered("listed", 1, |s| s["status"]["discovered"] = volume.clone()),
+            discovered("listed", 1, |s| {
+                s["status"]["discovered"]["volume"] = volume.clone()
+            }),
             discovered("taken", 1, |s| s["status"]["source"]["volume"] = volume.clone()),
         ];
         let plan = RecoveryPlan::new(&all, None, &[], &[]);

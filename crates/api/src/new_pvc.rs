@@ -1,0 +1,61 @@
+//! Derives the PVC that a Restore creates from the PVC that was backed up (`docs/design/backups.md#new-pvcs`). The
+//! operator creates that PVC, and the plan of a recovery shows it beforehand.
+
+use crate::restore::{NewPvc, RecordedVolume};
+use holdfast_core::restore::pvc_size_for;
+use k8s_openapi::api::storage::v1::StorageClass;
+
+impl RecordedVolume {
+    /// Whether the PVC had `volumeMode: Block`.
+    #[must_use]
+    pub fn is_block(&self) -> bool {
+        self.volume_mode.as_deref() == Some("Block")
+    }
+}
+
+impl NewPvc {
+    /// Fills the unset fields for a backup of `bytes` logical bytes. Only the class can stay unset, which selects the
+    /// cluster's default. `class` is the recorded StorageClass, if it exists. `to_bytes` parses a Kubernetes quantity.
+    #[must_use]
+    pub fn with_defaults(
+        &self,
+        recorded: &RecordedVolume,
+        class: Option<&StorageClass>,
+        bytes: i64,
+        to_bytes: impl Fn(&str) -> Option<i64>,
+    ) -> Self {
+        let mut new = self.clone();
+        let provisions = class.is_some_and(|class| class.provisioner != "kubernetes.io/no-provisioner");
+        if provisions && new.storage_class_name.is_none() {
+            new.storage_class_name.clone_from(&recorded.storage_class_name);
+        }
+        if new.access_modes.is_empty() {
+            // Another class may not support the recorded modes, and would never bind the PVC.
+            let is_same_class = provisions && new.storage_class_name == recorded.storage_class_name;
+            let is_writable = recorded
+                .access_modes
+                .iter()
+                .any(|mode| mode.starts_with("ReadWrite"));
+            new.access_modes = if is_same_class && is_writable {
+                recorded.access_modes.clone()
+            } else {
+                vec!["ReadWriteOnce".to_owned()]
+            };
+        }
+        // The size of a static volume's claim is arbitrary, and some provisioners do not enforce the size.
+        if new.capacity.is_none() && (provisions || recorded.provisioned) {
+            let fits = |size: i64| size > bytes || (recorded.is_block() && size == bytes);
+            new.capacity = recorded
+                .capacity
+                .clone()
+                .filter(|size| to_bytes(size).is_some_and(fits));
+        }
+        new.capacity
+            .get_or_insert_with(|| match u64::try_from(bytes).unwrap_or(0) {
+                // An image needs no room for a filesystem.
+                bytes if recorded.is_block() && bytes > 0 => format!("{}Mi", bytes.div_ceil(1 << 20)),
+                bytes => pvc_size_for(bytes).to_string(),
+            });
+        new
+    }
+}

@@ -1,0 +1,58 @@
+//! Provides the settings of a safety backup whose SnapshotPolicy does not exist, as during a recovery
+//! (`docs/design/plugin.md#recovery`).
+
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::jobs::pod::privileged;
+use crate::jobs::{StartError, Workloads};
+use crate::repository_state::access;
+use holdfast_api::policy::{CopyMethod, PolicySource};
+use holdfast_api::shared::ProjectionUse;
+use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec};
+use holdfast_core::restore::FileAccess;
+use std::sync::Arc;
+
+/// The policy that takes the place of the missing one. It is never stored, and has no UID. It passes the same checks as a
+/// policy that the namespace could create. Returns `None` unless the Snapshot is a safety backup that names its PVC and
+/// repository.
+pub async fn default_policy(
+    ctx: &Context,
+    view: &SnapshotView,
+    key: &ObjectKey,
+    workloads: &Workloads,
+) -> Result<Option<Arc<SnapshotPolicy>>, StartError> {
+    let (true, Some(pvc), Some(reference)) = (view.is_safety_backup(), &view.spec.pvc, &view.spec.repository)
+    else {
+        return Ok(None);
+    };
+    let repository = access::find(&ctx.cache, keys::resolve(reference, &key.namespace).as_ref())?;
+    let mut spec = SnapshotPolicySpec {
+        repository: Some(reference.as_ref().clone()),
+        sources: vec![PolicySource {
+            pvc: Some(pvc.clone()),
+            ..PolicySource::default()
+        }],
+        credential_projection: repository
+            .allows_projection
+            .then_some(ProjectionUse { enabled: true }),
+        ..SnapshotPolicySpec::default()
+    };
+    // Central movers read only VolumeSnapshots, and a tenant's namespace cannot allow root for them.
+    if !repository.central {
+        // The application is stopped, so the live volume is consistent.
+        spec.copy_method = CopyMethod::Direct;
+        let access = workloads.file_access(&pvc.name).await.map_err(Error::from)?;
+        if access != Some(FileAccess::OneUser) && privileged::is_allowed(ctx, &key.namespace).await? {
+            spec.mover.get_or_insert_default().privileged_mode = Some(true);
+        }
+    }
+    let mut policy = SnapshotPolicy::new(&key.name, spec);
+    policy.metadata.namespace = Some(key.namespace.clone());
+    // In a conflict about the identity, the older policy wins.
+    policy
+        .metadata
+        .creation_timestamp
+        .clone_from(&view.metadata.creation_timestamp);
+    Ok(Some(Arc::new(policy)))
+}
