@@ -244,16 +244,22 @@ pub trait Repository: Send {
     /// changed.
     fn list(&self) -> Result<Listing, EngineError>;
 
-    /// Like [`Repository::list`], directly before a [`Repository::back_up`] that starts with the source `first`. The
-    /// engine may prepare that backup at the same time, without writing.
-    fn list_before_backup(&mut self, _first: &SourceId) -> Result<Listing, EngineError> {
+    /// Like [`Repository::list`], but may omit the snapshots of other sources. Restic omits none, because only a
+    /// snapshot's own file names its source.
+    fn list_source(&self, _source: &SourceId) -> Result<Listing, EngineError> {
         self.list()
     }
 
-    /// Like [`Repository::list`], directly after [`Repository::back_up`]. The engine may return the listing that
-    /// confirmed the last snapshot.
-    fn list_after_backup(&mut self) -> Result<Listing, EngineError> {
-        self.list()
+    /// Like [`Repository::list_source`], directly before a [`Repository::back_up`] of only that source. The engine may
+    /// prepare that backup at the same time, without writing.
+    fn list_before_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
+        self.list_source(source)
+    }
+
+    /// Like [`Repository::list_source`], directly after a [`Repository::back_up`] of only that source. The engine may
+    /// return the listing that confirmed the last snapshot.
+    fn list_after_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
+        self.list_source(source)
     }
 
     /// Takes the snapshots in order, calling `taken` with the request's index after each commit. Stops at the

@@ -22,7 +22,7 @@ use std::path::Path;
 
 /// Takes the snapshots that do not exist yet, in item order.
 ///
-/// Lists the repository to find the snapshots of an earlier attempt, backs up the other items, and lists it again to
+/// Lists the source to find the snapshots of an earlier attempt, backs up the other items, and lists it again to
 /// detect snapshots that disappeared meanwhile.
 ///
 /// # Errors
@@ -37,8 +37,12 @@ pub(crate) fn run(
 ) -> Result<OperationResult, Failed> {
     reject_duplicates(items)?;
     let mut known: BTreeMap<String, SnapshotInfo> = BTreeMap::new();
-    let before = match items.first() {
-        Some(item) => repository.list_before_backup(&item.source)?,
+    let only_source = items
+        .first()
+        .map(|first| &first.source)
+        .filter(|source| items.iter().all(|item| item.source == **source));
+    let before = match only_source {
+        Some(source) => repository.list_before_backup(source)?,
         None => repository.list()?,
     };
     for snapshot in before.snapshots.clone() {
@@ -104,8 +108,12 @@ pub(crate) fn run(
         }
         Ok(())
     });
+    let after = match only_source {
+        Some(source) => repository.list_after_backup(source),
+        None => repository.list(),
+    };
     // The snapshots are committed, so a failed listing must not fail the backup.
-    let vanished = match repository.list_after_backup() {
+    let vanished = match after {
         Ok(after) => vanished(items, &before, &after),
         Err(error) => {
             log(&format!(

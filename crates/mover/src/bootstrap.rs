@@ -25,17 +25,23 @@ pub(crate) fn run(
         log_error(repository.extend_locks(Duration::from_secs(seconds.into())))
     });
     let result = applied.and(extended);
-    let listing = repository.list()?;
+    // A repository that this Job has just created has nothing to report, and each read would open it again.
+    let (listing, index_blobs, maintainer) = if created {
+        (Listing::default(), None, None)
+    } else {
+        (
+            repository.list()?,
+            log_error(repository.index_blobs()).ok().flatten(),
+            log_error(repository.maintainer()).ok().flatten(),
+        )
+    };
     let snapshots = (listing.snapshots.len() + listing.unreadable.len()) as u64;
     Ok(OperationResult::Bootstrapped {
         created,
         snapshots,
         expiring: log_error(expiring(repository, &spec.cluster, &listing)).ok(),
-        index_blobs: log_error(repository.index_blobs()).ok().flatten(),
-        maintenance_owner: log_error(repository.maintainer())
-            .ok()
-            .flatten()
-            .and_then(maintenance_owner),
+        index_blobs,
+        maintenance_owner: maintainer.and_then(maintenance_owner),
         // Later probes accept this fingerprint, so it must describe the state that the steps above checked.
         fingerprint: fingerprint
             .filter(|before| result.is_ok() && repository.fingerprint().as_ref() == Some(before)),

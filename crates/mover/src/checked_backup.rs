@@ -47,10 +47,14 @@ pub(crate) fn run(
 
 /// The oldest snapshot of the request.
 fn find(repository: &dyn Repository, request: &BackupRequest) -> Result<Option<SnapshotInfo>, EngineError> {
-    let own = repository.list()?.snapshots.into_iter().filter(|snapshot| {
-        snapshot.cluster.as_ref() == Some(&request.cluster)
-            && snapshot.snapshot_uid.as_ref() == Some(&request.snapshot_uid)
-    });
+    let own = repository
+        .list_source(&request.source)?
+        .snapshots
+        .into_iter()
+        .filter(|snapshot| {
+            snapshot.cluster.as_ref() == Some(&request.cluster)
+                && snapshot.snapshot_uid.as_ref() == Some(&request.snapshot_uid)
+        });
     Ok(own.min_by_key(|snapshot| snapshot.start))
 }
 

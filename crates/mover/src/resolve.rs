@@ -6,7 +6,7 @@ use crate::run::{Failed, failure, log};
 use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, other_names, search};
 use holdfast_engine::files::FileKind;
 use holdfast_engine::survey::Owners;
-use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, TAG_OMITTED};
+use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -26,8 +26,19 @@ pub(crate) fn run(
     cluster: &str,
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
-    let listing = repository.list()?;
+    let mut listing = list(repository, wanted)?;
     let mut result = resolve_in(&listing, cluster, wanted)?;
+    // Without a snapshot, the Restore may leave its volume empty. Only a complete listing shows whether the PVC has
+    // backups under another name.
+    if wanted.path.is_some()
+        && matches!(
+            result,
+            OperationResult::Restore(RestoreResult::Resolved { found: None, .. })
+        )
+    {
+        listing = repository.list()?;
+        result = resolve_in(&listing, cluster, wanted)?;
+    }
     if let OperationResult::Restore(RestoreResult::Resolved {
         found: Some(found), ..
     }) = &mut result
@@ -37,6 +48,18 @@ pub(crate) fn run(
         found.owners = owners;
     }
     Ok(result)
+}
+
+/// Lists at least the snapshots that can match the query.
+pub(crate) fn list(repository: &dyn Repository, wanted: &SnapshotQuery) -> Result<Listing, EngineError> {
+    let Some(path) = &wanted.path else {
+        return repository.list();
+    };
+    repository.list_source(&SourceId {
+        username: wanted.username.clone(),
+        hostname: wanted.hostname.clone(),
+        path: path.clone(),
+    })
 }
 
 /// The owners of the selection, unless the snapshot's tag already has them or they are unknown.

@@ -56,7 +56,7 @@ pub(crate) fn run(
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
-    let snapshots = repository.list()?;
+    let snapshots = repository.list_source(&item.source)?;
     let snapshot = pick(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
     drop(snapshots);
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
@@ -250,7 +250,7 @@ fn while_writing(failure: Failure, item: &RestoreItem, knows_own_files: bool) ->
 /// If the snapshot `id` lacks a selected path, an error that names the newest snapshot of the source that has it, or else
 /// the paths in this snapshot that have the same file name.
 fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> Option<Failed> {
-    let listing = repository.list().ok()?;
+    let listing = repository.list_source(&item.source).ok()?;
     let reader = repository.reader().ok()?;
     let selected = [listing.find(id)?];
     let mut paths = item.paths.iter().map(|path| tree::relative(path));

@@ -9,7 +9,7 @@ use crate::{EngineError, ErrorClass, Listing, Repository, SnapshotInfo, SourceId
 /// Results that one step of a backup passes to the next step, which consumes them.
 #[derive(Default)]
 pub(super) struct BackupReads {
-    /// The snapshots after the latest successful step.
+    /// The source's snapshots after the latest successful step.
     pub(super) listing: Option<Listing>,
     /// The policy of the source that is backed up first.
     pub(super) policy: Option<(SourceId, policy::Current)>,
@@ -21,7 +21,7 @@ impl Connection {
         self.require_repository()?;
         let session = &self.session;
         let (listing, current) = memory::join(
-            || self.list(),
+            || self.list_source(source),
             || is_unambiguous(source).then(|| policy::read(session, source)),
         );
         let listing = listing?;
@@ -34,8 +34,8 @@ impl Connection {
         Ok(listing)
     }
 
-    /// Reads a new snapshot back in a separate process. Returns it with the bytes added since its predecessor, and all
-    /// snapshots. `before` is a listing from before the backup.
+    /// Reads a new snapshot back in a separate process. Returns it with the bytes added since its predecessor, and the
+    /// snapshots of its source. `before` is a listing from before the backup.
     pub(super) fn read_back(
         &self,
         created: &SnapshotInfo,
@@ -44,12 +44,15 @@ impl Connection {
         let id = &created.id;
         let source = created.source.to_string();
         let context = format!("cannot read the new snapshot {id} back");
-        let list = || self.list_snapshots(&context, &["--all"]);
+        let list = || self.list_snapshots(&context, &[source.as_str()]);
         let measure =
             || self.list_snapshots(&context, &[source.as_str(), "--storage-stats", "--max-results=2"]);
         // Measuring the added bytes walks this snapshot and the previous one.
         let (after, measured) = if before.is_some_and(|before| is_unchanged(created, before)) {
             (list(), Ok(Listing::default()))
+        } else if before.is_some_and(|before| before.snapshots.is_empty()) {
+            // The measurement of a first backup is a complete listing.
+            (measure(), Ok(Listing::default()))
         } else {
             memory::join(list, measure)
         };

@@ -267,6 +267,15 @@ impl Session {
         copy_config(context, &from, &to, edit)
     }
 
+    /// Creates the read-only connection from the writable one that `repository create` leaves.
+    pub(super) fn derive_read_only(&self, context: &str) -> Result<(), EngineError> {
+        let [from, to] =
+            [Access::ReadWrite, Access::ReadOnly].map(|access| self.home.path().join(access.config()));
+        copy_config(context, &from, &to, |config| {
+            config.insert("readonly".to_owned(), true.into());
+        })
+    }
+
     /// Passes another secret environment variable to every later command.
     pub(super) fn add_secret(&mut self, name: &'static str, value: Password) {
         self.storage.secrets.push((name, value));

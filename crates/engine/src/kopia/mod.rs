@@ -159,7 +159,7 @@ impl Engine for Kopia {
             });
         }
         connection.shorten_epochs();
-        connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
+        connection.session.derive_read_only(CONTEXT)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
@@ -330,6 +330,19 @@ impl Connection {
         ))
     }
 
+    /// Lists the snapshots of `scope`, which is `--all` or a source. kopia adds those of the source's parent paths.
+    fn checked_listing(&self, scope: &str) -> Result<Listing, EngineError> {
+        const CONTEXT: &str = "cannot list snapshots";
+        self.require_repository()?;
+        let listing = self.list_snapshots(CONTEXT, &[scope])?;
+        if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
+            self.check_empty(CONTEXT)?;
+        }
+        // Checked last, to prove that the listing came from the expected repository.
+        self.check_unique_id(CONTEXT)?;
+        Ok(listing)
+    }
+
     /// Runs `snapshot list` with additional arguments.
     fn list_snapshots(&self, context: &str, extra: &[&str]) -> Result<Listing, EngineError> {
         let mut call = Call::new(context, Access::ReadOnly, LIST.iter().chain(extra));
@@ -356,7 +369,9 @@ impl Connection {
     /// A repository that lost its indexes looks empty, so an empty listing is accepted only if other
     /// manifests are visible or no packs exist.
     fn check_empty(&self, context: &str) -> Result<(), EngineError> {
-        if !self.ids(context, "manifest")?.is_empty() {
+        // The contents with this prefix hold the manifests. `manifest list` would load and print those of every source.
+        let manifests = Call::new(context, Access::ReadOnly, ["content", "list", "--prefix=m"]);
+        if !self.session.run_checked(&manifests)?.stdout.is_empty() {
             return Ok(());
         }
         let packs = self
@@ -494,6 +509,11 @@ fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> 
     ))
 }
 
+fn snapshot_to_restore<'a>(listing: &'a Listing, id: &str) -> Result<&'a SnapshotInfo, EngineError> {
+    let missing = || EngineError::not_restored(format!("there is no readable snapshot `{id}`"));
+    listing.find(id).ok_or_else(missing)
+}
+
 fn source_unreadable(context: &str, why: String) -> EngineError {
     let advice =
         "No snapshot was saved. Check that the source volume is mounted and readable by the Job's user";
@@ -566,25 +586,24 @@ impl Repository for Connection {
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
-        const CONTEXT: &str = "cannot list snapshots";
-        self.require_repository()?;
-        let listing = self.list_snapshots(CONTEXT, &["--all"])?;
-        if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
-            self.check_empty(CONTEXT)?;
+        self.checked_listing("--all")
+    }
+
+    fn list_source(&self, source: &SourceId) -> Result<Listing, EngineError> {
+        if !is_unambiguous(source) {
+            return self.list();
         }
-        // Checked last, to prove that the listing came from the expected repository.
-        self.check_unique_id(CONTEXT)?;
-        Ok(listing)
+        self.checked_listing(&source.to_string())
     }
 
-    fn list_before_backup(&mut self, first: &SourceId) -> Result<Listing, EngineError> {
-        self.list_and_read_policy(first)
+    fn list_before_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
+        self.list_and_read_policy(source)
     }
 
-    fn list_after_backup(&mut self) -> Result<Listing, EngineError> {
+    fn list_after_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         match self.backup_reads.listing.take() {
             Some(listing) => self.check_unique_id("cannot list snapshots").map(|()| listing),
-            None => self.list(),
+            None => self.list_source(source),
         }
     }
 
@@ -696,9 +715,7 @@ impl Repository for Connection {
         options: &RestoreOptions,
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        let listing = self.list()?;
-        let missing = || EngineError::not_restored(format!("there is no readable snapshot `{id}`"));
-        self.restore_to(listing.find(id).ok_or_else(missing)?, to, options, meter)
+        self.restore_to(snapshot_to_restore(&self.list()?, id)?, to, options, meter)
     }
 
     fn restore_listed(
@@ -708,9 +725,10 @@ impl Repository for Connection {
         options: &RestoreOptions,
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        // Before files are deleted or a whole volume is marked as incomplete, a new listing must show the snapshot.
-        if options.delete_extra || options.paths.is_empty() {
-            return self.restore(&snapshot.id, to, options, meter);
+        // The checks of a volume that has data can take long. Before its files are deleted or it is marked as incomplete,
+        // a new listing must show the snapshot.
+        if options.delete_extra || (options.paths.is_empty() && options.existing != crate::Existing::Reject) {
+            snapshot_to_restore(&self.list_source(&snapshot.source)?, &snapshot.id)?;
         }
         self.restore_to(snapshot, to, options, meter)
     }

@@ -283,7 +283,7 @@ pub(super) struct EpochParameters {
     pub(super) delete_parallelism: i64,
 }
 
-/// One row of `manifest list --json` or `blob list --json`.
+/// One row of `index list --json` or `blob list --json`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Row {
     pub(super) id: String,

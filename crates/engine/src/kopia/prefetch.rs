@@ -13,11 +13,11 @@ use super::metadata_diff::Entry;
 use super::{Connection, cache, memory};
 use crate::EngineError;
 use crate::selection::Selectable as _;
-use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 
 const CONTEXT: &str = "cannot prefetch packs";
@@ -32,7 +32,7 @@ const MIN_CACHE_BYTES: u64 = 64 << 20;
 const REQUEST_BYTES: u64 = 128 << 10;
 /// The cache misses which show that the restore has reached a pack.
 const MISSES_PER_PACK: u64 = 8;
-/// The size of the packs of one command. kopia holds two copies of them in memory.
+/// The size of the packs of one batch. kopia holds two copies of them in memory.
 const BATCH_BYTES: u64 = 64 << 20;
 /// The number of packs of one command, which keeps its arguments short.
 const BATCH_PACKS: usize = 1_000;
@@ -84,6 +84,67 @@ impl Connection {
         root: &str,
         is_needed: impl Fn(&Path, &Entry) -> bool,
     ) -> Result<Option<Prefetcher<'_>>, EngineError> {
+        if !memory::is_available(COMMAND_MEMORY) {
+            return Ok(None);
+        }
+        let Some(packs) = self.find_packs(root, is_needed)? else {
+            return Ok(None);
+        };
+        let mut prefetcher = Prefetcher {
+            session: &self.session,
+            cache_bytes: self.content_cache_bytes(),
+            packs,
+            counted: Vec::new(),
+            has_failed: false,
+        };
+        prefetcher.packs.select(prefetcher.batch_bytes());
+        prefetcher.divide_cache()?;
+        if prefetcher.fits_in_cache() {
+            // The restore does not run yet, so one command may use its memory for a second batch.
+            while let Some(batches) = [2, 1].into_iter().find(|batches| prefetcher.has_room(*batches)) {
+                let bytes = batches * prefetcher.batch_bytes();
+                let contents = prefetcher.packs.next_batch(bytes, |pack| pack.downloads == 0);
+                if contents.is_empty() {
+                    break;
+                }
+                prefetcher.download(contents)?;
+            }
+        }
+        Ok(Some(prefetcher))
+    }
+
+    /// Looks the needed files up in the repository's index. `None` if too few of them are small.
+    fn find_packs(
+        &self,
+        root: &str,
+        is_needed: impl Fn(&Path, &Entry) -> bool,
+    ) -> Result<Option<Packs>, EngineError> {
+        let mut found = Ok(None);
+        let list = Call::new(
+            CONTEXT,
+            Access::ReadOnly,
+            ["content", "list", "--long", "--non-prefixed"],
+        );
+        // This process opens the repository while others read the directories, and then waits for its output to be read.
+        let listed = self.session.stream(&list, |index| {
+            found = self.needed_contents(root, is_needed);
+            if let Ok(Some(packs)) = &mut found {
+                for line in BufReader::new(index).lines().map_while(Result::ok) {
+                    packs.add(&line);
+                }
+            }
+            Ok(())
+        });
+        // kopia fails if its output is not read.
+        found?.map(|packs| listed.map(|()| packs)).transpose()
+    }
+
+    /// Reads the directories under `root`. `None` if too few of the needed files are small.
+    fn needed_contents(
+        &self,
+        root: &str,
+        is_needed: impl Fn(&Path, &Entry) -> bool,
+    ) -> Result<Option<Packs>, EngineError> {
         let mut keys = Vec::new();
         let mut small_files = 0;
         let mut bytes = 0_u64;
@@ -96,30 +157,7 @@ impl Connection {
             }
             Ok(true)
         })?;
-        if small_files < MIN_FILES {
-            return Ok(None);
-        }
-        let mut prefetcher = Prefetcher {
-            session: &self.session,
-            cache_bytes: self.content_cache_bytes(),
-            packs: Packs::new(keys, bytes),
-            counted: Vec::new(),
-            has_failed: false,
-        };
-        prefetcher.list_packs()?;
-        prefetcher.divide_cache()?;
-        if prefetcher.fits_in_cache() {
-            while prefetcher.has_room() {
-                let batch = prefetcher
-                    .packs
-                    .next_batch(prefetcher.batch_bytes(), |pack| pack.downloads == 0);
-                if batch.is_empty() {
-                    break;
-                }
-                prefetcher.download(batch)?;
-            }
-        }
-        Ok(Some(prefetcher))
+        Ok((small_files >= MIN_FILES).then(|| Packs::new(keys, bytes)))
     }
 }
 
@@ -161,7 +199,7 @@ impl Prefetcher<'_> {
         }
         let directory = self.session.cache.join("contents");
         self.packs.count(&take_misses(&directory, &mut self.counted));
-        if !self.packs.is_any_reached() || !self.has_room() {
+        if !self.packs.is_any_reached() || !self.has_room(1) {
             return;
         }
         let _paused = Paused::new(restore);
@@ -185,10 +223,11 @@ impl Prefetcher<'_> {
         self.packs.cached_bytes <= self.cache_bytes / 16 * 15
     }
 
-    fn has_room(&self) -> bool {
+    /// Whether the memory and the cache's volume suffice for a command that downloads this many batches.
+    fn has_room(&self, batches: u64) -> bool {
         let volume = rustix::fs::statvfs(&self.session.cache);
         let free_bytes = volume.map_or(0, |volume| volume.f_bavail.saturating_mul(volume.f_frsize));
-        memory::is_available(COMMAND_MEMORY) && free_bytes >= 2 * self.batch_bytes()
+        memory::is_available(batches * COMMAND_MEMORY) && free_bytes >= 2 * batches * self.batch_bytes()
     }
 
     /// A kopia process does not count what other processes add to the cache later, so each gets a share of the limit.
@@ -210,19 +249,6 @@ impl Prefetcher<'_> {
                 }
             })?;
         }
-        Ok(())
-    }
-
-    fn list_packs(&mut self) -> Result<(), EngineError> {
-        let packs = Mutex::new(&mut self.packs);
-        let add = |line: &[u8]| {
-            packs.lock().add(&String::from_utf8_lossy(line));
-            false
-        };
-        let arguments = ["content", "list", "--long", "--non-prefixed"];
-        self.session
-            .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).filter_stdout(&add))?;
-        self.packs.select(self.batch_bytes());
         Ok(())
     }
 

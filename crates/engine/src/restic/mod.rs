@@ -366,7 +366,7 @@ impl Repository for Connection {
         })
     }
 
-    fn list_before_backup(&mut self, _first: &SourceId) -> Result<Listing, EngineError> {
+    fn list_before_backup(&mut self, _source: &SourceId) -> Result<Listing, EngineError> {
         self.known = self.list()?;
         Ok(self.known.clone())
     }

@@ -1,5 +1,7 @@
 //! Runs the real kopia CLI as an independent client of a test repository.
 
+use holdfast_engine::kopia::Kopia;
+use holdfast_testkit::script;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -7,6 +9,16 @@ pub const PASSWORD: &str = "correct horse battery staple";
 
 pub fn binary() -> PathBuf {
     holdfast_devcluster::tools::kopia().unwrap()
+}
+
+/// The Kopia engine with its default settings, except that it creates repositories with [`script::FAST_KEYS`].
+pub fn kopia() -> Kopia {
+    let wrapper = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kopia-with-fast-keys");
+    script::wrap(&wrapper, script::FAST_KEYS, &binary());
+    Kopia {
+        binary: Some(wrapper),
+        ..Kopia::default()
+    }
 }
 
 /// A kopia client with its own config and cache.
@@ -23,6 +35,7 @@ impl<'a> KopiaCli<'a> {
             "repository",
             "connect",
             "filesystem",
+            "--max-list-cache-duration=0s",
             "--path",
             repository.to_str().unwrap(),
         ]);

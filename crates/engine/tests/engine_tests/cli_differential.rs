@@ -165,7 +165,7 @@ fn assert_both_restore(setup: &Setup, id: &str, writer: &str) {
     );
 }
 
-on_both_engines!(holdfast_and_cli_agree);
+on_both_engines!("slow, needs kopia"; holdfast_and_cli_agree);
 
 fn holdfast_and_cli_agree(setup: Setup) {
     let cases = std::env::var("HOLDFAST_DIFFERENTIAL_CASES").map_or(2, |cases| cases.parse().unwrap());

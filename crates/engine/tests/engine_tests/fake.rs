@@ -9,7 +9,6 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 use tempfile::TempDir;
 
 /// Responds to the n-th `<noun> <verb>` command with the files `<noun>-<verb>.<n>.*`, repeating the last
@@ -26,6 +25,7 @@ number=$((number + 1))
 while [ $number -gt 1 ] && [ ! -e "$here/$name.$number.exit" ]; do number=$((number - 1)); done
 echo $number > "$here/$name.count"
 [ "$name" = repository-connect ] && echo '{"readonly":true}' > "$KOPIA_CONFIG_PATH"
+[ "$name" = repository-create ] && echo '{}' > "$KOPIA_CONFIG_PATH"
 cat "$here/$name.$number.out"
 cat "$here/$name.$number.err" >&2
 exit "$(cat "$here/$name.$number.exit")"
@@ -69,15 +69,7 @@ pub fn success(stdout: &str) -> Response {
 impl FakeKopia {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        // Written by a child process to avoid ETXTBSY when another test thread forks.
-        let write = "printf '%s' \"$1\" > \"$0\"; chmod 755 \"$0\"";
-        let path = dir.path().join("kopia");
-        let written = Command::new("sh")
-            .args(["-c", write])
-            .arg(path)
-            .arg(PROGRAM)
-            .status();
-        assert!(written.unwrap().success());
+        holdfast_testkit::script::write(&dir.path().join("kopia"), PROGRAM);
         let fake = Self { dir };
         fs::create_dir_all(fake.repository()).unwrap();
         fs::write(fake.repository().join("kopia.repository.f"), "x").unwrap();

@@ -1,9 +1,8 @@
 //! Tests that a successful backup or restore has the right data: live files, damaged repositories and
 //! snapshots written by the kopia and restic CLIs.
 
-use crate::cli::{KopiaCli, binary};
+use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{Fixture, InDirectory, PASSWORD, password, tree};
-use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{
     BackupOptions, Engine, EngineError, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions,
@@ -32,7 +31,7 @@ impl Setup {
     }
 
     pub fn kopia() -> Self {
-        Self::new(&Kopia::default(), Some(binary()))
+        Self::new(&kopia(), Some(binary()))
     }
 
     fn new(engine: &dyn Engine, kopia: Option<PathBuf>) -> Self {
@@ -147,8 +146,9 @@ impl Setup {
     }
 }
 
+/// Defines two tests for each case. `$kopia` is the tier and the prerequisites of the Kopia tests.
 macro_rules! on_both_engines {
-    ($($case:ident),* $(,)?) => {$(
+    ($kopia:literal; $($case:ident),* $(,)?) => {$(
         mod $case {
             #[test]
             #[ignore = "needs restic"]
@@ -157,7 +157,7 @@ macro_rules! on_both_engines {
             }
 
             #[test]
-            #[ignore = "needs kopia"]
+            #[ignore = $kopia]
             fn kopia() {
                 super::$case(super::Setup::kopia());
             }
@@ -168,15 +168,20 @@ macro_rules! on_both_engines {
 pub(crate) use on_both_engines;
 
 on_both_engines!(
-    growing_file_restores_as_stored,
-    vanishing_files_do_not_affect_others,
+    "needs kopia";
     single_file_snapshot_restores_into_target,
     corrupt_blob_loses_only_its_file,
-    missing_pack_is_damage,
     selection_changes_only_selected_paths,
     invalid_selection_writes_nothing,
     default_omissions_are_reported,
     non_utf8_names_are_preserved_or_fail_backup,
+);
+
+on_both_engines!(
+    "slow, needs kopia";
+    growing_file_restores_as_stored,
+    vanishing_files_do_not_affect_others,
+    missing_pack_is_damage,
     braces_in_ignore_rules_are_ordinary_characters,
     force_hash_detects_change_with_same_size_and_mtime,
     skip_existing_restores_modes_of_new_files,

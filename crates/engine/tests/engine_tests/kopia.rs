@@ -1,6 +1,6 @@
 //! Runs the conformance suite and Kopia-specific tests against the real kopia CLI.
 
-use crate::cli::{KopiaCli, binary};
+use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{self, Fixture, InDirectory, back_up, password};
 use holdfast_engine::kopia::{Cache, Kopia};
 use holdfast_engine::{Effort, EngineError, ErrorClass, Repository, SnapshotInfo, SourceId};
@@ -8,12 +8,12 @@ use holdfast_protocol::work::{CacheSizes, KopiaFormat};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-conformance::suite!(Kopia::default(), #[ignore = "needs kopia"]);
+conformance::suite!(kopia(), #[ignore = "needs kopia"]);
 
 /// Creates a repository with the default format.
 fn create() -> (Fixture, Box<dyn Repository>) {
     let fixture = Fixture::new();
-    let created = Kopia::default().create(&fixture.repository(), &password());
+    let created = kopia().create(&fixture.repository(), &password());
     (fixture, created.unwrap())
 }
 
@@ -21,14 +21,14 @@ fn create() -> (Fixture, Box<dyn Repository>) {
 #[ignore = "needs kopia"]
 fn missing_directory_fails_listing() {
     // `x` holds the indexes, without which kopia reports an empty repository.
-    conformance::missing_directory_fails_listing(&Kopia::default(), &["", "x"]);
+    conformance::missing_directory_fails_listing(&kopia(), &["", "x"]);
 }
 
 #[test]
 #[ignore = "needs kopia"]
 fn verification_finds_damaged_data() {
     // File data is in `p`; manifests and directories are in `q`.
-    conformance::verification_finds_damaged_data(&Kopia::default(), |root| overwrite(&root.join("p")));
+    conformance::verification_finds_damaged_data(&kopia(), |root| overwrite(&root.join("p")));
 }
 
 fn overwrite(directory: &Path) {
@@ -43,21 +43,14 @@ fn overwrite(directory: &Path) {
 fn kopia_retention_never_expires_holdfast_snapshots() {
     let binary = binary();
     let (fixture, mut repository) = create();
-    let uids: Vec<String> = (0..13).map(|n| format!("uid-{n}")).collect();
-    back_up(
-        &fixture,
-        repository.as_mut(),
-        &uids.iter().map(String::as_str).collect::<Vec<_>>(),
-    );
-    assert_eq!(
-        repository.list().unwrap().snapshots.len(),
-        13,
-        "a fresh repository keeps 10"
-    );
-    // Another client tightens the source's policy. The next backup must reset it.
     let cli = KopiaCli::at(&binary, &fixture.repository());
-    cli.ok(&["policy", "set", "policy@namespace:/pvc/data", "--keep-latest=2"]);
-    cli.ok(&["policy", "set", "--global", "--ignore-identical-snapshots=true"]);
+    let keep_one =
+        "--keep-latest=1 --keep-hourly=0 --keep-daily=0 --keep-weekly=0 --keep-monthly=0 --keep-annual=0";
+    let set_global = format!("policy set --global --ignore-identical-snapshots=true {keep_one}");
+    cli.ok(&set_global.split(' ').collect::<Vec<_>>());
+    back_up(&fixture, repository.as_mut(), &["one", "two"]);
+    // Another client tightens the source's policy. The next backup must reset it.
+    cli.ok(&["policy", "set", "policy@namespace:/pvc/data", "--keep-latest=1"]);
     let ours = repository.list().unwrap().snapshots[0].source.clone();
     let other = SourceId {
         path: "/pvc/never backed up".to_owned(),
@@ -66,15 +59,13 @@ fn kopia_retention_never_expires_holdfast_snapshots() {
     // One source has its own policy, the other inherits the global one.
     let both = [ours.clone(), other.clone()];
     assert_eq!(repository.expiring(&both).unwrap(), both);
-    let mut repository = Kopia::default()
-        .connect(&fixture.repository(), &password())
-        .unwrap();
+    let mut repository = kopia().connect(&fixture.repository(), &password()).unwrap();
     back_up(&fixture, repository.as_mut(), &["another"]);
-    assert_eq!(repository.list().unwrap().snapshots.len(), 14);
+    assert_eq!(repository.list().unwrap().snapshots.len(), 3);
     assert_eq!(repository.expiring(&[ours, other.clone()]).unwrap(), [other]);
     // The global policy is untouched.
     let global = cli.ok(&["policy", "show", "--global", "--json"]);
-    assert!(global.contains("\"keepLatest\":10"), "{global}");
+    assert!(global.contains("\"keepLatest\":1,"), "{global}");
 }
 
 /// Adds a path longer than `PATH_MAX` to the source and returns a closure that removes it.
@@ -117,7 +108,7 @@ fn ignored_read_errors_are_counted() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn socket_fails_backup_only_if_configured() {
     let (fixture, mut repository) = create();
     let _socket = std::os::unix::net::UnixListener::bind(fixture.source().join("socket")).unwrap();
@@ -137,7 +128,7 @@ fn socket_fails_backup_only_if_configured() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn applies_compression_options() {
     let binary = binary();
     let (fixture, mut repository) = create();
@@ -174,13 +165,11 @@ fn applies_compression_options() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn global_policy_applies_to_holdfast_sources() {
     let binary = binary();
     let fixture = Fixture::new();
-    Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    kopia().create(&fixture.repository(), &password()).unwrap();
     let cli = KopiaCli::at(&binary, &fixture.repository());
     let global = |flag: &str| cli.ok(&["policy", "set", "--global", flag]);
     global("--ignore-cache-dirs=false");
@@ -206,9 +195,7 @@ fn global_policy_applies_to_holdfast_sources() {
         let mut request = fixture.request(uid);
         request.options.ignore = ignore.map(|rules| rules.iter().map(ToString::to_string).collect());
         request.options.never_compress = never.iter().map(ToString::to_string).collect();
-        let mut repository = Kopia::default()
-            .connect(&fixture.repository(), &password())
-            .unwrap();
+        let mut repository = kopia().connect(&fixture.repository(), &password()).unwrap();
         let mut id = String::new();
         let mut took = |_: usize, info: &SnapshotInfo| id.clone_from(&info.id);
         repository.back_up(&[request], &mut took).unwrap();
@@ -259,7 +246,7 @@ fn maintenance_never_deletes_unrelated_files() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn applies_format_and_parameters() {
     let binary = binary();
     let fixture = Fixture::new();
@@ -272,10 +259,7 @@ fn applies_format_and_parameters() {
         epoch_min_seconds: hours(6),
         ..KopiaFormat::default()
     };
-    let engine = Kopia {
-        format,
-        ..Kopia::default()
-    };
+    let engine = Kopia { format, ..kopia() };
     let repository = engine.create(&fixture.repository(), &password()).unwrap();
     repository.apply_parameters().unwrap();
     let cli = KopiaCli::at(&binary, &fixture.repository());
@@ -303,7 +287,7 @@ fn applies_format_and_parameters() {
     // Another client's value stays unless a value is configured.
     cli.ok(&["repository", "set-parameters", "--epoch-min-duration=12h"]);
     let open = |engine: Kopia| engine.connect(&fixture.repository(), &password()).unwrap();
-    open(Kopia::default()).apply_parameters().unwrap();
+    open(kopia()).apply_parameters().unwrap();
     let cli = KopiaCli::at(&binary, &fixture.repository());
     let now = cli.ok(&["repository", "status", "--json"]);
     assert_eq!(min_hours(serde_json::from_str(&now).unwrap()), 12);
@@ -313,7 +297,7 @@ fn applies_format_and_parameters() {
     };
     open(Kopia {
         format: requested,
-        ..Kopia::default()
+        ..kopia()
     })
     .apply_parameters()
     .unwrap();
@@ -372,22 +356,34 @@ fn foreign_pin_is_listed_and_does_not_block_deletion() {
 #[ignore = "needs kopia"]
 fn reading_does_not_modify_repository() {
     let binary = binary();
-    let (fixture, mut repository) = create();
+    let (fixture, created) = create();
     let cli = KopiaCli::at(&binary, &fixture.repository());
-    // A writable connection compacts manifests once there are enough of them.
-    let rewritten = (0..20).any(|number| {
-        back_up(&fixture, repository.as_mut(), &[&format!("uid-{number}")]);
-        let before = files(&fixture.repository());
-        let reading = Kopia::default()
-            .connect(&fixture.repository(), &password())
-            .unwrap();
-        assert_eq!(reading.list().unwrap().snapshots.len(), number + 1);
-        assert_eq!(files(&fixture.repository()), before);
-        cli.ok(&["snapshot", "list", "--all"]);
-        files(&fixture.repository()) != before
-    });
-    assert!(
-        rewritten,
+    // A writable connection compacts the manifests once they are in 16 contents. Creating the repository wrote one.
+    let source = fixture.source();
+    let sources = [source.to_str().unwrap(); 15];
+    cli.ok(&[
+        &[
+            "snapshot",
+            "create",
+            "--flush-per-source",
+            "--no-send-snapshot-report",
+        ],
+        &sources[..],
+    ]
+    .concat());
+    let before = files(&fixture.repository().join("q"));
+    for repository in [
+        created,
+        kopia().connect(&fixture.repository(), &password()).unwrap(),
+    ] {
+        let unread = files(&fixture.repository());
+        repository.list().unwrap();
+        assert_eq!(files(&fixture.repository()), unread);
+    }
+    cli.ok(&["snapshot", "list", "--all"]);
+    assert_ne!(
+        files(&fixture.repository().join("q")),
+        before,
         "an ordinary connection writes when it reads; else this test proves nothing"
     );
 }
@@ -421,9 +417,7 @@ fn damaged_manifest_pack_fails_listing() {
     for pack in files(&fixture.repository().join("q")) {
         fs::write(pack, "damaged").unwrap();
     }
-    let fresh = Kopia::default()
-        .connect(&fixture.repository(), &password())
-        .unwrap();
+    let fresh = kopia().connect(&fixture.repository(), &password()).unwrap();
     assert!(fresh.list().is_err());
 }
 
@@ -432,7 +426,7 @@ fn damaged_manifest_pack_fails_listing() {
 fn recovers_from_interrupted_creation() {
     let fixture = Fixture::new();
     let root = fixture.repository();
-    Kopia::default().create(&root, &password()).unwrap();
+    kopia().create(&root, &password()).unwrap();
     // Simulates a crash before the format file is written.
     for entry in fs::read_dir(&root).unwrap() {
         let path = entry.unwrap().path();
@@ -442,10 +436,10 @@ fn recovers_from_interrupted_creation() {
     }
     fs::remove_file(root.join("kopia.repository.f")).unwrap();
     assert_eq!(
-        class(Kopia::default().connect(&root, &password())),
+        class(kopia().connect(&root, &password())),
         ErrorClass::NotInitialized
     );
-    let mut repository = Kopia::default().create(&root, &password()).unwrap();
+    let mut repository = kopia().create(&root, &password()).unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
 }
 
@@ -454,17 +448,11 @@ fn recovers_from_interrupted_creation() {
 fn missing_format_file_blocks_creation() {
     let fixture = Fixture::new();
     let root = fixture.repository();
-    let mut repository = Kopia::default().create(&root, &password()).unwrap();
+    let mut repository = kopia().create(&root, &password()).unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
     fs::remove_file(root.join("kopia.repository.f")).unwrap();
-    assert_eq!(
-        class(Kopia::default().connect(&root, &password())),
-        ErrorClass::Damaged
-    );
-    assert_eq!(
-        class(Kopia::default().create(&root, &password())),
-        ErrorClass::Failed
-    );
+    assert_eq!(class(kopia().connect(&root, &password())), ErrorClass::Damaged);
+    assert_eq!(class(kopia().create(&root, &password())), ErrorClass::Failed);
     assert_eq!(class(repository.list()), ErrorClass::Unreachable);
 }
 
@@ -489,7 +477,7 @@ fn ambiguous_identity_is_rejected() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn many_small_files_are_restored_without_the_content_cache() {
     for (count, is_cached) in [(1, true), (1_000, false)] {
         let fixture = Fixture::new();
@@ -505,7 +493,7 @@ fn many_small_files_are_restored_without_the_content_cache() {
                     metadata: [10, 20],
                 },
             }),
-            ..Kopia::default()
+            ..kopia()
         };
         let mut repository = kopia.create(&fixture.repository(), &password()).unwrap();
         let id = &back_up(&fixture, repository.as_mut(), &["one"])[0].id;

@@ -240,8 +240,18 @@ fn unchanged_backup_shares_processes_between_its_checks() {
         .back_up(&[request], &mut |_, info| added = info.sizes.unwrap().bytes_new)
         .unwrap();
     assert_eq!(added, Some(0));
-    assert_eq!(repository.list_after_backup().unwrap().snapshots.len(), 5);
+    assert_eq!(
+        repository
+            .list_after_backup(&fake.request().source)
+            .unwrap()
+            .snapshots
+            .len(),
+        5
+    );
     assert_eq!(fake.calls().len(), 5, "{:#?}", fake.calls());
+    for call in fake.called("snapshot list") {
+        assert!(call.ends_with(" wiki@apps:/data"), "{call}");
+    }
     write_id("AAAA");
     assert_eq!(repository.list().unwrap_err().class(), ErrorClass::Replaced);
 }
@@ -281,15 +291,14 @@ fn partial_snapshot_saved_as_complete_is_deleted() {
 #[test]
 fn empty_listing_is_verified() {
     let packs = r#"[{"id":"kopia.repository"},{"id":"q0123"}]"#;
-    let policies = r#"[{"id":"0123","labels":{"type":"policy"}}]"#;
     for (manifests, blobs, accepted) in [
-        (policies, packs, true),
-        ("[]", r#"[{"id":"kopia.repository"}]"#, true),
-        ("[]", packs, false),
+        ("m0123\n", packs, true),
+        ("", r#"[{"id":"kopia.repository"}]"#, true),
+        ("", packs, false),
     ] {
         let fake = FakeKopia::new();
         fake.responses("snapshot-list", &[success("[]")]);
-        fake.responses("manifest-list", &[success(manifests)]);
+        fake.responses("content-list", &[success(manifests)]);
         fake.responses("blob-list", &[success(blobs)]);
         let listed = fake.connect().unwrap().list();
         match accepted {

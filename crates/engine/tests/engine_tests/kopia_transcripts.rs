@@ -146,7 +146,7 @@ const REPLAYS: [(&str, Replay); 35] = [
     ("index entries", |run| {
         // A repository with indexes but no packs is empty.
         let kopia = fake_with("blob-list", run);
-        kopia.responses("manifest-list", &[success("[]")]);
+        kopia.responses("content-list", &[success("")]);
         kopia.responses("snapshot-list", &[success("[]")]);
         assert_eq!(kopia.connect().unwrap().list().unwrap(), Listing::default());
     }),

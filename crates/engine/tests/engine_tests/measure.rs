@@ -1,8 +1,8 @@
 //! Compares the measured size of a source with a repository that holds nothing else.
 
+use crate::cli::kopia;
 use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::fidelity::noise;
-use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, Repository, SnapshotInfo};
 use std::fs;
@@ -58,7 +58,7 @@ fn restic_volume_under_a_new_policy_name_is_measured_once() {
 #[test]
 #[ignore = "needs kopia"]
 fn kopia_volume_under_a_new_policy_name_is_measured_once() {
-    volume_under_a_new_policy_name_is_measured_once(&Kopia::default());
+    volume_under_a_new_policy_name_is_measured_once(&kopia());
 }
 
 fn source_is_measured_as_if_alone(engine: &dyn Engine) {
@@ -130,11 +130,7 @@ fn restic_source_is_measured_as_if_alone() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_source_is_measured_as_if_alone() {
-    let binary = crate::cli::binary();
-    source_is_measured_as_if_alone(&Kopia {
-        binary: Some(binary),
-        ..Kopia::default()
-    });
+    source_is_measured_as_if_alone(&kopia());
 }

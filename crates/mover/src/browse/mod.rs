@@ -38,7 +38,7 @@ pub(crate) fn run(
     })?;
     // Each connection sees the current snapshots. The index is read afterwards, so that it covers all of them.
     let view = || {
-        let mut listing = repository.list()?;
+        let mut listing = crate::resolve::list(repository, source)?;
         listing
             .snapshots
             .retain(|snapshot| is_served(snapshot, source, session, clusters));

@@ -249,7 +249,7 @@ fn partly_restored_volume_is_resumed_only_by_the_same_restore(engine: EngineKind
 }
 
 macro_rules! on_both_engines {
-    ($($name:ident),*) => {
+    ($($name:ident: $kopia:literal),*) => {
         mod restic {
             $(#[test]
             fn $name() {
@@ -259,7 +259,7 @@ macro_rules! on_both_engines {
 
         mod kopia {
             $(#[test]
-            #[ignore = "needs kopia"]
+            #[ignore = $kopia]
             fn $name() {
                 super::$name(super::EngineKind::Kopia);
             })*
@@ -268,10 +268,10 @@ macro_rules! on_both_engines {
 }
 
 on_both_engines!(
-    partly_restored_volume_is_not_backed_up_until_a_restore_completes,
-    partly_restored_volume_is_resumed_only_by_the_same_restore,
-    short_read_leaves_no_snapshot,
-    unsuitable_target_is_rejected_before_writing
+    partly_restored_volume_is_not_backed_up_until_a_restore_completes: "slow, needs kopia",
+    partly_restored_volume_is_resumed_only_by_the_same_restore: "slow, needs kopia",
+    short_read_leaves_no_snapshot: "needs kopia",
+    unsuitable_target_is_rejected_before_writing: "slow, needs kopia"
 );
 
 #[test]

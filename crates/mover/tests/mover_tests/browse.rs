@@ -187,7 +187,7 @@ fn restic_session_serves_only_its_source_to_the_token_holder() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_session_serves_only_its_source_to_the_token_holder() {
     serves_only_its_source_to_the_token_holder(EngineKind::Kopia);
 }

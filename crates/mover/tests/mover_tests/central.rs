@@ -104,7 +104,7 @@ fn policy_above_or_below_a_source_cannot_change_its_backups() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn first_backup_that_races_with_an_overlapping_source_does_not_block_it() {
     let fixture = fixture();
     let mut other = source();

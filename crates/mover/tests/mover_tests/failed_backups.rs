@@ -57,7 +57,7 @@ fn collect_garbage(fixture: &Fixture) {
 }
 
 #[test]
-#[ignore = "needs kopia, root"]
+#[ignore = "slow, needs kopia, root"]
 fn data_before_an_unreadable_file_is_freed() {
     let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
     fixture.central = true;

@@ -41,6 +41,15 @@ fn back_up(fixture: &Fixture, item: BackupItem) -> Run {
     fixture.run(Operation::Backup { items: vec![item] })
 }
 
+fn back_up_with_cache(fixture: &Fixture, item: BackupItem) -> Run {
+    fixture.directory("cache", 0o777);
+    let mut spec = fixture.spec(Operation::Backup { items: vec![item] });
+    spec.repository.cache = Some(CacheSizes::default());
+    let mut command = fixture.command(&spec);
+    command.env("HOLDFAST_CACHE_DIR", fixture.path("cache"));
+    fixture.finish(command)
+}
+
 fn restore(fixture: &Fixture, taken: &TakenSnapshot) -> Run {
     let _ = fs::remove_dir_all(fixture.path("target"));
     fs::create_dir(fixture.path("target")).unwrap();
@@ -194,14 +203,7 @@ fn kopia_source_that_shares_missing_data_uploads_it() {
 #[ignore = "needs kopia"]
 fn kopia_persistent_cache_does_not_hide_a_corrupt_directory() {
     let (fixture, ..) = with_large_file(EngineKind::Kopia);
-    fixture.directory("cache", 0o777);
-    let with_cache = |item| {
-        let mut spec = fixture.spec(Operation::Backup { items: vec![item] });
-        spec.repository.cache = Some(CacheSizes::default());
-        let mut command = fixture.command(&spec);
-        command.env("HOLDFAST_CACHE_DIR", fixture.path("cache"));
-        fixture.finish(command)
-    };
+    let with_cache = |item| back_up_with_cache(&fixture, item);
     assert_eq!(with_cache(fixture.item("warm")).class(), None);
     assert!(!walk(&fixture.path("cache/metadata")).is_empty());
 
@@ -222,20 +224,15 @@ fn kopia_persistent_cache_does_not_hide_a_corrupt_directory() {
 
 #[test]
 #[ignore = "needs kopia"]
-fn kopia_lost_list_of_snapshots_is_damage() {
-    let (fixture, ..) = with_large_file(EngineKind::Kopia);
-    let files = walk(&fixture.path("repository"));
-    let root = fixture.path("repository");
-    for file in files.iter().filter(|file| file.is_file()) {
-        if file
-            .strip_prefix(&root)
-            .unwrap()
-            .to_string_lossy()
-            .starts_with('q')
-        {
-            fs::remove_file(file).unwrap();
-        }
-    }
+fn kopia_lost_list_of_snapshots_is_damage_for_jobs_without_a_persistent_cache() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    assert_eq!(back_up_with_cache(&fixture, fixture.item("first")).class(), None);
+    let packs = walk(&fixture.path("repository/q"))
+        .into_iter()
+        .filter(|path| path.is_file());
+    let newest = packs.max_by_key(|path| path.metadata().unwrap().modified().unwrap());
+    fs::remove_file(newest.unwrap()).unwrap();
+    assert_eq!(back_up_with_cache(&fixture, fixture.item("cached")).class(), None);
     for run in [
         back_up(&fixture, fixture.item("new")),
         fixture.run(Operation::Bootstrap { create: false }),
@@ -268,7 +265,7 @@ fn restic_corrupt_index_is_damage() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_corrupt_index_is_damage() {
     corrupt_index_is_damage(EngineKind::Kopia, "repository/x");
 }
@@ -294,7 +291,7 @@ fn kopia_emptied_repository_is_reported_as_lost() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn connection_reports_a_foreign_maintenance_owner_and_its_last_run() {
     let fixture = Fixture::with(EngineKind::Kopia);
     let owner = || match fixture

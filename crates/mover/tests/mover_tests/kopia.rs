@@ -59,16 +59,7 @@ pub fn manifests(fixture: &Fixture) -> Vec<serde_json::Value> {
 /// Writes a wrapper script that runs `first` before the real kopia.
 pub fn program(fixture: &Fixture, first: &str) -> PathBuf {
     let program = fixture.path("kopia");
-    let real = binary();
-    let script = format!("#!/bin/sh\n{first}\nexec '{real}' \"$@\"\n");
-    // Written by a child process to avoid ETXTBSY when another test thread forks.
-    let write = "printf '%s' \"$1\" > \"$0\"; chmod 755 \"$0\"";
-    let written = Command::new("sh")
-        .args(["-c", write])
-        .arg(&program)
-        .arg(script)
-        .status();
-    assert!(written.unwrap().success());
+    holdfast_testkit::script::wrap(&program, first, binary().as_ref());
     program
 }
 
@@ -160,7 +151,7 @@ fn bootstrap_reports_expiring_kopia_policies() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn bootstrap_survives_parameter_and_policy_errors() {
     let fixture = fixture();
     fixture.back_up(0..1);
@@ -295,11 +286,11 @@ fn bootstrap_applies_format_and_cache_settings() {
     assert_eq!(format["epochParameters"]["FullCheckpointFrequency"], 5);
     assert_eq!(format["epochParameters"]["DeleteParallelism"], 2);
     let calls = fs::read_to_string(calls).unwrap();
-    let connects = calls.lines().filter(|call| call.contains("repository connect"));
+    let creations = calls.lines().filter(|call| call.contains("repository create"));
     let sizes = "--content-cache-size-mb=11 --content-cache-size-limit-mb=12 \
                  --metadata-cache-size-mb=13 --metadata-cache-size-limit-mb=14";
-    assert!(connects.clone().count() > 0, "{calls}");
-    assert!(connects.clone().all(|call| call.contains(sizes)), "{calls}");
+    assert!(creations.clone().count() > 0, "{calls}");
+    assert!(creations.clone().all(|call| call.contains(sizes)), "{calls}");
     assert!(fixture.path("cache").is_dir());
 }
 
@@ -375,7 +366,7 @@ fn omissions_are_reported_also_by_a_retried_job() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn parallel_reads_are_passed_to_kopia() {
     let fixture = fixture();
     let calls = fixture.path("calls");
@@ -389,7 +380,7 @@ fn parallel_reads_are_passed_to_kopia() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn verification_tuning_is_passed_to_kopia() {
     let fixture = fixture();
     fixture.back_up(0..1);
@@ -411,7 +402,7 @@ fn verification_tuning_is_passed_to_kopia() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn restore_skips_times_and_modes_on_request() {
     let fixture = fixture();
     let file = fs::File::open(fixture.path("source/a")).unwrap();
@@ -442,25 +433,7 @@ fn restore_skips_times_and_modes_on_request() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
-fn restore_of_one_file_repeats_no_kopia_command() {
-    let fixture = fixture();
-    let mut item = restore_item(&fixture, &fixture.back_up(0..1)[0], Existing::Replace);
-    item.paths = vec!["a".to_owned()];
-    fs::create_dir_all(fixture.path("target")).unwrap();
-    let calls = fixture.path("calls");
-    let run = fixture.run_wrapped(
-        &format!("echo \"$*\" >> '{}'", calls.display()),
-        Operation::Restore { item },
-    );
-    assert_eq!(run.class(), None, "{}", run.message);
-    let calls = fs::read_to_string(calls).unwrap();
-    // Connect, list, show the root directory, and restore.
-    assert_eq!(calls.lines().count(), 4, "{calls}");
-}
-
-#[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn throttle_applies_only_to_the_command_that_moves_data() {
     let fixture = fixture();
     let calls = fixture.path("calls");

@@ -9,6 +9,7 @@ mod central;
 mod failed_backups;
 mod known_damage;
 mod kopia;
+mod kopia_commands;
 mod listing;
 mod object_lock;
 mod operations;

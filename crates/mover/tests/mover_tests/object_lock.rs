@@ -138,7 +138,7 @@ fn kopia_backup_survives_stolen_credentials() {
 }
 
 #[test]
-#[ignore = "needs kopia, weed"]
+#[ignore = "slow, needs kopia, weed"]
 fn kopia_governance_locks_can_be_disabled() {
     let mut bucket = LockedBucket::new();
     bucket.connect(true);

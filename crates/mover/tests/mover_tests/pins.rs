@@ -72,7 +72,7 @@ fn restic_finds_snapshot_by_stale_id() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_finds_snapshot_by_stale_id() {
     pin_and_delete_find_snapshot_by_stale_id(&Fixture::with(EngineKind::Kopia));
 }

@@ -142,7 +142,7 @@ fn kopia_unexplained_deletion_leaves_the_copy_unchanged() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_pinned_snapshot_does_not_count_as_missing() {
     let (fixture, taken) = with_backup();
     replicate(&fixture, None);
@@ -213,7 +213,7 @@ fn kopia_truncated_pack_in_the_copy_fails_until_it_is_copied_again() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_interrupted_copy_is_completed() {
     let (fixture, taken) = with_backup();
     replicate(&fixture, None);
@@ -262,7 +262,7 @@ fn kopia_occupied_destination_is_rejected_unchanged() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_copy_follows_maintenance() {
     let (fixture, taken) = with_backup();
     let kopia = |arguments: &str| {
@@ -299,7 +299,7 @@ fn kopia_copy_follows_maintenance() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_copy_honors_must_exist_and_times() {
     let (fixture, _) = with_backup();
     let rejected = run_with(&fixture, |request| request.must_exist = true);

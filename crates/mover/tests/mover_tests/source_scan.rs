@@ -66,7 +66,7 @@ fn redo_log_that_changed_with_the_same_size_and_time_is_backed_up() {
 }
 
 #[test]
-#[ignore = "needs kopia, root"]
+#[ignore = "slow, needs kopia, root"]
 fn owners_of_excluded_files_are_not_recorded() {
     for (engine, ignore_cache_dirs, expected) in [
         (EngineKind::Kopia, None, vec![0]),

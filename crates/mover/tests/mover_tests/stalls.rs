@@ -129,7 +129,7 @@ fn silent_storage_ends_a_restic_run() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn silent_storage_ends_a_kopia_run() {
     silent_storage_ends_the_run(EngineKind::Kopia);
 }
@@ -155,17 +155,19 @@ fn one_slow_request_is_not_a_stall(engine: EngineKind) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_restic_request_is_not_a_stall() {
     one_slow_request_is_not_a_stall(EngineKind::Restic);
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn slow_kopia_request_is_not_a_stall() {
     one_slow_request_is_not_a_stall(EngineKind::Kopia);
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiting_for_a_lock_is_not_a_stall() {
     let fixture = Fixture::new();
     // An unreadable lock file may be that of a prune.

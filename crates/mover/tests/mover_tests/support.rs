@@ -5,6 +5,7 @@ use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSn
 use holdfast_protocol::work::{
     BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, SourceId,
 };
+use holdfast_testkit::script;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read as _;
@@ -202,6 +203,13 @@ impl Fixture {
     fn prepared(&self, spec: &MoverJobSpec, mut command: Command) -> Command {
         fs::write(self.path("work.json"), serde_json::to_string(spec).unwrap()).unwrap();
         let _ = fs::remove_file(self.path("termination"));
+        if spec.repository.engine == EngineKind::Kopia
+            && spec.operation == (Operation::Bootstrap { create: true })
+        {
+            let kopia = self.path("kopia-with-fast-keys");
+            script::wrap(&kopia, script::FAST_KEYS, crate::kopia::binary().as_ref());
+            command.env("KOPIA_BIN", kopia);
+        }
         command
             .env("HOLDFAST_WORK_PATH", self.path("work.json"))
             .env("HOLDFAST_SECRET_DIR", self.path("secret"))

@@ -83,13 +83,13 @@ fn restic_damaged_pack_names_affected_snapshots() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_damaged_pack_names_affected_snapshots() {
     damaged_pack_names_affected_snapshots(EngineKind::Kopia);
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn snapshot_that_is_pruned_during_the_run_is_not_damaged() {
     let fixture = Fixture::with(EngineKind::Kopia);
     fixture.back_up(0..1);

@@ -10,8 +10,9 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, cho
 use std::path::PathBuf;
 use std::process::Command;
 
+/// Defines two tests for each case. `$kopia` is the tier and the prerequisites of the Kopia tests.
 macro_rules! on_both_engines {
-    ($($case:ident),* $(,)?) => {$(
+    ($kopia:literal; $($case:ident),* $(,)?) => {$(
         mod $case {
             use super::{EngineKind, run_case};
 
@@ -22,7 +23,7 @@ macro_rules! on_both_engines {
             }
 
             #[test]
-            #[ignore = "needs kopia, root"]
+            #[ignore = $kopia]
             fn kopia() {
                 run_case(EngineKind::Kopia, super::$case);
             }
@@ -31,28 +32,33 @@ macro_rules! on_both_engines {
 }
 
 on_both_engines!(
+    "needs kopia, root";
     group_member_can_delete_snapshot,
+    overwrites_another_users_file_in_a_writable_directory,
+    hard_links_are_restored_or_refused_before_deleting,
+    sparse_files_are_rolled_back_sparsely,
+    dry_run_changes_nothing,
+    half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
+    safety_backup_holds_every_file_or_fails,
+    dry_run_predicts_that_a_safety_backup_would_lack_a_file,
+    rollback_succeeds_on_an_ordinary_volume,
+    rollback_fits_a_volume_that_is_three_quarters_full,
+);
+
+on_both_engines!(
+    "slow, needs kopia, root";
     inaccessible_lost_and_found_is_tolerated,
     restores_root_owner_and_mode,
     overwrites_read_only_directories,
     unwritable_directory_is_reported_before_writing,
-    overwrites_another_users_file_in_a_writable_directory,
     unreadable_repository_is_reported_before_writing,
-    hard_links_are_restored_or_refused_before_deleting,
-    sparse_files_are_rolled_back_sparsely,
     merge_that_does_not_fit_is_refused,
     restore_needs_the_inodes_that_it_does_not_free,
     directory_in_place_of_a_file_is_refused,
-    dry_run_changes_nothing,
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
-    half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     undeletable_extra_file_is_reported_before_deleting,
-    safety_backup_holds_every_file_or_fails,
-    dry_run_predicts_that_a_safety_backup_would_lack_a_file,
     unreadable_extra_directory_is_reported_before_deleting,
     failed_backup_names_the_user_that_has_the_permissions,
-    rollback_succeeds_on_an_ordinary_volume,
-    rollback_fits_a_volume_that_is_three_quarters_full,
     skip_existing_is_completed_after_the_volume_filled_up,
     file_server_snapshots_are_never_deleted,
 );

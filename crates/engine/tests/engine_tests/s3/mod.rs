@@ -128,44 +128,44 @@ impl Engine for InBuckets<'_> {
     }
 }
 
+/// Runs the conformance cases that depend on the storage in a bucket. With Kopia, most test only kopia's own S3 client.
 macro_rules! conforms {
-    ($($name:ident),* $(,)?) => {
+    (default: $($both:ident),*; slow_with_kopia: $($restic:ident),* $(,)?) => {
         mod restic {
-            $(#[test]
-            fn $name() {
-                super::conformance::$name(&super::InBuckets::new(&super::Restic));
-            })*
+            conforms!(super::Restic; $([] $both)* $([] $restic)*);
         }
         mod kopia {
-            $(#[test]
-            #[ignore = "needs kopia"]
-            fn $name() {
-                super::conformance::$name(&super::InBuckets::new(&super::Kopia::default()));
-            })*
+            conforms!(crate::cli::kopia(); $(["needs kopia"] $both)* $(["slow, needs kopia"] $restic)*);
         }
     };
+    ($engine:expr; $([$($needs:literal)?] $name:ident)*) => {$(
+        #[test]
+        $(#[ignore = $needs])?
+        fn $name() {
+            super::conformance::$name(&super::InBuckets::new(&$engine));
+        }
+    )*};
 }
 
 conforms!(
+    default:
+    create_never_overwrites,
+    replaced_repository_is_detected;
+    slow_with_kopia:
     unique_id_is_stable,
     wrong_password_is_classified,
-    create_never_overwrites,
     listing_matches_backup_result,
     changes_are_deduplicated,
-    unreadable_source_saves_no_snapshot,
-    partly_unreadable_source_saves_no_snapshot,
-    reserved_tags_and_invalid_paths_are_rejected,
     delete_accepts_absent_and_duplicate_ids,
     pin_round_trips_and_does_not_block_delete,
-    partial_id_deletes_nothing,
     listing_is_not_cached,
-    replaced_repository_is_detected,
     restore_matches_source,
     maintenance_marks_only_unreferenced_data,
 );
 
+/// Defines two tests for each case. `$kopia` is the tier and the prerequisites of the Kopia tests.
 macro_rules! on_both_engines {
-    ($($case:ident),* $(,)?) => {$(
+    ($kopia:literal; $($case:ident),* $(,)?) => {$(
         mod $case {
             #[test]
             fn restic() {
@@ -173,22 +173,27 @@ macro_rules! on_both_engines {
             }
 
             #[test]
-            #[ignore = "needs kopia"]
+            #[ignore = $kopia]
             fn kopia() {
-                super::$case(&super::Kopia::default());
+                super::$case(&crate::cli::kopia());
             }
         }
     )*};
 }
 
 on_both_engines!(
-    two_prefixes_of_one_bucket_are_two_repositories,
-    prefix_is_encoded_once,
+    "needs kopia";
     unreadable_bucket_is_not_empty,
-    wrong_credentials_are_classified,
     denied_request_never_means_absent,
     misconfigured_storage_is_reported_with_its_cause,
     private_ca_is_trusted_only_when_configured,
+);
+
+on_both_engines!(
+    "slow, needs kopia";
+    two_prefixes_of_one_bucket_are_two_repositories,
+    prefix_is_encoded_once,
+    wrong_credentials_are_classified,
 );
 
 /// Runs `test` with a fresh bucket.
@@ -418,7 +423,14 @@ fn restic_backup_downloads_each_snapshot_and_index_file_once() {
     let index_id = index_file.unwrap().unwrap().file_name().into_string().unwrap();
     fs::write(fixture.source().join("added"), "new data").unwrap();
     back_up(&fixture, repository.as_mut(), &["new"]);
-    assert_eq!(repository.list_after_backup().unwrap().snapshots.len(), 3);
+    assert_eq!(
+        repository
+            .list_after_backup(&oldest.source)
+            .unwrap()
+            .snapshots
+            .len(),
+        3
+    );
     let requested: Vec<_> = paths.try_iter().collect();
     for id in [&oldest.id, &index_id] {
         assert_eq!(
@@ -490,9 +502,9 @@ fn keys_of_recent_creation_are_kept() {
 
 /// kopia writes `kopia.blobcfg` first and `kopia.repository` last.
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn interrupted_kopia_creation_is_reported_not_cleaned() {
-    let kopia = Kopia::default();
+    let kopia = crate::cli::kopia();
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
@@ -554,9 +566,9 @@ fn ca_bundle_replaces_system_cas() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_prefix_without_slash_is_used_as_written() {
-    let kopia = Kopia::default();
+    let kopia = crate::cli::kopia();
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
@@ -574,9 +586,9 @@ fn kopia_prefix_without_slash_is_used_as_written() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_replicates_between_servers_with_different_credentials() {
-    let kopia = Kopia::default();
+    let kopia = crate::cli::kopia();
     let fixture = Fixture::new();
     let remote = tempfile::tempdir().unwrap();
     let mut repository = InBuckets::new(&kopia)

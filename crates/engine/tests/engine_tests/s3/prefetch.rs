@@ -4,33 +4,24 @@ use super::{bucket, serve_with_errors};
 use crate::conformance::{Fixture, back_up, password};
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{Engine, Location, ProgressCounter, RestoreOptions};
+use holdfast_testkit::script;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const FILES: usize = 300;
 
 /// Logs each command, and rejects prefetching once the file `fail` exists.
-const WRAPPER: &str = r#"#!/bin/sh
+const WRAPPER: &str = r#"
 here=$(dirname "$0")
 echo "$*" >> "$here/calls"
 case "$*" in *'cache prefetch'*) [ -e "$here/fail" ] && touch "$here/failed" && exit 1 ;; esac
-exec "$here/real" "$@"
 "#;
 
 fn wrap(kopia: &Path, directory: &Path) -> Kopia {
-    std::os::unix::fs::symlink(fs::canonicalize(kopia).unwrap(), directory.join("real")).unwrap();
     let binary = directory.join("kopia");
-    // Written by a child process to avoid ETXTBSY when another test thread forks.
-    let write = "printf '%s' \"$1\" > \"$0\"; chmod 755 \"$0\"";
-    let written = Command::new("sh")
-        .args(["-c", write])
-        .arg(&binary)
-        .arg(WRAPPER)
-        .status();
-    assert!(written.unwrap().success());
+    script::wrap(&binary, &[WRAPPER, script::FAST_KEYS].concat(), kopia);
     Kopia {
         binary: Some(binary),
         ..Kopia::default()

@@ -38,14 +38,14 @@ fn conforms(server: SocketAddr, engine: &dyn Engine) {
 }
 
 #[test]
-#[ignore = "needs weed"]
+#[ignore = "slow, needs weed"]
 fn restic_keeps_a_repository_in_seaweedfs() {
     let server = Seaweed::start(SECRET);
     conforms(server.address, &Restic);
 }
 
 #[test]
-#[ignore = "needs kopia, weed"]
+#[ignore = "slow, needs kopia, weed"]
 fn kopia_keeps_a_repository_in_seaweedfs() {
     let server = Seaweed::start(SECRET);
     conforms(server.address, &Kopia::default());

@@ -148,10 +148,6 @@ async fn cluster_repository_with_secrets_elsewhere_serves_the_web_ui() -> Result
             .any(|c| c["type"] == "ServerReady" && c["status"] == "True")
     })
     .await?;
-    assert!(
-        status["storageStats"]["indexBlobCount"].as_u64() > Some(0),
-        "{status}"
-    );
     expect_code("", &status, 401).await?;
     let change = json!({ "spec": { "server": { "service": { "port": 80 } } } });
     let status = patch_and_wait(&api, ns, change, |s| s["server"] != status["server"]).await?;

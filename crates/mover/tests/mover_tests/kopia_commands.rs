@@ -1,0 +1,69 @@
+//! Tests which kopia processes a Job runs. Each one opens the repository, and each listing pays for what it lists.
+
+use crate::restores::{restore_item, wanted};
+use crate::support::{Fixture, Run};
+use holdfast_protocol::restore::Existing;
+use holdfast_protocol::work::{EngineKind, Operation};
+use holdfast_testkit::script::FAST_KEYS;
+use std::fs;
+
+/// Runs an operation that must succeed, and compares its kopia commands, which are sorted because some overlap.
+#[track_caller]
+fn assert_commands(fixture: &Fixture, operation: Operation, expected: &str) -> Run {
+    let log = fixture.path("calls");
+    fs::write(&log, "").unwrap();
+    let run = fixture.run_wrapped(
+        &format!("echo \"$*\" >> '{}'\n{FAST_KEYS}", log.display()),
+        operation,
+    );
+    assert_eq!(run.class(), None, "{}", run.message);
+    let is_name =
+        |word: &&str| !word.starts_with('-') && word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+    let name = |call: &str| {
+        let words = call.split(' ').filter(is_name).take(2);
+        let scope = call.split(' ').find(|word| *word == "--all");
+        words.chain(scope).collect::<Vec<_>>().join(" ")
+    };
+    let mut commands: Vec<_> = fs::read_to_string(log).unwrap().lines().map(name).collect();
+    commands.sort();
+    assert_eq!(commands.join(", "), expected);
+    run
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
+    let mut fixture = Fixture::empty();
+    fixture.engine = EngineKind::Kopia;
+    let create = Operation::Bootstrap { create: true };
+    let created = assert_commands(&fixture, create, "repository create, repository set-parameters");
+    fixture.unique_id.clone_from(&created.outcome().unique_id);
+
+    fixture.back_up(0..1);
+    let items = vec![fixture.item("unchanged")];
+    let expected = "policy show, repository connect, snapshot create, snapshot list, snapshot list";
+    let taken = assert_commands(&fixture, Operation::Backup { items }, expected)
+        .taken()
+        .remove(0);
+
+    for (path, expected) in [
+        ("/pvc/data", "repository connect, snapshot list"),
+        (
+            "/pvc/new",
+            "content list, repository connect, snapshot list, snapshot list --all",
+        ),
+    ] {
+        let Operation::Resolve { mut wanted } = wanted(0) else {
+            panic!("expected a resolve operation");
+        };
+        wanted.path = Some(path.to_owned());
+        assert_commands(&fixture, Operation::Resolve { wanted }, expected);
+    }
+
+    fixture.directory("target", 0o755);
+    let item = restore_item(&fixture, &taken, Existing::Reject);
+    // Each level of directories needs one `show`.
+    let expected = "repository connect, show, show, snapshot list, snapshot restore";
+    assert_commands(&fixture, Operation::Restore { item }, expected);
+    fixture.assert_restored("");
+}
