@@ -14,6 +14,9 @@ use crate::sh::{self, cmd};
 /// The namespace of the operator.
 pub const NAMESPACE: &str = "holdfast-system";
 
+/// The chart's directory in a checkout.
+pub const CHART: &str = "charts/holdfast";
+
 /// The packages that have an image.
 pub const PACKAGES: [&str; 2] = ["holdfast-operator", "holdfast-mover"];
 
@@ -82,7 +85,13 @@ pub fn deploy_local(running: &mut Running, set: &[String]) -> Result<()> {
             rootless::prepare_upgrade(running)?;
             let images = [rootless::OPERATOR_IMAGE, rootless::MOVER_IMAGE];
             let set = [set, &["replicaCount=1".to_owned()]].concat();
-            install_chart(workspace, &running.kubeconfig(), images, &set)?;
+            install_chart(
+                workspace,
+                &workspace.join(CHART),
+                &running.kubeconfig(),
+                images,
+                &set,
+            )?;
             rootless::start(running, NAMESPACE, &programs[0], &programs[1])
         }
     }
@@ -154,7 +163,7 @@ pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> R
 }
 
 /// Writes the images to `directory`, given the binaries of [`PACKAGES`] followed by the plugin.
-fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
+pub fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
     let mut images = Vec::new();
     for (package, program) in PACKAGES.into_iter().zip(programs) {
         let mut content = Content::program(program)?;
@@ -222,11 +231,13 @@ pub fn load(running: &Running, images: &Images) -> Result<()> {
 /// Installs or upgrades the chart and waits until the operator is ready.
 pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[String]) -> Result<()> {
     let references = [&images.operator, &images.mover].map(|image| image.reference.as_str());
-    install_chart(workspace, kubeconfig, references, set)
+    install_chart(workspace, &workspace.join(CHART), kubeconfig, references, set)
 }
 
-fn install_chart(
+/// Like [`install`], for any chart directory and the references of the two images.
+pub fn install_chart(
     workspace: &Path,
+    chart: &Path,
     kubeconfig: &Path,
     [operator, mover]: [&str; 2],
     set: &[String],
@@ -235,7 +246,7 @@ fn install_chart(
     let step = ProgressStep::start("installing the chart");
     let mut command = cmd(&helm, ["upgrade", "--install", "holdfast"]);
     command
-        .arg(workspace.join("charts/holdfast"))
+        .arg(chart)
         .arg(format!("--kubeconfig={}", kubeconfig.display()))
         .args(["--namespace", NAMESPACE, "--create-namespace"])
         .arg(format!("--set-string=image.operator={operator}"))

@@ -6,6 +6,8 @@ mod commands;
 mod files;
 mod fixed_costs;
 mod history;
+mod many_snapshots;
+mod new_pvc;
 mod process;
 mod repository;
 mod requests;
@@ -59,6 +61,10 @@ pub struct Limits {
     restic_small_backup_ratio: f64,
     /// Time of `backup` or `restore --path` of a tiny volume, relative to an empty Job.
     command_ratio: f64,
+    /// CPU time and memory of a one-file Kopia backup beside 30,000 snapshots, relative to the CLI.
+    many_snapshots_ratio: f64,
+    /// Time of `init` and of a restore into a new PVC, relative to the build of `--earlier`.
+    earlier_build_ratio: f64,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -74,6 +80,9 @@ pub struct Args {
     /// For `data-path`: directory for the small files and their repositories. Needs 5 GiB.
     #[arg(long, default_value = "/dev/shm")]
     scratch: PathBuf,
+    /// For `data-path/new-pvc`: directory with the three binaries and `charts/holdfast` of a build to compare with.
+    #[arg(long)]
+    earlier: Option<PathBuf>,
 }
 
 /// Runs the selected parts. The Kopia parts need kopia.
@@ -117,14 +126,27 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             harness.defer_error(report.map(|report| harness.finish(&part, &report)).context(part));
         }
     }
-    if harness.selected(shared::PART)
-        && let Some(setup) = set_up(harness, EngineKind::Kopia, &std::path::absolute(&args.scratch)?)?
-    {
-        let report = shared::measure(setup, args.files, harness.runs, limits);
-        let finished = report.map(|report| harness.finish(shared::PART, &report));
-        harness.defer_error(finished.context(shared::PART));
-    }
-    fixed_costs::run(harness, limits, &std::path::absolute(&args.scratch)?)
+    let scratch = std::path::absolute(&args.scratch)?;
+    let kopia_part = |part: &'static str, measure: &dyn Fn(Setup) -> Result<Report>| {
+        if harness.selected(part)
+            && let Some(setup) = set_up(harness, EngineKind::Kopia, &scratch).transpose()
+        {
+            let report = setup.and_then(measure).context(part);
+            harness.defer_error(report.map(|report| harness.finish(part, &report)));
+        }
+    };
+    kopia_part(shared::PART, &|setup| {
+        shared::measure(setup, args.files, harness.runs, limits)
+    });
+    kopia_part(many_snapshots::PART, &|setup| {
+        many_snapshots::measure(&setup, harness.runs, limits)
+    });
+    kopia_part(new_pvc::PART, &|setup| {
+        let earlier = args.earlier.as_ref().map(std::path::absolute).transpose()?;
+        let report = new_pvc::measure(harness, earlier.as_deref(), setup.directory.path(), limits);
+        tokio::runtime::Runtime::new()?.block_on(Box::pin(report))
+    });
+    fixed_costs::run(harness, limits, &scratch)
 }
 
 #[derive(Clone, Copy)]

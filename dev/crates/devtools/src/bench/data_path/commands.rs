@@ -1,7 +1,8 @@
 //! Times `kubectl holdfast backup` and `restore --path` of a tiny volume against an empty Job that mounts the volume.
 //! The chart, `init` and `protect` have their default settings.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,7 +25,7 @@ use crate::deploy;
 use crate::s3_proxy::{self, Proxy};
 
 /// The name of the application's Deployment, PVC and policy.
-const APP: &str = "app";
+pub const APP: &str = "app";
 
 /// A cluster with Holdfast installed. Dropping it deletes the cluster.
 pub struct Cluster<'a> {
@@ -35,12 +36,24 @@ pub struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    pub async fn start(harness: &'a Harness) -> Result<Self> {
-        let plugin = harness.binary("kubectl-holdfast")?;
-        let images = harness.images()?;
+    /// Installs this checkout, or the binaries and the chart in the directory `build`.
+    pub async fn start(harness: &'a Harness, build: Option<&Path>) -> Result<Self> {
+        let (plugin, images) = match build {
+            None => (harness.binary("kubectl-holdfast")?, harness.images()?),
+            Some(build) => {
+                let programs = deploy::PACKAGES.map(|name| build.join(name));
+                let directory = harness.workspace.join("target/images");
+                (
+                    build.join("kubectl-holdfast"),
+                    deploy::package_images(&directory, "localhost", &programs)?,
+                )
+            }
+        };
         let (running, _guard) = harness.cluster("bench-commands", false, &[])?;
         deploy::load(&running, &images)?;
-        deploy::install(&harness.workspace, &running.kubeconfig(), &images, &[])?;
+        let chart = build.unwrap_or(&harness.workspace).join(deploy::CHART);
+        let references = [&images.operator, &images.mover].map(|image| image.reference.as_str());
+        deploy::install_chart(&harness.workspace, &chart, &running.kubeconfig(), references, &[])?;
         let programs = [plugin, running.paths.out.join("kubectl")];
         let terminal = Terminal {
             lab: Lab::open(&running.kubeconfig(), TOOLS_IMAGE).await?,
@@ -55,75 +68,86 @@ impl<'a> Cluster<'a> {
 
     /// Starts and protects an application in a new namespace. It uses the repository `existing`, or else a new one on a PVC.
     pub async fn protect(&self, engine: &str, existing: Option<&Repository<'_>>) -> Result<Application<'_>> {
-        let lab = &self.terminal.lab;
         let namespace = format!("{engine}-{}", if existing.is_some() { "s3" } else { "pvc" });
-        for object in [
-            objects::namespace(&namespace, "bench"),
-            objects::pvc(&namespace, APP),
-            objects::pvc(&namespace, "backups"),
-            objects::idle_deployment(&namespace, APP, TOOLS_IMAGE, APP),
-        ] {
-            lab.create(object).await?;
-        }
-        let init = match existing {
-            Some(repository) => self.init_existing(&namespace, repository).await?,
-            None => "kubectl holdfast init pvc://backups".to_owned(),
+        let application = self.application(&namespace).await?;
+        let init = if let Some(repository) = existing {
+            let server = repository.endpoint.context("the repository is not on S3")?;
+            let init = self.serve_s3(&namespace, server, LATENCY).await?;
+            format!("{init}{} --existing", repository.prefix())
+        } else {
+            self.terminal
+                .lab
+                .create(objects::pvc(&namespace, "backups"))
+                .await?;
+            "kubectl holdfast init pvc://backups".to_owned()
         };
-        let application = Application {
-            terminal: &self.terminal,
-            namespace,
-        };
-        let init = format!("{init} --engine {engine}");
-        // A new Service refuses connections until kube-proxy has added its endpoints.
-        eventually("the repository to connect", || application.run(&init)).await?;
         application
-            .run(&format!("kubectl rollout status deployment/{APP}"))
-            .await?;
-        application.exec("echo first > file").await?;
-        application
-            .run(&format!("kubectl holdfast protect deployment/{APP}"))
+            .protect(&format!("{init} --engine {engine}"), "echo first > file")
             .await?;
         Ok(application)
     }
 
-    /// Creates a Service that leads to the repository, with latency, and returns the command that connects to it.
-    async fn init_existing(&self, service: &str, repository: &Repository<'_>) -> Result<String> {
-        let server = repository.endpoint.context("the repository is not on S3")?;
-        let proxy = Proxy::with_latency(LATENCY).listen(self.host, server)?;
+    /// Starts an application in a new namespace.
+    pub async fn application(&self, namespace: &str) -> Result<Application<'_>> {
+        for object in [
+            objects::namespace(namespace, "bench"),
+            objects::pvc(namespace, APP),
+            objects::idle_deployment(namespace, APP, TOOLS_IMAGE, APP),
+        ] {
+            self.terminal.lab.create(object).await?;
+        }
+        Ok(Application {
+            terminal: &self.terminal,
+            namespace: namespace.to_owned(),
+        })
+    }
+
+    /// Creates a Service that leads to an S3 server. Returns the `init` command, to which the caller appends a prefix.
+    pub async fn serve_s3(&self, service: &str, server: SocketAddr, latency: Duration) -> Result<String> {
+        let proxy = Proxy::with_latency(latency).listen(self.host, server)?;
         for object in s3_proxy::service(service, proxy) {
             self.terminal.lab.create(object).await?;
         }
         Ok(format!(
             "echo {PASSWORD} | AWS_ACCESS_KEY_ID={KEY_ID} AWS_SECRET_ACCESS_KEY={PASSWORD} kubectl holdfast init \
-             s3://{BUCKET}/{} --endpoint http://{service}.default.svc:9000 --existing --password-file /dev/stdin",
-            repository.prefix()
+             --endpoint http://{service}.default.svc:9000 --password-file /dev/stdin s3://{BUCKET}/"
         ))
     }
 }
 
-/// A running application whose volume has one file and a backup.
+/// A running application with one volume.
 pub struct Application<'a> {
     terminal: &'a Terminal,
     namespace: String,
 }
 
 impl Application<'_> {
+    /// Runs the command `init`, runs the script `fill` in the volume, and takes the first backup.
+    pub async fn protect(&self, init: &str, fill: &str) -> Result<()> {
+        // A new Service refuses connections until kube-proxy has added its endpoints.
+        eventually("the repository to connect", || self.run(init)).await?;
+        self.run(&format!("kubectl rollout status deployment/{APP}"))
+            .await?;
+        self.exec(fill).await?;
+        self.run(&format!("kubectl holdfast protect deployment/{APP}"))
+            .await
+    }
+
     /// Changes, backs up, deletes and restores the file `runs` times. Fails if the restored file differs.
     pub async fn measure(&self, runs: usize, limits: &Limits) -> Result<Report> {
         let mut report = Report::default();
         let backup = format!("kubectl holdfast backup {APP}");
         let restore = format!("kubectl holdfast restore {APP} --path file --yes");
         for run in 0..runs {
-            // The kubelet inspects containers once per second, so the runs start at different points of that second.
-            let offset = Duration::from_secs_f64(run as f64 / runs as f64);
-            let empty = self.time(offset, self.run_empty_job(run)).await?;
+            let (name, pvcs) = (format!("empty-{run}"), [APP.to_owned()]);
+            let empty = self.time(run, runs, self.run_job(&name, &pvcs, "true")).await?;
             report.sample("Empty Job", "s", empty);
             for (name, change, command) in [
                 ("`backup`", format!("echo {run} > file"), &backup),
                 ("`restore --path`", "rm file".to_owned(), &restore),
             ] {
                 self.exec(&change).await?;
-                let seconds = self.time(offset, self.run(command)).await?;
+                let seconds = self.time(run, runs, self.run(command)).await?;
                 report.sample(name, "s", seconds);
                 report
                     .sample(format!("{name} / empty Job"), "x", seconds / empty)
@@ -136,8 +160,8 @@ impl Application<'_> {
         Ok(report)
     }
 
-    /// Returns the seconds that `work` takes. It starts `offset` after all Jobs in the cluster have completed.
-    async fn time(&self, offset: Duration, work: impl Future<Output = Result<()>>) -> Result<f64> {
+    /// Returns the seconds that `work` takes in one of several `runs`. It starts after all Jobs in the cluster have completed.
+    pub async fn time(&self, run: usize, runs: usize, work: impl Future<Output = Result<()>>) -> Result<f64> {
         let jobs = kube::Api::<Job>::all(self.terminal.lab.client.clone());
         eventually("all Jobs to complete", || async {
             for job in jobs.list(&ListParams::default()).await? {
@@ -151,30 +175,31 @@ impl Application<'_> {
             Ok(())
         })
         .await?;
-        tokio::time::sleep(offset).await;
+        // The kubelet inspects containers once per second, so the runs start at different points of that second.
+        tokio::time::sleep(Duration::from_secs_f64(run as f64 / runs as f64)).await;
         let started = Instant::now();
         work.await?;
         Ok(started.elapsed().as_secs_f64())
     }
 
-    async fn run_empty_job(&self, run: usize) -> Result<()> {
+    /// Runs a script in a Job that mounts the PVCs under `/volumes`. Times out unless the script succeeds.
+    pub async fn run_job(&self, name: &str, pvcs: &[String], script: &str) -> Result<()> {
         let lab = &self.terminal.lab;
-        let name = format!("empty-{run}");
         lab.create(objects::shell_job(
             &self.namespace,
-            &name,
+            name,
             TOOLS_IMAGE,
-            &[APP.to_owned()],
-            "true",
+            pvcs,
+            script,
         ))
         .await?;
-        let completed = await_condition(lab.api::<Job>(&self.namespace), &name, is_job_completed());
+        let completed = await_condition(lab.api::<Job>(&self.namespace), name, is_job_completed());
         tokio::time::timeout(TIMEOUT, completed).await??;
         Ok(())
     }
 
     /// Runs a kubectl command in the application's namespace.
-    async fn run(&self, command: &str) -> Result<()> {
+    pub async fn run(&self, command: &str) -> Result<()> {
         let line = format!("{command} -n {} --timeout {}s", self.namespace, TIMEOUT.as_secs());
         self.terminal.run(&line).await.map(drop)
     }

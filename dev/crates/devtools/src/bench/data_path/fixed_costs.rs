@@ -58,7 +58,7 @@ async fn run_commands(
     if parts.is_empty() {
         return Ok(());
     }
-    let cluster = Cluster::start(harness).await?;
+    let cluster = Cluster::start(harness, None).await?;
     for (part, engine, existing) in parts {
         let report = async {
             cluster

@@ -13,8 +13,8 @@ use super::{Limits, files, start_s3};
 use crate::bench::report::{Goal, Report};
 use crate::s3_proxy::Proxy;
 
-const FILES: u32 = 5_000;
-const FILE_BYTES: usize = 20_000;
+pub const FILES: u32 = 5_000;
+pub const FILE_BYTES: usize = 20_000;
 
 /// Restores 100 MB in 5,000 files, first on an idle machine and then with a busy thread for each core. The proxy adds
 /// no latency, because a fast server receives the most requests from a client that races with its prefetching.
