@@ -372,6 +372,17 @@ pub struct RestoreStatus {
     pub conditions: Vec<Condition>,
 }
 
+impl RestoreStatus {
+    /// A sentence that names the new owner of the files, if the Restore does not keep their owners.
+    #[must_use]
+    pub fn owner_change(&self) -> Option<String> {
+        let uid = self.user.as_ref()?.uid.filter(|uid| *uid != 0)?;
+        let owners = &self.resolved.as_ref()?.owners;
+        let changes = owners.iter().any(|owner| owner.uid != Some(uid));
+        changes.then(|| format!("Owners change: user {uid} gets all restored files."))
+    }
+}
+
 /// Phase of a Restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum RestorePhase {

@@ -98,6 +98,9 @@ pub struct VerificationRun {
     pub failures: u32,
     /// Damaged snapshots found by the last complete run.
     pub damage: Option<String>,
+    /// The first 16 characters of the IDs of those snapshots, newest first. At most 20 are listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged_ids: Vec<String>,
     /// Why the run could not complete or did not satisfy `successExpr`.
     pub error: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! Recognizes common storage failures in the error text of kopia, rustic and their HTTP clients.
 
 use crate::ErrorClass::{
-    self, CredentialsRefused, InvalidPassword, NotInitialized, RepositoryFull, Unreachable,
+    self, CredentialsRefused, Failed, InvalidPassword, NotInitialized, RepositoryFull, Unreachable,
 };
 use crate::backend::auth;
 
@@ -171,6 +171,21 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
         "the HTTP proxy does not connect the Job to the server",
         "Allow the server's host and port in the proxy and check the login in the Secret holdfast-proxy, or add the \
          server to the Helm value proxy.noProxy",
+    ),
+    (
+        Failed,
+        // S3's code, the messages that kopia prints in its place, and Azure's code and message.
+        &[
+            "invalidobjectstate",
+            "not valid for the object's storage class",
+            "not valid for the object's access tier",
+            "not valid for the current state of the object",
+            "blobarchived",
+            "not permitted on an archived blob",
+        ],
+        "the data is in an archive storage class, such as S3 Glacier or Azure Archive",
+        "Retrieve the repository's objects from the archive with the provider's tools, then try again. Exclude the \
+         repository from the lifecycle rule that archives them",
     ),
     (
         RepositoryFull,

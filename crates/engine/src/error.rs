@@ -70,14 +70,18 @@ pub struct EngineError {
 impl EngineError {
     /// Builds the message `<context>: <why>. <advice>`. Only `why` may contain the text of an engine or a server.
     /// [`ErrorClass::Unreachable`] becomes [`ErrorClass::RepositoryFull`] if that text says so.
+    /// A storage error that no retry can fix becomes [`ErrorClass::Failed`].
     #[must_use]
     pub fn new(class: ErrorClass, context: impl fmt::Display, why: impl fmt::Display, advice: &str) -> Self {
         let why = diagnosis::without_html(&why.to_string());
         let why = why.trim().trim_end_matches('.');
-        let is_full =
-            class == ErrorClass::Unreachable && diagnosis::of(ErrorClass::RepositoryFull, why).is_some();
-        let class = if is_full {
+        let says = |class| diagnosis::of(class, why).is_some();
+        let class = if class == ErrorClass::Unreachable && says(ErrorClass::RepositoryFull) {
             ErrorClass::RepositoryFull
+        } else if matches!(class, ErrorClass::Unreachable | ErrorClass::CredentialsRefused)
+            && says(ErrorClass::Failed)
+        {
+            ErrorClass::Failed
         } else {
             class
         };

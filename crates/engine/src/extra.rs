@@ -5,7 +5,7 @@
 
 use crate::files::FileKind;
 use crate::selection::Writable;
-use crate::{EngineError, ErrorClass, RestoreOptions, SYSTEM_DIRECTORIES};
+use crate::{EngineError, ErrorClass, MARKER_PREFIX, RestoreOptions, SYSTEM_DIRECTORIES};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -18,25 +18,26 @@ pub(crate) struct Extra<'a> {
     /// Relative to `to`.
     paths: BTreeSet<PathBuf>,
     keeps_files: bool,
+    /// The name of this restore's marker.
+    marker: Option<PathBuf>,
+    is_volume: bool,
 }
 
 impl<'a> Extra<'a> {
-    /// Starts with every entry of `to`. In a volume's root, the system directories and the marker are exempt.
+    /// Starts with every entry of `to`. In a volume's root, the system directories are exempt.
     pub(crate) fn new(to: &'a Path, is_volume: bool, options: &RestoreOptions) -> Result<Self, EngineError> {
         let mut extra = Self {
             to,
             paths: BTreeSet::new(),
             keeps_files: !options.delete_first,
+            marker: options.marker.clone(),
+            is_volume,
         };
         if to.exists() {
             extra.add_entries(Path::new(""))?;
         }
         if is_volume {
-            for name in SYSTEM_DIRECTORIES
-                .map(Path::new)
-                .into_iter()
-                .chain(options.marker.as_deref())
-            {
+            for name in SYSTEM_DIRECTORIES.map(Path::new) {
                 extra.paths.remove(name);
             }
         }
@@ -47,8 +48,13 @@ impl<'a> Extra<'a> {
         let path = self.to.join(directory);
         let failed = |cause| EngineError::target(&path, cause);
         for entry in fs::read_dir(&path).map_err(failed)? {
-            self.paths
-                .insert(directory.join(entry.map_err(failed)?.file_name()));
+            let name = PathBuf::from(entry.map_err(failed)?.file_name());
+            // Only a restore of the whole volume replaces everything that another restore has left unfinished.
+            let is_kept = self.marker.as_ref() == Some(&name)
+                || (!self.is_volume && name.to_string_lossy().starts_with(MARKER_PREFIX));
+            if !is_kept {
+                self.paths.insert(directory.join(name));
+            }
         }
         Ok(())
     }

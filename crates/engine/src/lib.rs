@@ -12,6 +12,7 @@
 pub mod activity;
 mod backend;
 pub mod block;
+mod data_check;
 mod diagnosis;
 mod error;
 mod exclusions;
@@ -64,6 +65,9 @@ pub const TAG_PREFIX: &str = "holdfast-";
 
 /// Directories created by filesystems and file servers. A volume that has only these counts as empty.
 pub const SYSTEM_DIRECTORIES: [&str; 4] = ["lost+found", ".snapshot", ".zfs", "@eaDir"];
+
+/// Name prefix of the files that mark an unfinished restore.
+pub const MARKER_PREFIX: &str = ".holdfast-restore-";
 
 /// A secret string. It has no `Display`, and `Debug` prints a placeholder.
 #[derive(Clone)]
@@ -365,6 +369,20 @@ pub trait Repository: Send {
     /// # Errors
     /// A backend failure is an error, never damage.
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError>;
+
+    /// Checks against the storage's listing that the data of `paths` exists, and reads up to 16 MiB of it, or everything
+    /// with `read_all`. No paths select the whole snapshot, and a path that the snapshot lacks is ignored.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Damaged`] if data is missing or corrupt. Otherwise as for a restore that reads the data.
+    fn check_data(
+        &self,
+        _snapshot: &SnapshotInfo,
+        _paths: &[String],
+        _read_all: bool,
+    ) -> Result<(), EngineError> {
+        Err(files::failed("the engine cannot check a snapshot's data"))
+    }
 
     /// Reads all data of `snapshot` that the snapshot `intact` does not have, and returns the first problem.
     ///

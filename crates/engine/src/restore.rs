@@ -52,7 +52,7 @@ pub struct RestoreOptions {
     pub delete_extra: bool,
     /// With `delete_extra`, also delete the regular files that the snapshot replaces, so that their room is free.
     pub delete_first: bool,
-    /// A file in the target's root that `delete_extra` keeps.
+    /// The name of a file, in any directory, that `delete_extra` keeps.
     pub marker: Option<PathBuf>,
     /// Restore owners and groups.
     pub owners: bool,
@@ -146,7 +146,7 @@ struct Counters {
     on_milestone: Option<Callback>,
 }
 
-struct Callback(Box<dyn Fn(Milestone) + Send + Sync + RefUnwindSafe + UnwindSafe>);
+struct Callback(Box<dyn Fn(Milestone) -> Result<(), EngineError> + Send + Sync + RefUnwindSafe + UnwindSafe>);
 
 impl fmt::Debug for Callback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -155,10 +155,15 @@ impl fmt::Debug for Callback {
 }
 
 impl ProgressCounter {
-    /// Counters for a restore that calls `callback` once for each milestone that it reaches.
+    /// Counters for a restore that calls `callback` once for each milestone that it reaches. An error ends the restore.
     #[must_use]
     pub fn with_milestones(
-        callback: impl Fn(Milestone) + Send + Sync + RefUnwindSafe + UnwindSafe + 'static,
+        callback: impl Fn(Milestone) -> Result<(), EngineError>
+        + Send
+        + Sync
+        + RefUnwindSafe
+        + UnwindSafe
+        + 'static,
     ) -> Self {
         Self(Arc::new(Counters {
             on_milestone: Some(Callback(Box::new(callback))),
@@ -195,11 +200,12 @@ impl ProgressCounter {
     }
 
     pub(crate) fn start_writing(&self) -> Result<(), EngineError> {
-        if !self.0.writing.swap(true, Ordering::Relaxed)
+        if !self.has_started_writing()
             && let Some(Callback(callback)) = &self.0.on_milestone
         {
-            callback(Milestone::Writing);
+            callback(Milestone::Writing)?;
         }
+        self.0.writing.store(true, Ordering::Relaxed);
         if self.0.is_dry_run {
             return Err(EngineError::not_restored("this is a dry run"));
         }
@@ -215,7 +221,7 @@ impl ProgressCounter {
             options.sync(to)?;
         }
         if let Some(Callback(callback)) = &self.0.on_milestone {
-            callback(Milestone::Resumable);
+            callback(Milestone::Resumable)?;
         }
         Ok(())
     }

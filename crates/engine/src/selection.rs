@@ -53,6 +53,15 @@ impl Selection {
         self.0.iter().any(|selected| selected.starts_with(path))
     }
 
+    pub(crate) fn is_everything(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether `path` is selected or is inside a selected directory.
+    pub(crate) fn includes(&self, path: &Path) -> bool {
+        self.is_everything() || self.0.iter().any(|selected| path.starts_with(selected))
+    }
+
     pub(crate) fn contains(&self, path: &Path) -> bool {
         self.0.iter().any(|selected| selected == path)
     }

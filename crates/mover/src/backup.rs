@@ -4,7 +4,7 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
-use crate::checked_backup;
+use crate::checked_backup::{self, Reading};
 use crate::post::ResultsClient;
 use crate::progress::with_progress;
 use crate::run::{Failed, failure, failure_of, log};
@@ -64,7 +64,7 @@ pub(crate) fn run(
     let mut to_check = Vec::new();
     for (number, item) in items.iter().enumerate() {
         match known.get(&item.uid) {
-            _ if item.check.is_some() => to_check.push((number, request(cluster, item)?)),
+            _ if checked_backup::applies(item) => to_check.push((number, request(cluster, item)?)),
             Some(info) => {
                 log(&format!(
                     "a snapshot for {} already exists; skipping the backup",
@@ -99,11 +99,15 @@ pub(crate) fn run(
             other => other?,
         }
         for (number, request) in &to_check {
-            let check = items[*number].check.as_ref();
-            let intact = check.and_then(|check| before.find(check.intact.as_ref()?));
+            let item = &items[*number];
+            let reading = match &item.check {
+                Some(check) => Reading::AllExcept(check.intact.as_ref().and_then(|id| before.find(id))),
+                None if checked_backup::applies(item) => Reading::Sample,
+                None => Reading::AllExcept(None),
+            };
             on_taken(
                 *number,
-                &checked_backup::run(repository, request, intact, &prepare)?,
+                &checked_backup::run(repository, request, reading, &prepare)?,
             );
         }
         Ok(())
@@ -212,6 +216,7 @@ pub(crate) fn restore_needs_root(tag: BackupMetadata) -> bool {
             .map(|owner| owner.uid.unwrap_or(0).into())
             .collect(),
         application: tag.application.and_then(|user| user.uid).map(i64::from),
+        former: None,
         access: tag.access.as_deref().and_then(FileAccess::parse),
         backup: tag.user.uid.unwrap_or(0).into(),
     };

@@ -72,6 +72,12 @@ pub(crate) fn restore(
             Nothing was written. Create a new Restore with spec.options.overwriteFiles";
         return Err(rejected(Rejection::TargetNotEmpty, message.to_owned()));
     }
+    crate::preflight::check_data(
+        repository,
+        snapshot,
+        item,
+        existing == Existing::Replace && !is_resumed,
+    )?;
     if item.dry_run {
         return Ok(Restored::default());
     }

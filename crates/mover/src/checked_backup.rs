@@ -1,4 +1,4 @@
-//! Takes a backup in a repository that is known to be damaged (`docs/design/engines.md#known-damage`).
+//! Takes a safety backup, or any backup in a repository that is known to be damaged (`docs/design/engines.md#known-damage`).
 //!
 //! Both engines reuse stored data without looking at it. This module therefore checks the new snapshot. If it is
 //! damaged, the module deletes it, has the engine forget the unreadable data, and takes it again.
@@ -6,10 +6,26 @@
 use crate::run::log;
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{BackupRequest, Damage, EngineError, ErrorClass, Repository, SnapshotInfo};
+use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::work::BackupItem;
 
 type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey);
 
-/// Returns a snapshot that can be restored, which may be that of an earlier attempt. The data of `intact` is not read.
+/// How much of the new snapshot is downloaded. All of its data must exist in either case.
+#[derive(Clone, Copy)]
+pub(crate) enum Reading<'a> {
+    /// A sample, and everything only if the sample is corrupt.
+    Sample,
+    /// Everything that this intact snapshot, if any, does not have.
+    AllExcept(Option<&'a SnapshotInfo>),
+}
+
+/// Whether the backup must be checked. A safety backup is about to become the only copy of its files.
+pub(crate) fn applies(item: &BackupItem) -> bool {
+    item.check.is_some() || BackupMetadata::from_tags(&item.tags).is_some_and(|tag| tag.safety)
+}
+
+/// Returns a snapshot that can be restored, which may be that of an earlier attempt.
 ///
 /// # Errors
 /// [`ErrorClass::Damaged`] if the snapshot needs damaged data that cannot be replaced. The snapshot is then deleted.
@@ -17,7 +33,7 @@ type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey);
 pub(crate) fn run(
     repository: &mut dyn Repository,
     request: &BackupRequest,
-    intact: Option<&SnapshotInfo>,
+    reading: Reading<'_>,
     prepare: Prepare<'_>,
 ) -> Result<SnapshotInfo, EngineError> {
     let mut snapshot = match find(repository, request)? {
@@ -26,6 +42,14 @@ pub(crate) fn run(
     };
     // Missing data is cheap to find and to repair, so it is dealt with before any file is downloaded.
     for reads_data in [false, true] {
+        let intact = match reading {
+            Reading::AllExcept(intact) => intact,
+            Reading::Sample => match repository.check_data(&snapshot, &[], false) {
+                Ok(()) => break,
+                Err(error) if error.class() == ErrorClass::Damaged => None,
+                Err(error) => return Err(error),
+            },
+        };
         let Some(damage) = delete_if_damaged(repository, &snapshot, intact, reads_data)? else {
             continue;
         };
@@ -41,7 +65,7 @@ pub(crate) fn run(
             return Err(beyond_repair(&damage));
         }
     }
-    log("the new snapshot is intact");
+    log("the new snapshot passed its check");
     Ok(snapshot)
 }
 

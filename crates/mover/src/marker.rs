@@ -1,18 +1,20 @@
-//! The file in a volume's root that marks an unfinished restore, whose files may be incomplete.
+//! The file that marks an unfinished restore, whose files may be incomplete. It is in the volume's root or, if the
+//! restore's user may not write there, in a directory near it.
 //!
 //! A marker names the snapshot and the paths, so that a later restore can tell whether it has replaced all of those
 //! files. A marker in a snapshot is restored like any other file, because the snapshot holds the incomplete files too.
 //! The application can write markers, so their contents are untrusted.
 
+use crate::access;
 use crate::preflight::Method;
 use crate::run::{Failed, failure, log};
 use holdfast_engine::files::{FileInfo, FileKind};
-use holdfast_engine::{Repository, SnapshotInfo};
+use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -20,7 +22,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
-const PREFIX: &str = ".holdfast-restore-";
+/// How many levels below the root a marker can be. Every backup searches them.
+const MAX_DEPTH: usize = 3;
 /// Maximum number of bytes read from a marker.
 const SIZE_LIMIT: u64 = 32 << 20;
 
@@ -28,6 +31,8 @@ const SIZE_LIMIT: u64 = 32 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Marker {
     root: PathBuf,
+    /// The directory that holds the file, relative to `root`.
+    directory: PathBuf,
     name: OsString,
     /// `None` if the marker is unreadable.
     snapshot_id: Option<String>,
@@ -88,27 +93,48 @@ pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
             was saved. Restore again with spec.options.overwriteFiles";
         return Err(failure(FailureClass::OperationFailed, message.to_owned()).into());
     }
-    // The engine reports an unreadable source.
-    let entries = fs::read_dir(root).into_iter().flatten().flatten();
-    let names: Vec<_> = entries
-        .map(|entry| entry.file_name())
-        .filter(|name| is_marker(name))
-        .collect();
-    let Some(marker) = Marker::read_all(root, &names).find(|marker| marker.paths.contains(&PathBuf::new()))
+    let Some(marker) = Marker::read_all(root)
+        .into_iter()
+        .find(|marker| marker.paths.contains(&PathBuf::new()))
     else {
         return Ok(());
     };
     let message = format!(
         "a restore into the source volume is unfinished, so its files may be incomplete. No snapshot was saved. \
          Restore again with spec.options.enableFileDeletion. If you have checked the files, delete {:?} from the \
-         volume's root instead",
-        marker.name
+         volume instead",
+        marker.relative_path()
     );
     Err(failure(FailureClass::OperationFailed, message).into())
 }
 
-fn is_marker(name: &OsStr) -> bool {
-    name.to_string_lossy().starts_with(PREFIX)
+/// The directories that can hold a marker, relative to `root` and outermost first, each with the names of its markers.
+///
+/// A restore and a backup can run as different users, so the search does not depend on permissions. It ends at each
+/// directory that has another owner than the root, which is where the application's files begin.
+fn locations(root: &Path) -> impl Iterator<Item = (PathBuf, Vec<OsString>)> {
+    let owner = |path: &Path| path.metadata().ok().map(|found| found.uid());
+    let root_owner = owner(root);
+    let mut pending = VecDeque::from([PathBuf::new()]);
+    std::iter::from_fn(move || {
+        let directory = pending.pop_front()?;
+        let path = root.join(&directory);
+        let descends = directory.iter().count() < MAX_DEPTH && owner(&path) == root_owner;
+        let mut markers = Vec::new();
+        // The engine reports a directory that it needs and cannot read.
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if name.to_string_lossy().starts_with(MARKER_PREFIX) {
+                markers.push(name);
+            } else if descends
+                && !access::is_system_directory(&name)
+                && entry.file_type().is_ok_and(|kind| kind.is_dir())
+            {
+                pending.push_back(directory.join(name));
+            }
+        }
+        Some((directory, markers))
+    })
 }
 
 /// rustic creates a file at its full size and sets the time last. A file of another size is the application's.
@@ -125,7 +151,8 @@ impl Marker {
     pub(crate) fn of(item: &RestoreItem) -> Self {
         Self {
             root: PathBuf::from(&item.to),
-            name: format!("{PREFIX}{}", item.uid).into(),
+            directory: PathBuf::new(),
+            name: format!("{MARKER_PREFIX}{}", item.uid).into(),
             snapshot_id: Some(item.snapshot_id.clone()),
             paths: scope(item.paths.iter().map(String::as_str)),
             missing: None,
@@ -133,20 +160,52 @@ impl Marker {
         }
     }
 
-    /// The markers among `names`, the entries of `root`. An unreadable marker applies to the whole volume.
-    pub(crate) fn read_all(root: &Path, names: &[OsString]) -> impl Iterator<Item = Self> {
-        let markers = names.iter().filter(|name| is_marker(name));
-        markers.map(move |name| {
-            let contents = read_json(&root.join(name)).unwrap_or_default();
-            Self {
-                root: root.to_owned(),
-                name: name.clone(),
-                snapshot_id: contents.snapshot_id,
-                paths: scope(contents.paths.iter().map(String::as_str)),
-                missing: contents.missing,
-                resume_with: contents.resume_with,
+    /// Chooses the marker's directory: that of the `earlier` attempt, or else the outermost one that the Job's user may
+    /// write to. The restore cannot delete that directory, because it may not change the parent.
+    ///
+    /// # Errors
+    /// A rejection if there is none, because an interruption would then go unnoticed.
+    pub(crate) fn placed(self, earlier: Option<&Self>) -> Result<Self, Failed> {
+        let is_usable = |directory: &PathBuf| {
+            let path = self.root.join(directory);
+            access::can_restore_into(&path) && !access::is_denied(&path, access::LIST)
+        };
+        let directory = match earlier {
+            Some(earlier) => Some(earlier.directory.clone()),
+            None => locations(&self.root)
+                .map(|(directory, _)| directory)
+                .find(is_usable),
+        };
+        let directory = directory.ok_or_else(|| access::unwritable(&self.root, Path::new("")))?;
+        Ok(Self { directory, ..self })
+    }
+
+    /// The markers in the volume at `root`. An unreadable marker applies to the whole volume.
+    pub(crate) fn read_all(root: &Path) -> Vec<Self> {
+        let mut markers = Vec::new();
+        for (directory, names) in locations(root) {
+            for name in names {
+                let contents = read_json(&root.join(&directory).join(&name)).unwrap_or_default();
+                markers.push(Self {
+                    root: root.to_owned(),
+                    directory: directory.clone(),
+                    name,
+                    snapshot_id: contents.snapshot_id,
+                    paths: scope(contents.paths.iter().map(String::as_str)),
+                    missing: contents.missing,
+                    resume_with: contents.resume_with,
+                });
             }
-        })
+        }
+        markers
+    }
+
+    fn relative_path(&self) -> PathBuf {
+        self.directory.join(&self.name)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.root.join(self.relative_path())
     }
 
     pub(crate) fn name(&self) -> &OsStr {
@@ -154,7 +213,7 @@ impl Marker {
     }
 
     pub(crate) fn exists(&self) -> bool {
-        self.root.join(&self.name).symlink_metadata().is_ok()
+        locations(&self.root).any(|(_, names)| names.contains(&self.name))
     }
 
     /// Whether the relative `path` is one of the restored paths, or is inside or above one.
@@ -200,13 +259,13 @@ impl Marker {
         if options != item.options || self.paths != Self::of(item).paths {
             return None;
         }
-        let stored = self.root.join(&self.name).symlink_metadata().ok()?;
+        let stored = self.path().symlink_metadata().ok()?;
         Some((method, stored.modified().ok()?))
     }
 
     /// Whether another attempt would find the marker and know which files to write again.
     pub(crate) fn has_stored_missing(&self) -> bool {
-        Self::read_all(&self.root, std::slice::from_ref(&self.name)).any(|stored| stored.lists_missing())
+        read_json(&self.path()).is_some_and(|stored| stored.missing.is_some())
     }
 
     /// Records which of the snapshot's paths the target lacks, and deletes the incomplete files that the `earlier`
@@ -258,13 +317,16 @@ impl Marker {
         format!(
             "an earlier restore into the target volume is unfinished, so existing files may be incomplete. \
              Nothing was written. Create a new Restore with spec.options.overwriteFiles, or empty the volume. \
-             If you have checked the files, delete {:?} from the volume's root instead",
-            self.name
+             If you have checked the files, delete {:?} from the volume instead",
+            self.relative_path()
         )
     }
 
-    /// Writes the file. A failure is logged, because the root may belong to another user.
-    pub(crate) fn create(&self) {
+    /// Writes the file.
+    ///
+    /// # Errors
+    /// If the file cannot be created. The restore must then not change the volume.
+    pub(crate) fn create(&self) -> Result<(), EngineError> {
         let contents = Contents {
             message: "A Holdfast restore into this volume has not finished. Files may be incomplete."
                 .to_owned(),
@@ -273,41 +335,58 @@ impl Marker {
             missing: self.missing.clone(),
             resume_with: self.resume_with,
         };
-        self.change("create", |path| {
+        let created = self.change(|path| {
             // The application may have put a symlink or a named pipe in its place.
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
             let mut file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o644))?);
-            file.write_all(format!("{}\n", serde_json::to_string(&contents)?).as_bytes())?;
-            file.sync_all()?;
-            File::open(&self.root)?.sync_all()
+            let json = format!("{}\n", serde_json::to_string(&contents)?);
+            // A full volume must still be rolled back. An empty file marks it too, but the next attempt starts over.
+            if let Err(cause) = file.write_all(json.as_bytes()).and_then(|()| file.sync_all()) {
+                log(&format!(
+                    "the marker file {} stays empty: {cause}",
+                    path.display()
+                ));
+            }
+            // Some network file systems cannot sync a directory, and need not.
+            let _ = File::open(self.root.join(&self.directory)).and_then(|directory| directory.sync_all());
+            Ok(())
         });
+        created.map_err(|cause| {
+            let context = "cannot create the file that marks the volume as partly restored";
+            let advice = "Check that the volume is writable. If it is full, delete a file or expand the PVC";
+            EngineError::new(ErrorClass::TargetUnwritable, context, cause, advice)
+        })
     }
 
-    /// Removes the file if it exists. A failure is logged.
+    /// Removes the file if it exists. A failure is logged, and the next backup names the file.
     pub(crate) fn remove(&self) {
-        self.change("remove", |path| match fs::remove_file(path) {
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        });
+        let directory = self.root.join(&self.directory);
+        let restored_time = directory.metadata().and_then(|found| found.modified());
+        if let Err(cause) = self.change(|path| fs::remove_file(path))
+            && cause.kind() != io::ErrorKind::NotFound
+        {
+            log(&format!(
+                "cannot remove the marker file {}: {cause}",
+                self.path().display()
+            ));
+        }
+        // Only the directory's owner may set its time.
+        let _ = restored_time.and_then(|time| File::open(directory)?.set_modified(time));
     }
 
-    /// Runs `action` on the marker's path, with a read-only root directory made writable meanwhile.
-    fn change(&self, verb: &str, action: impl FnOnce(&Path) -> io::Result<()>) {
-        let mode = fs::metadata(&self.root).map(|root| root.permissions().mode());
+    /// Runs `action` on the marker's path, with a read-only directory made writable meanwhile.
+    fn change(&self, action: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let directory = self.root.join(&self.directory);
+        let mode = directory.metadata().map(|found| found.permissions().mode());
         let read_only = mode.ok().filter(|mode| mode & 0o200 == 0);
-        let set_mode = |mode| _ = fs::set_permissions(&self.root, fs::Permissions::from_mode(mode));
+        let set_mode = |mode| _ = fs::set_permissions(&directory, fs::Permissions::from_mode(mode));
         if let Some(mode) = read_only {
             set_mode(mode | 0o200);
         }
-        let path = self.root.join(&self.name);
-        if let Err(cause) = action(&path) {
-            log(&format!(
-                "cannot {verb} the marker file {}: {cause}",
-                path.display()
-            ));
-        }
+        let result = action(&self.path());
         if let Some(mode) = read_only {
             set_mode(mode);
         }
+        result
     }
 }

@@ -59,6 +59,10 @@ pub(crate) fn run(
     let snapshots = repository.list_source(&item.source)?;
     let snapshot = pick(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
     drop(snapshots);
+    if item.skip_target {
+        preflight::check_data(repository, &snapshot, item, true)?;
+        return Ok(OperationResult::Restore(RestoreResult::Checked));
+    }
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
     if block::applies(&snapshot, item)? {
         let meter = ProgressCounter::default();
@@ -93,7 +97,13 @@ fn restore_files(
     let resumed = prepared.earlier.is_some();
     let (method, attempt) =
         plan(repository, snapshot, item, engine, prepared.earlier.as_ref()).map_err(refuse)?;
-    let mut marker = Marker::of(item);
+    let mut marker = Marker::of(item).placed(prepared.earlier.as_ref())?;
+    if !resumed {
+        let has_data = !access::list_target(to)?
+            .iter()
+            .all(|name| access::is_system_directory(name));
+        preflight::check_data(repository, snapshot, item, has_data)?;
+    }
     if item.options.existing == Existing::Keep && !renames {
         match marker.record_missing(repository, snapshot, prepared.earlier.as_ref(), item.exclusive) {
             // The engine skips the unreadable directories. Without the record, the restore is not resumed.
@@ -111,7 +121,7 @@ fn restore_files(
             marker.clone().resumable_with(method, item.options),
         );
         ProgressCounter::with_milestones(move |milestone| match milestone {
-            Milestone::Writing if attempt.is_resumed() => {}
+            Milestone::Writing if attempt.is_resumed() => Ok(()),
             Milestone::Writing => marker.create(),
             Milestone::Resumable => resumable.create(),
         })
@@ -191,21 +201,25 @@ fn plan(
 /// Classifies a failure before this attempt's first write. It is a rejection unless the repository is unavailable, or an
 /// earlier attempt has written.
 fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
-    if ![FailureClass::OperationFailed, FailureClass::SnapshotsDamaged].contains(&failed.failure.class) {
-        return failed;
-    }
-    if Marker::of(item).exists() {
+    if reject_if_permanent(&mut failed) && Marker::of(item).exists() {
         return incomplete(
             failed
                 .failure
                 .map(|why| format!("{why}. An earlier attempt has written a part of the files")),
         );
     }
-    if *failed.result == OperationResult::None {
+    failed
+}
+
+/// Makes a failure that no retry can fix a rejection, and returns whether it is such a failure.
+pub(crate) fn reject_if_permanent(failed: &mut Failed) -> bool {
+    let is_permanent =
+        [FailureClass::OperationFailed, FailureClass::SnapshotsDamaged].contains(&failed.failure.class);
+    if is_permanent && *failed.result == OperationResult::None {
         let why = Rejection::SourceUnusable;
         *failed.result = OperationResult::Restore(RestoreResult::Rejected { why });
     }
-    failed
+    is_permanent
 }
 
 /// Treats a stall after the first write like any other failure at that point, so that it is retried only if that is safe.
@@ -491,8 +505,9 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
 fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Failed> {
     let names = access::list_target(to)?;
     let own = Marker::of(item);
-    let (earlier, others): (Vec<_>, Vec<_>) =
-        Marker::read_all(to, &names).partition(|marker| marker.name() == own.name());
+    let (earlier, others): (Vec<_>, Vec<_>) = Marker::read_all(to)
+        .into_iter()
+        .partition(|marker| marker.name() == own.name());
     let earlier = earlier.into_iter().next();
     // The first attempt has passed the checks below. The files that it wrote since could fail them.
     let is_checked = earlier.as_ref().is_some_and(|marker| {
@@ -583,6 +598,8 @@ mod tests {
             check_repository: false,
             dry_run: false,
             check_safety_backup: false,
+            skip_target: false,
+            data_check: None,
             exclusive: false,
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
@@ -854,7 +871,7 @@ mod tests {
     fn resumes_restore_of_data_that_looks_like_a_repository() {
         let dir = tempfile::tempdir().unwrap();
         let item = item_for(dir.path());
-        Marker::of(&item).create();
+        Marker::of(&item).create().unwrap();
         fs::write(dir.path().join("kopia.repository.f"), "restored by the first try").unwrap();
         assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_some());
     }
@@ -876,7 +893,7 @@ mod tests {
             *failed.result,
             OperationResult::Restore(RestoreResult::Rejected { why })
         );
-        Marker::of(&item).create();
+        Marker::of(&item).create().unwrap();
         assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_some());
         let mut other = item;
         other.uid = "another".to_owned();
@@ -891,7 +908,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut item = item_for(dir.path());
         item.options.existing = Existing::Keep;
-        Marker::of(&item).create();
+        Marker::of(&item).create().unwrap();
         assert!(prepare(dir.path(), &item, true).is_ok());
         assert!(prepare(dir.path(), &item, false).is_err());
     }

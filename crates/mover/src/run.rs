@@ -204,7 +204,7 @@ fn engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     // An intact copy in a persistent cache would hide damage in the repository.
     let checks_data = matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_))
-        || matches!(&spec.operation, Operation::Backup { items } if items.iter().any(|item| item.check.is_some()));
+        || matches!(&spec.operation, Operation::Backup { items } if items.iter().any(crate::checked_backup::applies));
     let cache = if checks_data { None } else { repository.cache };
     // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp, as it does if
     // the volume is full.

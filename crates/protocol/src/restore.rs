@@ -91,11 +91,26 @@ pub struct RestoreItem {
     /// In a dry run, also check that a safety backup of the target would hold every file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_safety_backup: bool,
+    /// In a dry run, check only the snapshot, because the target is not mounted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_target: bool,
+    /// Replaces the default check of the snapshot's data, which reads a sample before a target with data is changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_check: Option<DataCheck>,
     /// Only attempts of this restore have written to the target since the first one started, and the previous attempt has
     /// ended. The mover then continues where that attempt stopped, and reports a failure after the first write with its
     /// own class instead of [`RestoreResult::Incomplete`]. All attempts must have the same `uid`, snapshot and options.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
+}
+
+/// An exception to the check of a snapshot's data (`docs/design/engines.md#data-check`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataCheck {
+    /// The target is a new block volume, whose bytes are not data.
+    Skip,
+    /// A verification found the snapshot damaged, and a sample could miss that damage.
+    ReadAll,
 }
 
 /// How files are written.

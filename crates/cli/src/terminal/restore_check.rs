@@ -82,6 +82,7 @@ pub fn dry_run_of(connection: &Connection, restore: &Restore) -> Restore {
     let mut check = restore.clone();
     check.metadata = ObjectMeta {
         generate_name: Some("check-".to_owned()),
+        labels: restore.metadata.labels.clone(),
         namespace: Some(connection.namespace.clone()),
         ..ObjectMeta::default()
     };
@@ -200,11 +201,7 @@ pub fn differences(check: &Restore, source: &SelectedBackup) -> Vec<String> {
 
 /// A sentence that names the new owner of the files, if the Restore does not keep their owners.
 pub fn owner_change(restore: &Restore) -> Option<String> {
-    let status = restore.status.as_ref()?;
-    let uid = status.user.as_ref()?.uid.filter(|uid| *uid != 0)?;
-    let owners = &status.resolved.as_ref()?.owners;
-    let changes = owners.iter().any(|owner| owner.uid != Some(uid));
-    changes.then(|| format!("Owners change: user {uid} gets all restored files."))
+    restore.status.as_ref()?.owner_change()
 }
 
 /// The `ignoreRules` of the backup's policy, comma-separated. A safety backup excludes nothing.

@@ -41,6 +41,8 @@ pub struct Users {
     pub owners: Vec<i64>,
     /// The user of the application's main container.
     pub application: Option<i64>,
+    /// That container's user at the time of the backup, if its user or `fsGroup` has changed since.
+    pub former: Option<i64>,
     /// `None` if the application is unknown.
     pub access: Option<FileAccess>,
     /// The user that the backups run as.
@@ -48,13 +50,47 @@ pub struct Users {
 }
 
 impl Users {
-    /// The UID to restore as, which is 0 for root. `None` if the restore needs root, and root is not allowed.
+    /// The UID to restore as, which is 0 for root. `None` if the restore needs root and root is not allowed, or
+    /// if [`Self::needs_new_owner`] and no one user can own all files.
     #[must_use]
     pub fn choose(&self, allows_root: bool) -> Option<i64> {
+        if self.needs_new_owner() {
+            // Root would keep the recorded owners, so the application's user restores also where root is allowed.
+            return self.new_owner();
+        }
         if allows_root && self.may_need_root() {
             Some(0)
         } else {
             self.without_root()
+        }
+    }
+
+    /// Whether the recorded owners could lock the application out, because it has changed its IDs since the backup.
+    #[must_use]
+    pub fn needs_new_owner(&self) -> bool {
+        let (Some(former), Some(user)) = (self.former, self.application) else {
+            return false;
+        };
+        if self.access == Some(FileAccess::OneUser) {
+            return self.owners.iter().any(|owner| *owner != user);
+        }
+        // An application that still runs as root also seems to have a new user when it gets a non-root sidecar.
+        former > 0 && former != user && self.owners.contains(&former)
+    }
+
+    /// The application's user, unless another container could lose access to its files.
+    fn new_owner(&self) -> Option<i64> {
+        let may_replace = |owner: &i64| {
+            [self.former, self.application].contains(&Some(*owner))
+                || matches!(
+                    (self.access, owner),
+                    (Some(FileAccess::OneUser), _) | (Some(FileAccess::Root), 0)
+                )
+        };
+        if self.owners.iter().all(may_replace) {
+            self.application
+        } else {
+            None
         }
     }
 

@@ -361,6 +361,7 @@ fn user_keeps_the_applications_access_or_the_restore_waits_for_root() {
     ] {
         let mut users = Users {
             owners: owners.to_vec(),
+            former: None,
             application,
             access,
             backup: BACKUP,

@@ -13,6 +13,7 @@ mod cache;
 mod checks;
 mod classify;
 mod command;
+mod data_check;
 mod foreign_objects;
 mod format;
 mod format_blob;
@@ -755,6 +756,16 @@ impl Repository for Connection {
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
         self.find_damage(snapshots, read_percent)
+    }
+
+    fn check_data(
+        &self,
+        snapshot: &SnapshotInfo,
+        paths: &[String],
+        read_all: bool,
+    ) -> Result<(), EngineError> {
+        let selection = crate::selection::Selection::parse(paths)?;
+        self.check_selected_data(snapshot, &selection, read_all)
     }
 
     fn verify_changes(

@@ -19,8 +19,11 @@ struct Directory {
 
 /// The object ID, unless kopia could take it for a flag or a path.
 fn id(entry: &Entry) -> Option<&str> {
-    let id = entry.object.to_str()?;
-    (!id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(id)
+    entry.object.to_str().filter(|id| is_object_id(id))
+}
+
+pub(super) fn is_object_id(id: &str) -> bool {
+    !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 /// An uppercase prefix marks an object that has several chunks or its own compression.

@@ -298,7 +298,7 @@ impl Connection {
     }
 
     /// Tells an outage, which may be over by now, from damage.
-    fn explain_walk_error(&self, error: EngineError) -> EngineError {
+    pub(super) fn explain_walk_error(&self, error: EngineError) -> EngineError {
         let why = error.why();
         if let Err(unreachable) = self.check_reachable() {
             unreachable

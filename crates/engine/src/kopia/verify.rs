@@ -36,6 +36,8 @@ pub(super) struct ChunkList {
 pub(super) struct Chunk {
     #[serde(rename = "o")]
     pub(super) object: String,
+    #[serde(rename = "l", default)]
+    pub(super) bytes: u64,
 }
 
 /// What is wrong with each damaged object, by ID.
@@ -72,6 +74,26 @@ impl Connection {
         if snapshots.is_empty() {
             return Ok(Vec::new());
         }
+        let reasons = self.damaged_roots(roots, read_percent)?;
+        let damage = snapshots.iter().filter_map(|snapshot| {
+            let reason = match snapshot.root.as_deref() {
+                Some(root) => reasons.get(root)?.clone(),
+                None => "the snapshot has no root directory".to_owned(),
+            };
+            Some(Damage {
+                id: snapshot.id.clone(),
+                reason,
+            })
+        });
+        Ok(damage.collect())
+    }
+
+    /// The first problem in each of the files and directories `roots` that is damaged, by object ID.
+    pub(super) fn damaged_roots<'a>(
+        &self,
+        roots: BTreeSet<&'a str>,
+        read_percent: u8,
+    ) -> Result<BTreeMap<&'a str, String>, EngineError> {
         let (mut corrupt, read_percent) = match self.truncated_objects()? {
             Some(truncated) => (truncated, read_percent),
             None => (Corrupt::new(), 100),
@@ -99,17 +121,7 @@ impl Connection {
                 return Err(EngineError::new(ErrorClass::Damaged, CONTEXT, first, advice));
             }
         }
-        let damage = snapshots.iter().filter_map(|snapshot| {
-            let reason = match snapshot.root.as_deref() {
-                Some(root) => reasons.get(root)?.clone(),
-                None => "the snapshot has no root directory".to_owned(),
-            };
-            Some(Damage {
-                id: snapshot.id.clone(),
-                reason,
-            })
-        });
-        Ok(damage.collect())
+        Ok(reasons)
     }
 
     /// Implements [`crate::Repository::verify_changes`].

@@ -455,6 +455,17 @@ impl Repository for Connection {
         self.without_lock(verify::CONTEXT, find_damage, Vec::is_empty)
     }
 
+    fn check_data(
+        &self,
+        snapshot: &SnapshotInfo,
+        paths: &[String],
+        read_all: bool,
+    ) -> Result<(), EngineError> {
+        let selection = crate::selection::Selection::parse(paths)?;
+        let check = || self.check_selected_data(snapshot, &selection, read_all);
+        self.without_lock(crate::data_check::CONTEXT, check, |()| true)
+    }
+
     fn verify_changes(
         &self,
         snapshot: &SnapshotInfo,

@@ -3,13 +3,16 @@
 //! rustic's own check reports packs rather than snapshots. Shared trees and blobs are checked only once.
 
 use super::convert::{self, failed};
-use super::tree::Indexed;
+use super::tree::{Indexed, Root};
 use super::{Connection, parse_id};
+use crate::data_check::{self, ChunkSample};
+use crate::selection::Selection;
 use crate::{Damage, EngineError, SnapshotInfo};
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
 use rustic_core::{DataId, Id, RusticError, RusticResult, TreeId};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 
 pub(super) const CONTEXT: &str = "cannot verify snapshots";
 
@@ -27,6 +30,8 @@ struct Verifier {
     sampler: RandomState,
     trees: BTreeMap<TreeId, Option<String>>,
     sampled: BTreeMap<DataId, Option<String>>,
+    /// A few of the blobs that exist and were not read.
+    unread: ChunkSample<DataId>,
 }
 
 impl Connection {
@@ -69,6 +74,27 @@ impl Connection {
         self.check_unique_id(CONTEXT)?;
         Ok(damage)
     }
+
+    /// Implements [`crate::Repository::check_data`].
+    pub(super) fn check_selected_data(
+        &self,
+        snapshot: &SnapshotInfo,
+        selection: &Selection,
+        read_all: bool,
+    ) -> Result<(), EngineError> {
+        use data_check::CONTEXT;
+        let id = parse_id(CONTEXT, &snapshot.id)?;
+        let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
+        let read_percent = if read_all { 100 } else { 0 };
+        let verifier = Verifier::new(self, read_percent).map_err(|e| convert::index_failed(CONTEXT, &e))?;
+        let found = verifier.check_selection(&file, selection).or_else(finding);
+        let Some(reason) = found.map_err(|e| failed(CONTEXT, &e))? else {
+            return Ok(());
+        };
+        // Packs also appear to be missing when the whole repository is unmounted.
+        self.check_unique_id(CONTEXT)?;
+        Err(data_check::damaged(reason.trim_start_matches(": ")))
+    }
 }
 
 fn finding(error: Box<RusticError>) -> Finding {
@@ -91,7 +117,31 @@ impl Verifier {
             sampler: RandomState::new(),
             trees: BTreeMap::new(),
             sampled: BTreeMap::new(),
+            unread: ChunkSample::new(),
         })
+    }
+
+    fn check_selection(mut self, snapshot: &SnapshotFile, selection: &Selection) -> Finding {
+        let top = Path::new("");
+        let mut pending = vec![(top.to_owned(), Root::find(&self.indexed, snapshot, top)?.children)];
+        while let Some((parent, nodes)) = pending.pop() {
+            for node in nodes {
+                let path = parent.join(node.name());
+                if selection.includes(&path) {
+                    if let Some(problem) = self.node(&node)? {
+                        return Ok(Some(format!("{}{problem}", parent.display())));
+                    }
+                } else if selection.leads_through(&path)
+                    && let Some(tree) = node.subtree
+                {
+                    pending.push((path, self.indexed.get_tree(&tree)?.nodes));
+                }
+            }
+        }
+        for id in self.unread.within_budget() {
+            self.indexed.cat_blob(BlobType::Data, id.to_hex().as_str())?;
+        }
+        Ok(None)
     }
 
     fn tree(&mut self, id: TreeId) -> Finding {
@@ -135,6 +185,7 @@ impl Verifier {
         }
         let hex = id.to_hex();
         if self.sampler.hash_one(hex.as_str()) % 100 >= u64::from(self.read_percent) {
+            self.unread.offer(id, entry.location.length.into());
             return Ok(None);
         }
         if let Some(known) = self.sampled.get(&id) {

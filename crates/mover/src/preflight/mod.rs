@@ -1,4 +1,4 @@
-//! Checks, without changing the target, that a restore has the permissions and the room that it needs
+//! Checks, without changing the target, that a restore has the data, the permissions and the room that it needs
 //! (`docs/design/backups.md#checks-before-writing`).
 
 mod compare;
@@ -7,14 +7,14 @@ mod volume;
 
 use crate::access;
 use crate::restore::rejected;
-use crate::run::Failed;
+use crate::run::{Failed, log};
 use compare::Comparison;
 use holdfast_core::units;
 use holdfast_engine::savings::Savings;
 use holdfast_engine::survey::BLOCK;
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
-use holdfast_protocol::restore::{Existing, Rejection, RestoreItem};
+use holdfast_protocol::restore::{DataCheck, Existing, Rejection, RestoreItem};
 use holdfast_protocol::work::EngineKind;
 use room::Room;
 use serde::{Deserialize, Serialize};
@@ -94,6 +94,29 @@ pub(crate) fn check(
         return Err(no_inodes(estimate.room.inodes(), volume.free_inodes));
     }
     Ok(method)
+}
+
+/// Checks that the snapshot's data can be read, if a restore that fails midway would do harm
+/// (`docs/design/engines.md#data-check`). A dry run always checks, because a rollback then stops the application.
+pub(crate) fn check_data(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    item: &RestoreItem,
+    target_has_data: bool,
+) -> Result<(), Failed> {
+    let is_exempt = item.options.ignore_errors || item.data_check == Some(DataCheck::Skip);
+    if is_exempt || !(target_has_data || item.dry_run) {
+        return Ok(());
+    }
+    log("checking the snapshot's data");
+    let read_all = item.data_check == Some(DataCheck::ReadAll);
+    repository
+        .check_data(snapshot, &item.paths, read_all)
+        .map_err(|error| {
+            let mut failed = Failed::from(error);
+            crate::restore::reject_if_permanent(&mut failed);
+            failed
+        })
 }
 
 /// The savings in the snapshot's tag. Another tool's snapshot records none.

@@ -32,10 +32,15 @@ struct State {
     is_down: bool,
     /// The number of downloads that fail although the server is up.
     failures_left: usize,
+    /// The error code with which every download fails.
+    download_error: Option<&'static str>,
 }
 
 impl State {
     fn admit(&mut self, root: &Path, path: &str) -> Option<&'static str> {
+        if self.download_error.is_some() && is_download(root, path) {
+            return self.download_error;
+        }
         if let Some(left) = &mut self.downloads_left
             && is_download(root, path)
         {
@@ -139,6 +144,11 @@ impl Bucket {
     /// Answers the next downloads with HTTP 503.
     pub fn fail_downloads(&self, count: usize) {
         self.state.lock().unwrap().failures_left = count;
+    }
+
+    /// Answers every download with this S3 error code.
+    pub fn refuse_downloads(&self, code: &'static str) {
+        self.state.lock().unwrap().download_error = Some(code);
     }
 
     pub fn is_down(&self) -> bool {

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Returns a fixture with one snapshot, and the pack that holds its large file.
-fn with_large_file(engine: EngineKind) -> (Fixture, TakenSnapshot, PathBuf) {
+pub fn with_large_file(engine: EngineKind) -> (Fixture, TakenSnapshot, PathBuf) {
     let fixture = Fixture::with(engine);
     fs::write(fixture.path("source/sub/large"), random_bytes(3_000_000)).unwrap();
     let first = fixture.back_up(0..1).remove(0);
@@ -23,7 +23,7 @@ fn largest(files: impl IntoIterator<Item = PathBuf>) -> PathBuf {
     files.into_iter().max_by_key(size).unwrap()
 }
 
-fn corrupt(pack: &Path, offset: usize) {
+pub fn corrupt(pack: &Path, offset: usize) {
     let mut bytes = fs::read(pack).unwrap();
     bytes[offset] ^= 0xff;
     fs::write(pack, bytes).unwrap();
@@ -58,7 +58,7 @@ fn restore(fixture: &Fixture, taken: &TakenSnapshot) -> Run {
 }
 
 #[track_caller]
-fn assert_restorable(fixture: &Fixture, backup: &Run) -> TakenSnapshot {
+pub fn assert_restorable(fixture: &Fixture, backup: &Run) -> TakenSnapshot {
     assert_eq!(backup.class(), None, "{}", backup.stdout);
     let taken = backup.taken().remove(0);
     let restored = restore(fixture, &taken);

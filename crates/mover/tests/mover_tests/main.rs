@@ -6,6 +6,7 @@ mod block;
 mod browse;
 mod bucket;
 mod central;
+mod data_check;
 mod failed_backups;
 mod known_damage;
 mod kopia;

@@ -49,6 +49,8 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
         check_repository: false,
         dry_run: false,
         check_safety_backup: false,
+        skip_target: false,
+        data_check: None,
         exclusive: false,
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),

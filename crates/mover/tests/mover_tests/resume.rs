@@ -6,7 +6,7 @@ use crate::restores::{restore_item, result};
 use crate::support::{Fixture, Run, random_bytes};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::{Existing, Rejection, RestoreItem, RestoreResult, Unrestored};
+use holdfast_protocol::restore::{DataCheck, Existing, Rejection, RestoreItem, RestoreResult, Unrestored};
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::{self, File, Permissions};
@@ -109,6 +109,8 @@ impl Scenario {
         fixture.directory("target", 0o755);
         let mut item = restore_item(fixture, &taken, Existing::Reject);
         item.exclusive = true;
+        // The outages are timed by counting the downloads of the restore itself.
+        item.data_check = Some(DataCheck::Skip);
         Self { bucket, item }
     }
 

@@ -4,7 +4,7 @@ use crate::bucket::Bucket;
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run, random_bytes, source};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::{Existing, RestoreResult};
+use holdfast_protocol::restore::{DataCheck, Existing, RestoreResult};
 use holdfast_protocol::work::{EngineKind, Operation};
 use holdfast_protocol::{PROBE_ARGUMENT, PROGRESS_DEADLINE};
 use std::fs::{self, File};
@@ -92,6 +92,8 @@ fn silent_storage_ends_the_run(engine: EngineKind) {
     let restore = |exclusive| {
         let mut item = restore_item(&bucket.fixture, &taken, Existing::Replace);
         item.exclusive = exclusive;
+        // The stall must come after the first write.
+        item.data_check = Some(DataCheck::Skip);
         Operation::Restore { item }
     };
     let verify = Operation::Verify {

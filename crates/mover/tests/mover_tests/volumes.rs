@@ -38,11 +38,12 @@ on_both_engines!(
     hard_links_are_restored_or_refused_before_deleting,
     sparse_files_are_rolled_back_sparsely,
     dry_run_changes_nothing,
+    interrupted_rollback_is_marked_although_the_root_is_unwritable,
     half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     safety_backup_holds_every_file_or_fails,
     dry_run_predicts_that_a_safety_backup_would_lack_a_file,
     rollback_succeeds_on_an_ordinary_volume,
-    rollback_fits_a_volume_that_is_three_quarters_full,
+    rollback_fits_a_full_volume,
 );
 
 on_both_engines!(
@@ -286,9 +287,9 @@ impl Drop for SmallVolume {
     }
 }
 
-fn rollback_fits_a_volume_that_is_three_quarters_full(fixture: &Fixture, _: &TakenSnapshot) {
+fn rollback_fits_a_full_volume(fixture: &Fixture, _: &TakenSnapshot) {
     let (_volume, taken) = SmallVolume::mount(fixture);
-    fs::write(fixture.path("target/large"), vec![8; 3 << 20]).unwrap();
+    fs::write(fixture.path("target/large"), vec![8; 4 << 20]).unwrap();
     let run = fixture.run_as(1000, replacing(fixture, &taken, true));
     assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
     assert!(fs::read(fixture.path("target/large")).unwrap() == vec![7; 3 << 20]);
@@ -617,4 +618,42 @@ fn half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths(
         succeed(fixture, item);
         assert_eq!(markers(fixture, "target"), expected);
     }
+}
+
+fn interrupted_rollback_is_marked_although_the_root_is_unwritable(fixture: &Fixture, _: &TakenSnapshot) {
+    fs::remove_file(fixture.path("source/a")).unwrap();
+    let taken = back_up(fixture, "subdirectory");
+    fixture.directory("target", 0o755);
+    fixture.directory("target/sub/extra", 0o777);
+    chown(fixture.path("target/sub"), Some(1000), None).unwrap();
+    let mut item = rollback(fixture, &taken);
+    item.exclusive = true;
+    let mut backup = fixture.item("half-restored");
+    backup.read_from = fixture.path("target").display().to_string();
+
+    // A mount point cannot be deleted. The second attempt must not delete the first one's marker as an extra file.
+    let mount = SmallVolume::at(fixture.path("target/sub/extra"));
+    for _ in 0..2 {
+        assert!(
+            fixture
+                .run_as(1000, Operation::Restore { item: item.clone() })
+                .class()
+                .is_some()
+        );
+    }
+    drop(mount);
+    let run = fixture.run_as(1050, Operation::Backup { items: vec![backup] });
+    assert!(
+        run.taken().is_empty() && run.cause().contains("sub/.holdfast-restore-r"),
+        "{}",
+        run.message
+    );
+
+    item.uid = "next".to_owned();
+    succeed(fixture, item.clone());
+    fixture.assert_restored("");
+
+    // Restic could overwrite the user's file in place, but no directory can hold a marker.
+    chown(fixture.path("target/sub"), Some(0), None).unwrap();
+    assert_refused(fixture, item, Rejection::TargetDenied);
 }

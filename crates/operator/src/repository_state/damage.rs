@@ -13,8 +13,8 @@ use holdfast_api::conditions::{self, DAMAGE_FOUND};
 use holdfast_api::names;
 use holdfast_api::shared::Origin;
 use holdfast_core::reasons::Reason;
-
-use holdfast_protocol::work::{BackupCheck, SourceId};
+use holdfast_protocol::outcome::DAMAGED_LIMIT;
+use holdfast_protocol::work::{BackupCheck, SourceId, short_id};
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 
@@ -56,6 +56,29 @@ pub async fn clear(ctx: &Context, repository: &RepositoryKey, found_at: Timestam
         }
     }
     Ok(())
+}
+
+/// Whether the last verification of a policy in `namespace` found the snapshot `id` damaged, or more snapshots than it lists.
+#[must_use]
+pub fn was_found_in(ctx: &Context, repository: &RepositoryKey, namespace: &str, id: &str) -> bool {
+    if found_at(ctx, repository).is_none() {
+        return false;
+    }
+    let policies = ctx.cache.policies_naming(repository);
+    let own = policies
+        .iter()
+        .filter(|policy| policy.metadata.namespace.as_deref() == Some(namespace));
+    let mut runs = own.flat_map(|policy| &policy.status).flat_map(|status| {
+        status
+            .verifications
+            .values()
+            .chain(&status.quick_verification)
+            .chain(&status.deep_verification)
+    });
+    runs.any(|run| {
+        run.damaged_ids.len() >= DAMAGED_LIMIT
+            || run.damaged_ids.iter().any(|damaged| damaged == short_id(id))
+    })
 }
 
 /// The check for the backup `view` of `source`. `None` unless damage is known.

@@ -185,9 +185,12 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     let shrank = larger.map_or_else(String::new, |time| {
         format!(" The snapshot of {time} is more than ten times as large. Check that no data is missing.")
     });
+    let owners = status
+        .owner_change()
+        .map_or_else(String::new, |sentence| format!(" {sentence}"));
     let caveat = metadata_caveat(facts, status.not_restored.as_ref());
     format!(
-        "Restored {restored} ({}).{shrank}{caveat}",
+        "Restored {restored} ({}).{shrank}{owners}{caveat}",
         units::bytes(progress.bytes_restored)
     )
 }

@@ -16,7 +16,7 @@ use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 
 const TARGET_SKIPPED: &str = "The snapshot exists and the restore has a user. The volume was not checked, because \
-    it does not exist yet or only one pod can use it. Nothing was written, because spec.dryRun is set.";
+    it does not exist yet. Nothing was written, because spec.dryRun is set.";
 
 /// Starts the Job that searches the repository.
 pub async fn lookup(
@@ -66,7 +66,7 @@ pub async fn writing(
     let workloads = Workloads::of(&ctx.client, facts.namespace());
     let user = Box::pin(user::apply(ctx, facts, snapshot, &workloads, &mut mover)).await?;
     Box::pin(target.schedule(ctx, facts, &workloads, &mut mover)).await?;
-    if target.skips_job(facts, &workloads).await? {
+    if !target.runs_job(facts) {
         if status::update(ctx, facts, |status| status.user = Some(user)).await? {
             return Ok(Next::Settled);
         }

@@ -6,7 +6,7 @@
 //! other device.
 
 use crate::jobs::Mover;
-use holdfast_protocol::restore::Existing;
+use holdfast_protocol::restore::{DataCheck, Existing};
 use holdfast_protocol::work::Operation;
 use k8s_openapi::api::core::v1::{Container, PodSecurityContext, VolumeDevice};
 
@@ -31,6 +31,9 @@ pub fn write_device(mover: &mut Mover, is_new: bool) {
     mover.block = true;
     if let Operation::Restore { item } = &mut mover.document.operation {
         DEVICE_PATH.clone_into(&mut item.to);
+        if is_new {
+            item.data_check = Some(DataCheck::Skip);
+        }
         if is_new && item.options.existing == Existing::Reject {
             item.options.existing = Existing::Replace;
         }

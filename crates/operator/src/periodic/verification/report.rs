@@ -15,6 +15,7 @@ use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::periodic::verification::{Passed, check_success};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{OperationResult, Verification};
+use holdfast_protocol::work::short_id;
 use holdfast_runtime::condition_set::ConditionSet;
 use std::sync::Arc;
 
@@ -53,6 +54,14 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         Ok(_) => 0,
         Err(_) => last.map_or(0, |run| run.failures).saturating_add(1),
     };
+    let damaged_ids = match job.output.outcome().map(|outcome| &outcome.result) {
+        Ok(OperationResult::Verified(result)) => result
+            .damaged_ids
+            .iter()
+            .map(|id| short_id(id).to_owned())
+            .collect(),
+        _ => last.map(|run| run.damaged_ids.clone()).unwrap_or_default(),
+    };
     let (damage, error) = match verdict {
         Ok(VerificationVerdict::Passed) => (None, None),
         Ok(VerificationVerdict::Damaged(damage)) => (Some(damage), None),
@@ -80,6 +89,7 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         request: handled_request(job),
         failures,
         damage,
+        damaged_ids,
         error,
     };
     match mode {

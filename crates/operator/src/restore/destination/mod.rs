@@ -27,6 +27,7 @@ use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetSt
 use holdfast_api::{Restore, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
+use holdfast_protocol::work::Operation;
 use jiff::Timestamp;
 
 /// Where a Restore puts the files.
@@ -156,14 +157,13 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Whether a Job is certain to follow the selection of a snapshot. A dry run cannot mount a new PVC, or a volume
-    /// that another pod has exclusively.
+    /// Whether a Job follows the selection of a snapshot. The dry run of a new PVC has no volume to check.
     #[must_use]
-    pub fn always_runs_job(self, facts: &RestoreFacts) -> bool {
+    pub fn runs_job(self, facts: &RestoreFacts) -> bool {
         let is_dry_run = facts.restore.spec.dry_run;
         match self {
             Self::NewPvc(_) | Self::Populator => !is_dry_run,
-            Self::ExistingPvc(_) => !is_dry_run || existing_pvc::can_be_shared(facts),
+            Self::ExistingPvc(_) => true,
             Self::None => false,
         }
     }
@@ -348,6 +348,13 @@ impl Target<'_> {
             Self::NewPvc(_) => placement::apply(ctx, &facts.restore, workloads, mover, &pvc).await?,
             Self::ExistingPvc(_) => {
                 existing_pvc::check_other_jobs(ctx, facts)?;
+                if facts.restore.spec.dry_run
+                    && !existing_pvc::can_be_shared(facts)
+                    && !workloads.using(&pvc.name).await?.is_empty()
+                {
+                    // The backup's data must still be checked before a rollback stops that pod.
+                    skip_target(mover);
+                }
                 colocation::colocate(&ctx.client, workloads, mover, &pvc.name).await?;
             }
             Self::Populator => {
@@ -358,13 +365,13 @@ impl Target<'_> {
         }
         Ok(())
     }
+}
 
-    /// Whether this is a dry run whose Job cannot mount the target now.
-    pub async fn skips_job(self, facts: &RestoreFacts, workloads: &Workloads) -> Result<bool, Error> {
-        match self {
-            _ if self.always_runs_job(facts) => Ok(false),
-            Self::ExistingPvc(existing) => Ok(!workloads.using(&existing.name).await?.is_empty()),
-            Self::NewPvc(_) | Self::Populator | Self::None => Ok(true),
-        }
+/// Makes the Job of a dry run check only the snapshot, and mount no target.
+fn skip_target(mover: &mut Mover) {
+    mover.target = None;
+    mover.block = false;
+    if let Operation::Restore { item } = &mut mover.document.operation {
+        item.skip_target = true;
     }
 }

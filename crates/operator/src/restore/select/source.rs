@@ -129,7 +129,7 @@ fn complete_or_look_up(
     let spec = &facts.restore.spec;
     let target = Target::of(&facts.restore);
     // Without a restore Job, only a lookup shows that the repository can be read.
-    if target.always_runs_job(facts) {
+    if target.runs_job(facts) {
         // The recorded owners are those of the whole volume.
         if let (Some(recorded), None) = (recorded, &spec.selection) {
             return SourceLookup::Known(Box::new(snapshot.with_source(*recorded)));

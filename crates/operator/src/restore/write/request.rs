@@ -3,6 +3,7 @@
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, Mover, short_hash};
+use crate::repository_state::damage;
 use crate::restore::destination::Target;
 use crate::restore::facts::RestoreFacts;
 use crate::restore::job;
@@ -10,7 +11,7 @@ use holdfast_api::restore::{ResolvedRestore, RestoreOptions};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
-use holdfast_protocol::restore::{Existing, RestoreItem, WriteOptions};
+use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, SourceId};
 use kube::ResourceExt as _;
 
@@ -23,7 +24,10 @@ pub fn mover(
     repository: &RepositoryView,
 ) -> Mover {
     let target = Target::of(&facts.restore);
-    let item = item(facts, snapshot);
+    let mut item = item(facts, snapshot);
+    if damage::was_found_in(ctx, &repository.key, facts.source_namespace(), &item.snapshot_id) {
+        item.data_check = Some(DataCheck::ReadAll);
+    }
     let mut mover = job::mover(ctx, facts, repository, Operation::Restore { item });
     mover.target = target.pvc_to_write(facts);
     if has_one_pod(&facts.restore) {
@@ -79,6 +83,8 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
             .unwrap_or_default(),
         options: write_options(restore.spec.options.as_ref()),
         check_repository: false,
+        skip_target: false,
+        data_check: None,
         dry_run: restore.spec.dry_run,
         check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),
         exclusive: Target::of(restore).is_exclusive(restore),

@@ -33,6 +33,8 @@ struct Inputs<'a> {
     workload: RecordedUser,
     /// The application's user at the time of the backup.
     recorded: RecordedUser,
+    /// Whether the backup found an application, whose user may still be unknown.
+    had_application: bool,
     access: Option<FileAccess>,
     backup: RecordedUser,
     owners: &'a [RecordedUser],
@@ -121,6 +123,7 @@ async fn observe<'a>(
         defaults,
         workload,
         recorded: resolved.application_user.clone().unwrap_or_default(),
+        had_application: resolved.application_user.is_some() || recorded_access.is_some(),
         access,
         owners: if keeps_owners(&facts.restore.spec) {
             &resolved.owners
@@ -170,9 +173,18 @@ impl Inputs<'_> {
         Users {
             owners: self.owners.iter().map(|owner| valid(owner.uid)).collect(),
             application: non_root(self.workload.uid.or(self.recorded.uid)),
+            former: self.former_user(),
             access: self.access,
             backup: valid(self.backup.uid.or(Some(MOVER_UID))),
         }
+    }
+
+    fn former_user(&self) -> Option<i64> {
+        non_root(self.workload.uid)?;
+        let ids = |user: &RecordedUser| (user.uid, user.fs_group);
+        let has_changed = self.had_application && ids(&self.workload) != ids(&self.recorded);
+        // A container that names no user usually runs as root.
+        has_changed.then_some(self.recorded.uid.unwrap_or(0))
     }
 
     fn known(&self) -> impl Iterator<Item = &RecordedUser> {
@@ -255,6 +267,14 @@ fn needs_root_message(facts: &RestoreFacts, users: &Users) -> String {
     };
     let mut candidates = users.application.iter().chain(&users.owners).copied();
     let example = candidates.find(|uid| *uid > 0).unwrap_or(MOVER_UID);
+    if users.needs_new_owner() {
+        return format!(
+            "The application's user has changed to {example} since the backup, whose files have several owners ({owners}). \
+             Nothing was written. To give all files to the new user, add --user {example} \
+             (spec.mover.securityContext.runAsUser). To keep the owners and change them yourself, add --privileged \
+             (spec.mover.privilegedMode)."
+        );
+    }
     format!(
         "Only root can keep the owners of the files ({owners}), and the application could lose access without them. \
          Nothing was written. To restore as root, have an administrator run `{}`. If the application can use files that \

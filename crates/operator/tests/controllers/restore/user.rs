@@ -165,6 +165,57 @@ async fn restore_of_several_owners_waits_until_root_is_allowed_or_a_user_is_name
 }
 
 #[tokio::test]
+async fn application_that_changed_its_user_gets_the_files_also_where_root_is_allowed() {
+    // The application now runs as user 1000.
+    for (former, owners, sidecar, expected) in [
+        (568, &[568][..], None, Some(1000)),
+        (0, &[0], None, Some(1000)),
+        (568, &[568, 0], Some(0), Some(1000)),
+        (568, &[568, 5], Some(5), None),
+        (0, &[0], Some(0), Some(0)),
+    ] {
+        let fixture = with_application();
+        allow_root(&fixture);
+        fixture.server.edit(POD, |pod| {
+            let containers = pod["spec"]["containers"].as_array_mut().unwrap();
+            containers.push(containers[0].clone());
+            containers[1]["securityContext"] = json!({ "runAsUser": sidecar });
+        });
+        fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
+        let owners: Vec<_> = owners.iter().map(|uid| json!({ "uid": uid })).collect();
+        let job = select(
+            &fixture,
+            json!({ "applicationUser": { "uid": former }, "owners": owners }),
+        )
+        .await;
+        assert_eq!(job.and_then(|job| ids(&job)[0].as_i64()), expected, "{owners:?}");
+        if expected == Some(1000) {
+            finish(
+                &fixture,
+                json!({ "restored": { "snapshot_id": "s", "bytes": 1, "files": 1 } }),
+            )
+            .await;
+            assert!(ready(&fixture).1.contains("Owners change: user 1000"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn dry_run_checks_the_backup_although_it_cannot_mount_the_volume() {
+    let fixture = with_application();
+    fixture.restore_of(json!({ "dryRun": true }));
+    fixture
+        .server
+        .edit("/api/v1/namespaces/backup/persistentvolumeclaims/data", |pvc| {
+            pvc["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+        });
+    let job = fixture.writing_job().await;
+    assert_eq!(work(&job)["operation"]["restore"]["item"]["skipTarget"], true);
+    let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
+    assert!(volumes.iter().all(|volume| volume["name"] != "target"));
+}
+
+#[tokio::test]
 async fn snapshot_tag_never_grants_user_or_group_0() {
     let fixture = Fixture::new(10);
     fixture.restore_of(json!({}));
