@@ -2,11 +2,11 @@
 
 use anyhow::{Result, ensure};
 use holdfast_api::restore::{RestoreSource, SnapshotRef};
-use holdfast_api::shared::Origin;
-use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_api::shared::{Origin, RepositoryKind, RepositoryRef};
+use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy};
 use holdfast_core::restore::{Backup, Chosen, choose};
 use jiff::Timestamp;
-use kube::ResourceExt as _;
+use kube::{Api, ResourceExt as _};
 
 use crate::backups::catalog::{catalog, imminent_request};
 use crate::backups::snapshots;
@@ -33,10 +33,64 @@ pub fn candidates<'a>(all: impl IntoIterator<Item = &'a Snapshot>) -> Vec<Backup
     backups.collect()
 }
 
-/// Whether the Snapshot is in the policy's repository that `selection` reads.
-pub fn is_in_repository(snapshot: &Snapshot, policy: &SnapshotPolicy, selection: &Selection) -> bool {
+fn recorded_repository(snapshot: &Snapshot) -> Option<&RepositoryRef> {
+    snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()
+}
+
+/// The Snapshot's repository, if the policy no longer uses it.
+pub fn former_repository<'a>(snapshot: &'a Snapshot, policy: &SnapshotPolicy) -> Option<&'a RepositoryRef> {
+    recorded_repository(snapshot).filter(|recorded| {
+        policy
+            .spec
+            .repository_refs()
+            .all(|used| (used.kind, &used.name) != (recorded.kind, &recorded.name))
+    })
+}
+
+/// The Snapshots among which `selection` chooses a backup of the policy: those in its first repository and in its former
+/// ones, or in the one that `--repository` names. A discovered Snapshot in a current repository is included, because it
+/// may be a newer backup of the policy.
+pub async fn history(
+    connection: &Connection,
+    policy: &SnapshotPolicy,
+    selection: &Selection,
+) -> Result<Vec<Snapshot>> {
+    let name = policy.name_any();
     let first = policy.spec.repository_refs().next().map(|first| &first.name);
-    snapshots::repository(snapshot) == selection.repository.as_ref().or(first).map(String::as_str)
+    let current = selection.repository.as_ref().or(first).map(String::as_str);
+    let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
+    let mut former = Vec::new();
+    all.retain(|snapshot| {
+        let owner = snapshots::policy(snapshot);
+        let Some(repository) = former_repository(snapshot, policy) else {
+            return snapshots::repository(snapshot) == current && owner.is_none_or(|owner| owner == name);
+        };
+        let owner = owner.or_else(|| Some(&snapshots::identity(snapshot)?.username));
+        let is_selected = owner == Some(&name) && selection.matches(snapshot);
+        if is_selected && !former.contains(repository) {
+            former.push(repository.clone());
+        }
+        is_selected
+    });
+    for repository in &former {
+        // The policy's new repository object may stand for the same storage as the deleted one.
+        if is_deleted(connection, repository).await {
+            all.retain(|snapshot| recorded_repository(snapshot) != Some(repository));
+        }
+    }
+    Ok(all)
+}
+
+/// Tenants may not read a ClusterRepository, which is then assumed to exist.
+async fn is_deleted(connection: &Connection, repository: &RepositoryRef) -> bool {
+    if repository.kind == RepositoryKind::Repository {
+        return matches!(
+            objects::find::<Repository>(connection, &repository.name).await,
+            Ok(None)
+        );
+    }
+    let api = Api::<ClusterRepository>::all(connection.client.clone());
+    matches!(api.get_opt(&repository.name).await, Ok(None))
 }
 
 /// Replaces a source that the repository would be searched for by the Snapshot that the search would find, if this
@@ -54,14 +108,8 @@ pub async fn prefer_snapshot(
     else {
         return Ok(());
     };
-    let Ok(all) = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await else {
-        return Ok(());
-    };
-    // A discovered Snapshot may be a newer backup of the policy, which only the repository can tell.
-    let backups = candidates(all.iter().filter(|snapshot| {
-        is_in_repository(snapshot, policy, selection)
-            && snapshots::policy(snapshot).is_none_or(|name| name == from.name)
-    }));
+    let all = history(connection, policy, selection).await.unwrap_or_default();
+    let backups = candidates(&all);
     let Some(chosen) = choose(&backups, &[pvc], selection.at, 0).and_then(|mut chosen| chosen.pop()) else {
         return Ok(());
     };
@@ -84,6 +132,7 @@ pub async fn prefer_snapshot(
         ..RestoreSource::default()
     };
     source.spec.repository = None;
+    source.selection = Selection::of_snapshot(snapshot);
     Ok(())
 }
 

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::mover::{InheritSecurityContext, MoverCache, MoverSpec};
 use holdfast_api::restore::{
-    FromIdentity, FromPolicy, OnMissingSnapshot, RestorePolicy, RestoreSource, SnapshotRef,
+    FromIdentity, FromPolicy, OnMissingSnapshot, ResolvedRestore, RestorePolicy, RestoreSource, SnapshotRef,
 };
-use holdfast_api::shared::ProjectionUse;
-use holdfast_api::{ClusterRepository, DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy};
+use holdfast_api::shared::{Identity, ProjectionUse};
+use holdfast_api::{ClusterRepository, DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, conditions};
 use holdfast_core::deletion::RepositoryKey;
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::choose;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
@@ -17,7 +19,8 @@ use kube::{Api, ResourceExt as _};
 
 use crate::backups::choice;
 use crate::backups::policy_target::PolicyTarget;
-use crate::backups::{deletions, snapshots};
+use crate::backups::runs::Run as _;
+use crate::backups::{deletions, policy_runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{objects, target};
@@ -35,7 +38,8 @@ pub struct Selection {
     /// The PVC that was backed up, if the policy has several.
     #[arg(long)]
     pub pvc: Option<String>,
-    /// The repository to read, if the policy has several. Defaults to the first.
+    /// The repository to read, if the policy has or had several. Defaults to the first, or to a former one that has
+    /// the selected backup.
     #[arg(long, value_name = "NAME")]
     pub repository: Option<String>,
 }
@@ -45,6 +49,8 @@ pub struct Selection {
 pub struct SelectedBackup {
     /// A Restore's spec with an empty target.
     pub spec: RestoreSpec,
+    /// The arguments that select the backup again. They name one backup as soon as it is known.
+    pub selection: Selection,
     /// The PVC that was backed up, if known.
     pub pvc: Option<String>,
     /// The policy that took the backup, if it exists.
@@ -60,12 +66,15 @@ pub struct SelectedBackup {
 }
 
 impl SelectedBackup {
-    /// Selects one Snapshot and looks up its policy. Without a policy, the Job gets a ClusterRepository's credentials if
-    /// the user can see that the ClusterRepository offers them.
+    /// Selects one Snapshot and looks up its policy. Without a policy that uses the Snapshot's repository, the Job gets a
+    /// ClusterRepository's credentials if the user can see that the ClusterRepository offers them.
     pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
         let mut source = Self::of_snapshot(snapshot, policy);
-        if source.policy.is_none()
+        if source
+            .policy
+            .iter()
+            .all(|policy| policy_runs::former_repository(snapshot, policy).is_some())
             && let Some(RepositoryKey::ClusterRepository { name }) =
                 snapshots::view_of(snapshot)?.recorded_repository()
             && let Ok(shared) = Api::<ClusterRepository>::all(connection.client.clone())
@@ -94,8 +103,19 @@ impl SelectedBackup {
             }),
             ..RestoreSource::default()
         };
+        let mut spec = spec(source, policy.as_ref());
+        if policy
+            .iter()
+            .any(|policy| policy_runs::former_repository(snapshot, policy).is_some())
+        {
+            // The policy's setting is for its new repository.
+            let credentials = conditions::get(snapshot.conditions(), conditions::CREDENTIALS_AVAILABLE);
+            let was_projected = credentials.is_some_and(|condition| condition.reason == Reason::Projected);
+            spec.credential_projection = was_projected.then_some(ProjectionUse { enabled: true });
+        }
         Self {
-            spec: spec(source, policy.as_ref()),
+            spec,
+            selection: Selection::of_snapshot(snapshot),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
             id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
             description: format!("Snapshot {}", snapshot.name_any()),
@@ -104,9 +124,36 @@ impl SelectedBackup {
             policy,
         }
     }
+
+    /// Keeps the choice that a dry run has made, because a policy could select another backup later.
+    pub async fn keep_choice(&mut self, connection: &Connection, chosen: &ResolvedRestore) -> Result<()> {
+        if self.spec.source.from_policy.is_none() {
+            return Ok(());
+        }
+        let id = chosen
+            .kopia_snapshot_id
+            .as_deref()
+            .context("the Restore selected no backup")?;
+        self.spec.source = with_id(
+            chosen.identity.as_ref().context("the backup has no identity")?,
+            id,
+        );
+        self.spec.repository.clone_from(&chosen.repository);
+        let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
+        match all.iter().find(|snapshot| snapshots::id(snapshot) == Some(id)) {
+            Some(snapshot) => self.selection = Selection::of_snapshot(snapshot),
+            None => self.selection.at = chosen.start_time,
+        }
+        Ok(())
+    }
 }
 
 impl Selection {
+    /// Selects this Snapshot, also after it has moved to the recycle bin.
+    pub fn of_snapshot(snapshot: &Snapshot) -> Self {
+        Self::named(&format!("snapshot/{}", snapshot.name_any()))
+    }
+
     /// Selects by name, without flags.
     pub fn named(source: &str) -> Self {
         Self {
@@ -155,10 +202,12 @@ impl Selection {
         }
         if name.contains('/') {
             if let Ok(name) = target::policy(name) {
-                return self.of_policy(&objects::get(connection, &name).await?);
+                return self
+                    .in_history(connection, &objects::get(connection, &name).await?)
+                    .await;
             }
         } else if let Some(policy) = objects::find(connection, name).await? {
-            return self.of_policy(&policy);
+            return self.in_history(connection, &policy).await;
         }
         let name = &target::any_snapshot(name)?;
         let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
@@ -225,6 +274,28 @@ impl Selection {
             && allows(&self.repository, snapshots::repository(snapshot))
     }
 
+    /// Selects among the backups of a policy, including those of a repository or a PVC that it no longer names. The
+    /// operator finds such a backup only through its Snapshot.
+    async fn in_history(&self, connection: &Connection, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
+        let current = self.of_policy(policy);
+        let pvcs = self
+            .pvc
+            .as_deref()
+            .map_or_else(|| policy.reported_pvcs(), |pvc| vec![pvc]);
+        // A user who may not list Snapshots can still restore from the policy.
+        let all = policy_runs::history(connection, policy, self)
+            .await
+            .unwrap_or_default();
+        if let Some([chosen]) = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0).as_deref()
+            && let snapshot = chosen.backup.item
+            && (current.is_err() || policy_runs::former_repository(snapshot, policy).is_some())
+        {
+            policy_runs::check_chosen(chosen, self)?;
+            return SelectedBackup::read(connection, snapshot).await;
+        }
+        current
+    }
+
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
         let name = policy.name_any();
         let pvcs = policy.reported_pvcs();
@@ -268,6 +339,7 @@ impl Selection {
         }
         Ok(SelectedBackup {
             spec,
+            selection: self.clone(),
             pvc: Some(pvc.to_owned()),
             id: None,
             description,
@@ -294,23 +366,27 @@ async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
     )
 }
 
-/// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.
-fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> SelectedBackup {
-    let binned = &entry.spec.snapshot;
-    let source = RestoreSource {
+fn with_id(identity: &Identity, id: &str) -> RestoreSource {
+    RestoreSource {
         identity: Some(FromIdentity {
-            username: binned.identity.username.clone(),
-            hostname: binned.identity.hostname.clone(),
-            source_path: Some(binned.identity.source_path.clone()),
-            snapshot_id: Some(binned.id.clone()),
+            username: identity.username.clone(),
+            hostname: identity.hostname.clone(),
+            source_path: Some(identity.source_path.clone()),
+            snapshot_id: Some(id.to_owned()),
             ..FromIdentity::default()
         }),
         ..RestoreSource::default()
-    };
-    let mut spec = spec(source, policy);
+    }
+}
+
+/// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.
+fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> SelectedBackup {
+    let binned = &entry.spec.snapshot;
+    let mut spec = spec(with_id(&binned.identity, &binned.id), policy);
     spec.repository = Some(binned.repository.clone());
     SelectedBackup {
         spec,
+        selection: Selection::named(&format!("deletedsnapshot/{}", entry.name_any())),
         pvc: deletions::pvc_of(entry).map(str::to_owned),
         policy: policy.cloned(),
         id: Some(binned.id.clone()),

@@ -34,22 +34,16 @@ pub struct RollbackRun {
     /// The value of the label [`names::ROLLBACK`] on the run's Snapshots and Restores.
     pub id: String,
     pub started_at: Timestamp,
-    /// The name of the policy or Snapshot.
-    source: String,
+    /// The chosen backups, as arguments.
+    sources: Vec<String>,
     /// Each as `--NAME` or `--NAME=VALUE`.
     flags: Vec<String>,
 }
 
 impl RollbackRun {
     /// A run that starts now.
-    pub fn new(backup: &Selection, user: &RestoreUser, no_safety_backup: bool) -> Self {
+    pub fn new(user: &RestoreUser, no_safety_backup: bool) -> Self {
         let flags = [
-            backup.pvc.as_ref().map(|name| format!("--pvc={name}")),
-            backup
-                .repository
-                .as_ref()
-                .map(|name| format!("--repository={name}")),
-            backup.at.map(|time| format!("--at={time}")),
             user.argument(),
             no_safety_backup.then(|| "--no-safety-backup".to_owned()),
         ];
@@ -57,9 +51,24 @@ impl RollbackRun {
         Self {
             id: format!("rollback-{}", now.strftime("%y%m%d-%H%M%S%3f")),
             started_at: now,
-            source: backup.source.clone(),
+            sources: Vec::new(),
             flags: flags.into_iter().flatten().collect(),
         }
+    }
+
+    /// Adds the backup that was chosen for one PVC. Only the single backup of a run can have flags.
+    pub fn with_backup(mut self, backup: &Selection) -> Self {
+        self.sources.push(backup.source.clone());
+        let flags = [
+            backup.pvc.as_ref().map(|name| format!("--pvc={name}")),
+            backup
+                .repository
+                .as_ref()
+                .map(|name| format!("--repository={name}")),
+            backup.at.map(|time| format!("--at={time}")),
+        ];
+        self.flags.extend(flags.into_iter().flatten());
+        self
     }
 
     /// The command that repeats the run. It is safe to paste into a shell, even if the annotation was forged.
@@ -70,7 +79,7 @@ impl RollbackRun {
         };
         let has = |name: &str| self.flags.iter().any(|flag| flag == name);
         Command::new("rollback")
-            .arg(&self.source)
+            .args(&self.sources)
             .options("--pvc", values("--pvc"))
             .options("--repository", values("--repository"))
             .options("--at", values("--at"))
@@ -115,7 +124,7 @@ mod tests {
     #[test]
     fn forged_annotation_adds_nothing_to_the_command() {
         let run = RollbackRun {
-            source: " --yes;id".into(),
+            sources: vec![" --yes;id".into()],
             flags: vec!["--context=prod".into(), "--pvc=a $(id)".into()],
             ..RollbackRun::default()
         };

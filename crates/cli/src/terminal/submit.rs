@@ -190,6 +190,16 @@ impl fmt::Display for TimedOut {
 
 impl std::error::Error for TimedOut {}
 
+/// The error that [`wait`] returns when the object with this title is deleted, which cancels the operation.
+#[derive(Debug)]
+pub struct Deleted(String);
+
+impl fmt::Display for Deleted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} was deleted before it finished", self.0)
+    }
+}
+
 /// Waits until the run ends, successfully or not. With `verbose`, changes are reported even without a terminal.
 ///
 /// # Errors
@@ -232,7 +242,7 @@ pub async fn wait_unless<K: Run>(
             .map_err(|error| objects::failed("get", &K::plural(&()), namespace.as_deref(), error))?;
         if let Some(found) = polled {
             let same = found.filter(|found| found.uid() == object.uid());
-            object = same.with_context(|| format!("{title} was deleted before it finished"))?;
+            object = same.with_context(|| Deleted(title.clone()))?;
         }
     }
 }

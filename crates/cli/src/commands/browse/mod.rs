@@ -20,6 +20,7 @@ use crate::backups::browse::download::Download;
 use crate::backups::browse::protocol::{Client, Missing, Sink};
 use crate::backups::browse::session::{self, Sessions};
 use crate::backups::source::{SelectedBackup, Selection, parse_at};
+use crate::backups::{policy_runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::objects;
@@ -39,6 +40,9 @@ Examples:
   kubectl holdfast download photos 2025 ./photos-2025 --at 2026-03-01
   kubectl holdfast diff photos                           # what the newest backup changed
   kubectl holdfast diff photos --at 7d --path 2025       # what changed in a week";
+
+/// A policy may have left a repository because its storage is gone.
+const FORMER_REPOSITORY_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 /// The arguments of all five commands.
 #[derive(Debug, clap::Args)]
@@ -326,6 +330,32 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
 pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let mut versions = opened.client.search(&args.path).await?;
+    for backup in in_former_repositories(connection, &args.common.backup, &opened.source).await {
+        let common = Common {
+            backup,
+            timeout: FORMER_REPOSITORY_TIMEOUT,
+        };
+        let search = async {
+            Opened::new(connection, &common)
+                .await?
+                .client
+                .search(&args.path)
+                .await
+        };
+        match Box::pin(search).await {
+            Ok(earlier) => {
+                versions.found.extend(earlier.found);
+                versions.unreadable.extend(earlier.unreadable);
+            }
+            Err(error) => crate::client::warn(&format!(
+                "the backups in the policy's former repository were not searched: {error:#}"
+            )),
+        }
+        versions
+            .found
+            .sort_by_key(|(backup, file)| (file.path.clone(), backup.started));
+        versions.unreadable.sort_by_key(|(backup, _)| backup.started);
+    }
     if let Some(at) = args.common.backup.at {
         versions.found.retain(|(backup, _)| backup.started <= at);
         versions.unreadable.retain(|(backup, _)| backup.started <= at);
@@ -399,4 +429,35 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
         changes.len()
     );
     render::changes(&changes, args.output)
+}
+
+/// Selects the PVC's backups in each repository that its policy has left, apart from the one that `opened` reads.
+async fn in_former_repositories(
+    connection: &Connection,
+    selection: &Selection,
+    opened: &SelectedBackup,
+) -> Vec<Selection> {
+    let Some(policy) = &opened.policy else {
+        return Vec::new();
+    };
+    let mut all = policy_runs::history(connection, policy, selection)
+        .await
+        .unwrap_or_default();
+    all.retain(|snapshot| {
+        snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_default_candidate(snapshot)
+    });
+    let former = |snapshot| policy_runs::former_repository(snapshot, policy);
+    let read = all
+        .iter()
+        .find(|snapshot| snapshots::id(snapshot) == opened.id.as_deref());
+    let mut seen = vec![None, read.and_then(former)];
+    let mut selections = Vec::new();
+    // The session of one Snapshot serves all backups of its source.
+    for snapshot in &all {
+        if !seen.contains(&former(snapshot)) {
+            seen.push(former(snapshot));
+            selections.push(Selection::of_snapshot(snapshot));
+        }
+    }
+    selections
 }

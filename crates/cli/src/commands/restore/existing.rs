@@ -66,6 +66,7 @@ pub struct ExistingPvc<'a> {
     /// Selects the PVC's namespace.
     pub connection: &'a Connection,
     pub args: &'a Args,
+    pub source: &'a SelectedBackup,
     pub pvc: PersistentVolumeClaim,
     /// Whether the backup is of this PVC.
     pub is_original: bool,
@@ -76,8 +77,13 @@ impl ExistingPvc<'_> {
     ///
     /// # Errors
     /// If the PVC is being deleted, a pod uses a volume that is restored whole, the dry run fails, or the user declines.
-    pub async fn prepare(&self, source: &SelectedBackup, manifest: &mut Restore) -> Result<()> {
-        let Self { connection, args, .. } = self;
+    pub async fn prepare(&self, manifest: &mut Restore) -> Result<()> {
+        let Self {
+            connection,
+            args,
+            source,
+            ..
+        } = self;
         let name = self.pvc.name_any();
         ensure!(
             self.pvc.metadata.deletion_timestamp.is_none(),
@@ -107,7 +113,7 @@ impl ExistingPvc<'_> {
             return Ok(());
         };
         manifest.spec.options = Some(mode.options());
-        self.describe(source, mode, &pods);
+        self.describe(mode, &pods);
         // The Restore itself repeats the checks of a dry run before it writes.
         if args.yes || args.flags.dry_run.is_some() {
             return Ok(());
@@ -120,6 +126,13 @@ impl ExistingPvc<'_> {
             for sentence in restore_check::differences(&check, source) {
                 tell!("  {sentence}");
             }
+            // A backup that is taken during the prompt must not replace the one that was checked.
+            if let Some(from) = &mut manifest.spec.source.from_policy {
+                from.as_of = check
+                    .status
+                    .and_then(|status| status.resolved?.start_time)
+                    .or(from.as_of);
+            }
         }
         prompt::confirm(&format!("Write to PVC {name}?"), false)
     }
@@ -131,7 +144,7 @@ impl ExistingPvc<'_> {
             .unwrap_or_default()
     }
 
-    fn describe(&self, source: &SelectedBackup, mode: WriteMode, pods: &[Pod]) {
+    fn describe(&self, mode: WriteMode, pods: &[Pod]) {
         let name = self.pvc.name_any();
         let part = match self.args.path.as_slice() {
             [] if is_block(&self.pvc) => "the disk image".to_owned(),
@@ -141,7 +154,7 @@ impl ExistingPvc<'_> {
         tell!(
             "This restores {part} from {} into the existing PVC {}/{name}.\n  {} To leave the PVC unchanged, use --to \
              NEW-PVC.",
-            source.description,
+            self.source.description,
             self.connection.namespace,
             mode.effect(is_block(&self.pvc))
         );
@@ -156,7 +169,8 @@ impl ExistingPvc<'_> {
     /// The ways to get a whole backup back although the PVC has data.
     pub fn alternatives(&self) -> String {
         let replace = if self.is_original {
-            let command = RollbackRun::new(&self.args.backup, &self.args.user, false)
+            let command = RollbackRun::new(&self.args.user, false)
+                .with_backup(&self.source.selection)
                 .command(&self.connection.namespace);
             format!("roll back, which stops the application and can be undone:\n    {command}")
         } else {

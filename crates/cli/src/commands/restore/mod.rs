@@ -23,8 +23,8 @@ use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::recovery::protection::Setting;
 use crate::terminal::namespaces::NamespaceFlags;
-use crate::terminal::restore_check;
-use crate::terminal::submit::{self, Flags, TimedOut};
+use crate::terminal::submit::{self, Deleted, Flags};
+use crate::terminal::{interrupt, restore_check};
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast restore --all                         # every missing PVC, such as after `init --existing`
@@ -138,11 +138,12 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let existing = objects::find(connection, target).await?.map(|pvc| ExistingPvc {
         connection,
         args,
+        source: &source,
         pvc,
         is_original: original == Some(target),
     });
     match &existing {
-        Some(existing) => existing.prepare(&source, &mut manifest).await?,
+        Some(existing) => existing.prepare(&mut manifest).await?,
         None => manifest.spec.target.pvc = Some(new_pvc(connection, args, target, original).await?),
     }
     if args.flags.dry_run.is_some() {
@@ -177,7 +178,14 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
 
 /// Waits until the Restore ends or needs another user, also through the operator's retries.
 async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<Restore> {
-    let name = restore.name_any();
+    // A blocked Restore can start long afterwards and overwrite files, so the user must know that it remains.
+    let continues = format!(
+        "The Restore continues in the cluster, and can still write to the PVC. To cancel it:\n    \
+         kubectl delete kopiarestore/{} -n {}",
+        restore.name_any(),
+        connection.namespace
+    );
+    let _notice = interrupt::Notice::new(&continues)?;
     let waited = submit::wait_unless(
         connection,
         restore,
@@ -186,14 +194,12 @@ async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<
         restore_check::needs_user,
     )
     .await;
-    // A blocked Restore can start long afterwards and overwrite files, so the user must know that it remains.
-    waited.map_err(|error| match error.downcast::<TimedOut>() {
-        Ok(timeout) => anyhow!(
-            "{timeout}\nThe timeout does not cancel the Restore. To cancel it:\n    \
-             kubectl delete kopiarestore/{name} -n {}",
-            connection.namespace
-        ),
-        Err(other) => other,
+    waited.map_err(|error| {
+        if error.is::<Deleted>() {
+            error
+        } else {
+            anyhow!("{error:#}\n{continues}")
+        }
     })
 }
 

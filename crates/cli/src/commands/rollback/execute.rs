@@ -336,8 +336,9 @@ impl<'a> Rollback<'a> {
         self.cancel_safety_backups(&own).await;
         if is_written {
             return Ok(format!(
-                "{message}\nThe workload stays stopped, because its data may be partly restored. Run the command \
-                 again, or roll back to another backup.\n{}",
+                "{message}\nThe workload stays stopped, because its data may be partly restored. Roll back to \
+                 another backup, or try this one again:\n    {}\n{}",
+                self.run.command(&self.connection.namespace),
                 self.offer_undo()
             ));
         }

@@ -35,7 +35,9 @@ impl Leftovers {
         let is_affected = |pvc: &str| pvcs.contains(&pvc) || workloads.iter().any(|one| one.uses(pvc));
 
         let mut restores = objects::list::<Restore>(connection, namespace, Some(names::ROLLBACK)).await?;
-        restores.retain(|restore| restore.outcome().is_none() && target(restore).is_some_and(is_affected));
+        restores.retain(|restore| {
+            !restore.spec.dry_run && restore.outcome().is_none() && target(restore).is_some_and(is_affected)
+        });
         let started: Vec<_> = restores
             .iter()
             .filter(|restore| may_have_written(restore))

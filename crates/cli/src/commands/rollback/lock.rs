@@ -42,7 +42,7 @@ impl std::error::Error for Superseded {}
 /// The Leases of one rollback.
 pub struct Lock<'a> {
     connection: &'a Connection,
-    holder: &'a str,
+    holder: String,
     /// The locked object as `kind/name`, by the name of its Lease. All rollbacks acquire in this order, so one wins.
     objects: BTreeMap<String, String>,
     /// The Leases of dead rollbacks, by name.
@@ -55,7 +55,7 @@ impl<'a> Lock<'a> {
     /// [`LEASE_DURATION`].
     pub async fn check(
         connection: &'a Connection,
-        holder: &'a str,
+        holder: &str,
         workloads: &[Workload],
         pvcs: &[&str],
     ) -> Result<Self> {
@@ -63,7 +63,7 @@ impl<'a> Lock<'a> {
         let titles = titles.chain(pvcs.iter().map(|pvc| format!("pvc/{pvc}")));
         let mut lock = Self {
             connection,
-            holder,
+            holder: holder.to_owned(),
             objects: titles.map(|title| (lease_name(&title), title)).collect(),
             expired: BTreeMap::new(),
             acquired: Vec::new(),
@@ -171,7 +171,7 @@ impl<'a> Lock<'a> {
                 .spec
                 .as_ref()
                 .and_then(|spec| spec.holder_identity.as_deref());
-            holder == Some(self.holder)
+            holder == Some(&self.holder)
         }))
     }
 
@@ -185,7 +185,7 @@ impl<'a> Lock<'a> {
 
     fn spec(&self) -> LeaseSpec {
         LeaseSpec {
-            holder_identity: Some(self.holder.to_owned()),
+            holder_identity: Some(self.holder.clone()),
             lease_duration_seconds: LEASE_DURATION.as_secs().try_into().ok(),
             renew_time: Some(MicroTime(Timestamp::now())),
             ..LeaseSpec::default()

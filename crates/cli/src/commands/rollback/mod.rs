@@ -11,11 +11,13 @@ mod leftovers;
 mod lock;
 mod permissions;
 mod plan;
-mod select;
+pub mod select;
 #[cfg(test)]
 mod tests;
 
-use anyhow::Result;
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
 use jiff::SignedDuration;
 
 use self::execute::Rollback;
@@ -36,13 +38,17 @@ use crate::terminal::{prompt, restore_check, submit};
 const EXAMPLES: &str = "Examples:
   kubectl holdfast rollback wiki --at 2d           # all PVCs of the policy, to the last run that is two days old
   kubectl holdfast rollback db --pvc data-db-1     # one of the policy's PVCs
-  kubectl holdfast rollback snapshot/wiki-x7k2p    # to one backup; a safety backup undoes its rollback";
+  kubectl holdfast rollback snapshot/wiki-x7k2p    # to one backup; a safety backup undoes its rollback
+  kubectl holdfast rollback snapshot/a snapshot/b  # two PVCs in one stop";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     backup: Selection,
+    /// The backups of further PVCs, which are rolled back in the same stop.
+    #[arg(value_name = "SNAPSHOT", conflicts_with_all = ["at", "pvc", "repository"])]
+    others: Vec<String>,
     /// Do not back up the current files first. The rollback then cannot be undone.
     #[arg(long)]
     no_safety_backup: bool,
@@ -63,39 +69,182 @@ pub struct Args {
 /// volumes are known to be unchanged. After a timeout or a lost connection, they stay stopped until the command is run
 /// again.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let deadline = args.timeout.and_then(submit::deadline);
-    let run = RollbackRun::new(&args.backup, &args.user, args.no_safety_backup);
-    permissions::check_rbac(connection, !args.no_safety_backup).await?;
-    let volumes = select::volumes(connection, &args.backup).await?;
-    let names: Vec<String> = volumes.iter().map(|volume| volume.pvc.clone()).collect();
-    let pvcs: Vec<&str> = names.iter().map(String::as_str).collect();
+    let options = Options {
+        no_safety_backup: args.no_safety_backup,
+        user: &args.user,
+        yes: args.yes,
+        deadline: args.timeout.and_then(submit::deadline),
+    };
+    let volumes = select::volumes(connection, &args.backup, &args.others).await?;
+    let planned = plan(connection, &options, volumes).await?;
+    if args.backup.at.is_none() {
+        planned.check_newest_backup(&args.backup.source)?;
+    }
+    planned.describe();
+    let pvcs = execute::pvcs(&planned.plans).join(", ");
+    let question = match other_pvcs(&planned.plans).as_slice() {
+        [] => format!("Roll back {pvcs}?"),
+        others => format!(
+            "Roll back {pvcs}, and keep the current data of {}?",
+            others.join(", ")
+        ),
+    };
+    prompt::confirm(&question, args.yes)?;
+    planned.execute().await
+}
+
+/// How to roll back, apart from the choice of backups.
+pub struct Options<'a> {
+    pub no_safety_backup: bool,
+    pub user: &'a RestoreUser,
+    /// Whether the rollback runs without a question, so that nobody reads its warnings first.
+    pub yes: bool,
+    pub deadline: Option<Instant>,
+}
+
+/// A rollback that has passed its checks and changed nothing yet.
+pub struct Planned<'a> {
+    connection: &'a Connection,
+    run: RollbackRun,
+    lock: Lock<'a>,
+    plans: Vec<VolumePlan>,
+    workloads: Vec<Workload>,
+    leftovers: Leftovers,
+    deadline: Option<Instant>,
+}
+
+/// Runs every check that is possible while the application runs. Asks nothing and changes nothing.
+pub async fn plan<'a>(
+    connection: &'a Connection,
+    options: &Options<'_>,
+    volumes: Vec<Volume>,
+) -> Result<Planned<'a>> {
+    let run = RollbackRun::new(options.user, options.no_safety_backup);
+    permissions::check_rbac(connection, !options.no_safety_backup).await?;
+    let pvcs: Vec<&str> = volumes.iter().map(|volume| volume.pvc.as_str()).collect();
     let workloads = workload::find(connection, &pvcs).await?;
-    let mut lock = Lock::check(connection, &run.id, &workloads, &pvcs).await?;
+    let lock = Lock::check(connection, &run.id, &workloads, &pvcs).await?;
     conflicts::check(connection, &workloads, &pvcs).await?;
     let leftovers = Leftovers::find(connection, &workloads, &pvcs).await?;
-    if args.yes {
+    if options.yes {
         volumes.iter().try_for_each(reject_dump)?;
     }
-    let plans = plan::volumes(connection, args, &run.id, volumes, deadline).await?;
+    let plans = plan::volumes(connection, options, &run.id, volumes).await?;
     permissions::check_admission(connection, &workloads, &plans).await?;
-    describe(connection, &plans, &workloads, &leftovers);
-    prompt::confirm(&format!("Roll back {}?", pvcs.join(", ")), args.yes)?;
+    let chosen = plans.iter().map(|plan| &plan.volume.source.selection);
+    Ok(Planned {
+        connection,
+        run: chosen.fold(run, RollbackRun::with_backup),
+        lock,
+        plans,
+        workloads,
+        leftovers,
+        deadline: options.deadline,
+    })
+}
 
-    // The lock is taken only now, because it cannot be renewed during the prompt.
-    let result = async {
-        lock.acquire().await?;
-        let work = async {
-            let rollback = Rollback::prepare(connection, &lock, &run, &plans, &workloads, deadline).await?;
-            rollback.run().await
-        };
-        tokio::select! {
-            result = Box::pin(work) => result,
-            error = lock.keep() => Err(error),
+impl Planned<'_> {
+    /// Fails if `source` stands for the newest backup, and that was taken while an unfinished rollback had the workload
+    /// stopped. Such a backup has the data that the user wanted to discard.
+    fn check_newest_backup(&self, source: &str) -> Result<()> {
+        let name = source.rsplit('/').next();
+        let is_named = self.plans.iter().any(|plan| {
+            let chosen = &plan.volume.source.selection;
+            chosen.at.is_none() && chosen.source.rsplit('/').next() == name
+        });
+        let stopped = self.workloads.iter().filter(|workload| workload.replicas == 0);
+        for unfinished in stopped.flat_map(|workload| &workload.rollback) {
+            ensure!(
+                is_named
+                    || self
+                        .plans
+                        .iter()
+                        .all(|plan| plan.backup_time <= unfinished.run.started_at),
+                "the newest backup was taken during an unfinished rollback, so it has the data that the rollback was to \
+                 replace. Nothing was changed. To finish that rollback, run:\n    {}\nTo use the newest backup anyway, \
+                 run:\n    {}",
+                unfinished.run.command(&self.connection.namespace),
+                self.run.command(&self.connection.namespace)
+            );
+        }
+        Ok(())
+    }
+
+    /// Stops the workloads, takes the safety backups, restores the PVCs and starts the workloads. Fails as [`run`] does.
+    pub async fn execute(self) -> Result<String> {
+        let Self {
+            connection,
+            run,
+            mut lock,
+            plans,
+            workloads,
+            deadline,
+            ..
+        } = self;
+        // The lock is taken only now, because it cannot be renewed during a prompt.
+        let result = async {
+            lock.acquire().await?;
+            let work = async {
+                let rollback =
+                    Rollback::prepare(connection, &lock, &run, &plans, &workloads, deadline).await?;
+                rollback.run().await
+            };
+            tokio::select! {
+                result = Box::pin(work) => result,
+                error = lock.keep() => Err(error),
+            }
+        }
+        .await;
+        lock.release().await;
+        result
+    }
+
+    /// Prints what the rollback will do.
+    pub fn describe(&self) {
+        let Self {
+            connection,
+            plans,
+            workloads,
+            leftovers,
+            ..
+        } = self;
+        let others = other_pvcs(plans);
+        if !others.is_empty() {
+            transcript::warn(&format!(
+                "the policy's other PVCs keep their current data: {}.",
+                others.join(", ")
+            ));
+        }
+        for VolumePlan {
+            volume, backup_time, ..
+        } in plans
+        {
+            let effect = if volume.is_block {
+                "The whole block volume is OVERWRITTEN."
+            } else {
+                "Files are OVERWRITTEN, and files that are not in the backup are DELETED."
+            };
+            tell!(
+                "This returns PVC {}/{} to the backup of {backup_time:.0}. {effect}",
+                connection.namespace,
+                volume.pvc
+            );
+        }
+        for workload in workloads {
+            tell!("  All pods of {} are stopped meanwhile.", workload.title());
+        }
+        for restore in &leftovers.restores {
+            tell!(
+                "  The {} of an interrupted rollback is cancelled first.",
+                runs::title(restore)
+            );
+        }
+        if plans.iter().all(|plan| plan.safety_backup.is_some()) {
+            tell!("  A safety backup keeps the current data for a week.");
+        } else {
+            tell!("  There is no safety backup, so this cannot be undone.");
         }
     }
-    .await;
-    lock.release().await;
-    result
 }
 
 /// Fails if the backup may contain only a dump. Hooks that pause an application have a counterpart that resumes it.
@@ -119,43 +268,10 @@ fn reject_dump(volume: &Volume) -> Result<()> {
     ))
 }
 
-fn describe(connection: &Connection, plans: &[VolumePlan], workloads: &[Workload], leftovers: &Leftovers) {
+/// The PVCs of the policy that are not rolled back.
+fn other_pvcs(plans: &[VolumePlan]) -> Vec<&str> {
     let policy = plans.first().and_then(|plan| plan.volume.source.policy.as_ref());
     let mut others = policy.map(|policy| policy.reported_pvcs()).unwrap_or_default();
     others.retain(|pvc| plans.iter().all(|plan| plan.volume.pvc != *pvc));
-    if !others.is_empty() {
-        transcript::warn(&format!(
-            "the policy's other PVCs keep their current data: {}.",
-            others.join(", ")
-        ));
-    }
-    for VolumePlan {
-        volume, backup_time, ..
-    } in plans
-    {
-        let effect = if volume.is_block {
-            "The whole block volume is OVERWRITTEN."
-        } else {
-            "Files are OVERWRITTEN, and files that are not in the backup are DELETED."
-        };
-        tell!(
-            "This returns PVC {}/{} to the backup of {backup_time:.0}. {effect}",
-            connection.namespace,
-            volume.pvc
-        );
-    }
-    for workload in workloads {
-        tell!("  All pods of {} are stopped meanwhile.", workload.title());
-    }
-    for restore in &leftovers.restores {
-        tell!(
-            "  The {} of an interrupted rollback is cancelled first.",
-            runs::title(restore)
-        );
-    }
-    if plans.iter().all(|plan| plan.safety_backup.is_some()) {
-        tell!("  A safety backup keeps the current data for a week.");
-    } else {
-        tell!("  There is no safety backup, so this cannot be undone.");
-    }
+    others
 }

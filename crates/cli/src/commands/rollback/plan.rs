@@ -1,10 +1,8 @@
 //! Builds the Snapshots and Restores of a rollback, and has the operator check the Restores.
 
-use std::time::Instant;
-
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::repository::Mode;
-use holdfast_api::restore::{FromIdentity, PvcRef, RestoreSource};
+use holdfast_api::restore::PvcRef;
 use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
 use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, names};
@@ -13,7 +11,7 @@ use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt as _};
 
-use super::Args;
+use super::Options;
 use super::select::Volume;
 use crate::backups::policy_runs;
 use crate::client::connect::Connection;
@@ -36,10 +34,9 @@ pub struct VolumePlan {
 /// If a restore would not work, or a safety backup cannot be taken.
 pub async fn volumes(
     connection: &Connection,
-    args: &Args,
+    options: &Options<'_>,
     run: &str,
     volumes: Vec<Volume>,
-    deadline: Option<Instant>,
 ) -> Result<Vec<VolumePlan>> {
     let mut plans = Vec::new();
     for (index, volume) in volumes.into_iter().enumerate() {
@@ -47,13 +44,13 @@ pub async fn volumes(
         // The index distinguishes PVCs whose names differ only at the end.
         let base: String = pvc.chars().take(22).collect();
         let name = format!("{}-{run}-{index}", base.trim_end_matches(['-', '.']));
-        let safety_backup = if args.no_safety_backup {
+        let safety_backup = if options.no_safety_backup {
             None
         } else {
             Some(safety_backup(connection, &volume, &format!("{name}-safety"), run).await?)
         };
         let mut spec = source.spec.clone();
-        args.user.apply(&mut spec);
+        options.user.apply(&mut spec);
         spec.target.pvc_ref = Some(PvcRef {
             name: pvc.clone(),
             namespace: None,
@@ -76,9 +73,9 @@ pub async fn volumes(
         });
     }
     let requests = plans.iter().map(|plan| plan.dry_run(connection)).collect();
-    let checks = restore_check::run(connection, requests, deadline).await?;
+    let checks = restore_check::run(connection, requests, options.deadline).await?;
     for (plan, check) in plans.iter_mut().zip(checks) {
-        plan.accept(check)?;
+        plan.accept(connection, check).await?;
     }
     Ok(plans)
 }
@@ -96,7 +93,7 @@ impl VolumePlan {
     }
 
     /// Makes the plan restore the snapshot that its dry run selected.
-    fn accept(&mut self, check: Restore) -> Result<()> {
+    async fn accept(&mut self, connection: &Connection, check: Restore) -> Result<()> {
         let Volume {
             pvc,
             source,
@@ -112,28 +109,23 @@ impl VolumePlan {
                 transcript::warn(&format!("PVC {pvc}: {sentence}"));
             }
         }
-        let resolved = check.status.and_then(|status| status.resolved);
-        let resolved = resolved.context("the Restore selected no backup")?;
+        let status = check.status.unwrap_or_default();
+        if let (Some(_), Some(user)) = (status.owner_change(), status.user) {
+            // The user confirms this owner, and a stopped application no longer shows the user that its image sets.
+            let mover = self.restore.spec.mover.get_or_insert_default();
+            let container = mover.own.security_context.get_or_insert_default();
+            container.run_as_user = user.uid;
+            container.run_as_group = user.gid;
+        }
+        let resolved = status.resolved.context("the Restore selected no backup")?;
         if let Some(larger) = resolved.larger_snapshot_time {
             policy_runs::check_shrinkage(pvc, resolved.size_bytes == Some(0), larger)?;
         }
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
-        let spec = &mut self.restore.spec;
-        if spec.source.snapshot_ref.is_none() {
-            // The policy could select another backup later.
-            let identity = resolved.identity.context("the backup has no identity")?;
-            spec.source = RestoreSource {
-                identity: Some(FromIdentity {
-                    username: identity.username,
-                    hostname: identity.hostname,
-                    source_path: Some(identity.source_path),
-                    snapshot_id: resolved.kopia_snapshot_id,
-                    ..FromIdentity::default()
-                }),
-                ..RestoreSource::default()
-            };
-            spec.repository = resolved.repository;
-        }
+        let source = &mut self.volume.source;
+        source.keep_choice(connection, &resolved).await?;
+        self.restore.spec.source = source.spec.source.clone();
+        self.restore.spec.repository.clone_from(&source.spec.repository);
         Ok(())
     }
 }

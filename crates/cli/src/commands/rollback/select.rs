@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
 use holdfast_api::workload::is_block;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
-use holdfast_core::restore::choose;
+use holdfast_core::restore::{choose, group_into_runs};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -35,84 +35,140 @@ pub struct Volume {
 ///
 /// # Errors
 /// If no run of the policy covers its PVCs, or if a PVC is missing or being deleted.
-pub async fn volumes(connection: &Connection, selection: &Selection) -> Result<Vec<Volume>> {
+pub async fn volumes(
+    connection: &Connection,
+    selection: &Selection,
+    others: &[String],
+) -> Result<Vec<Volume>> {
+    let mut sources = backups(connection, selection).await?;
+    for name in others {
+        sources.extend(backups(connection, &Selection::named(name)).await?);
+    }
+    ensure!(
+        others.is_empty()
+            || sources
+                .iter()
+                .all(|source| source.spec.source.from_policy.is_none()),
+        "to roll back to several backups, name each as snapshot/NAME. Nothing was changed"
+    );
+    let mut volumes: Vec<Volume> = Vec::new();
+    for source in sources {
+        let volume = volume(connection, source).await?;
+        match volumes.iter().find(|other| other.pvc == volume.pvc) {
+            // Each safety backup of a rollback selects the others too.
+            Some(other) => ensure!(
+                other.source.spec.source == volume.source.spec.source,
+                "two of the backups are of PVC {}. Nothing was changed: name one backup for each PVC",
+                volume.pvc
+            ),
+            None => volumes.push(volume),
+        }
+    }
+    Ok(volumes)
+}
+
+/// Looks up the PVC that the backup is of. Fails if it is missing or being deleted.
+pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<Volume> {
+    let pvc = source.pvc.clone();
+    let pvc = pvc.context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
+    let claim = objects::find::<PersistentVolumeClaim>(connection, &pvc).await?;
+    let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
+        bail!(
+            "PVC {pvc} is missing or being deleted. Nothing was changed. Once it is gone, bring it back with \
+                 `{}`",
+            Command::new("restore")
+                .arg(format!("pvc/{pvc}"))
+                .namespace(&connection.namespace)
+        );
+    };
+    let mut modes = claim
+        .spec
+        .iter()
+        .flat_map(|spec| spec.access_modes.iter().flatten());
+    Ok(Volume {
+        pvc,
+        is_block: is_block(&claim),
+        is_exclusive: is_block(&claim) || modes.any(|mode| mode == "ReadWriteOncePod"),
+        source,
+    })
+}
+
+async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<SelectedBackup>> {
     let selection = &selection.without_workload(connection).await?;
     let policy = match target::policy(&selection.source) {
         Ok(name) if selection.pvc.is_none() => objects::find::<SnapshotPolicy>(connection, &name).await?,
         Ok(_) | Err(_) => None,
     };
-    let sources = match policy.filter(|policy| policy.reported_pvcs().len() > 1) {
-        Some(policy) => of_one_run(&policy, &list_snapshots(connection).await?, selection)?,
-        None => {
-            let mut source = selection.resolve(connection).await?;
-            policy_runs::prefer_snapshot(connection, selection, &mut source).await?;
-            with_other_safety_backups(connection, source).await?
-        }
-    };
-    let mut volumes = Vec::new();
-    for source in sources {
-        let pvc = source.pvc.clone();
-        let pvc = pvc.context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
-        let claim = objects::find::<PersistentVolumeClaim>(connection, &pvc).await?;
-        let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
-            bail!(
-                "PVC {pvc} is missing or being deleted. Nothing was changed. Once it is gone, bring it back with \
-                 `{}`",
-                Command::new("restore")
-                    .arg(format!("pvc/{pvc}"))
-                    .namespace(&connection.namespace)
-            );
-        };
-        let mut modes = claim
-            .spec
-            .iter()
-            .flat_map(|spec| spec.access_modes.iter().flatten());
-        volumes.push(Volume {
-            pvc,
-            is_block: is_block(&claim),
-            is_exclusive: is_block(&claim) || modes.any(|mode| mode == "ReadWriteOncePod"),
-            source,
-        });
+    if let Some(policy) = policy.filter(|policy| policy.reported_pvcs().len() > 1) {
+        return of_one_run(connection, &policy, selection).await;
     }
-    Ok(volumes)
+    let mut source = selection.resolve(connection).await?;
+    policy_runs::prefer_snapshot(connection, selection, &mut source).await?;
+    with_other_safety_backups(connection, source).await
 }
 
-async fn list_snapshots(connection: &Connection) -> Result<Vec<Snapshot>> {
-    objects::list(connection, Some(&connection.namespace), None).await
-}
-
-/// The backups of the newest run that has all current PVCs of the policy.
-fn of_one_run(
+/// The backups of the newest run that has all current PVCs of the policy or, without such a run, all that existed then.
+async fn of_one_run(
+    connection: &Connection,
     policy: &SnapshotPolicy,
-    all: &[Snapshot],
     selection: &Selection,
 ) -> Result<Vec<SelectedBackup>> {
     let name = policy.name_any();
     let pvcs = policy.reported_pvcs();
-    let backups = policy_runs::candidates(all.iter().filter(|snapshot| {
-        snapshots::policy(snapshot) == Some(name.as_str())
-            && policy_runs::is_in_repository(snapshot, policy, selection)
-    }));
-    let Some(run) = choose(&backups, &pvcs, selection.at, 0) else {
-        let by = selection.at.map(|at| format!(" by {at:.0}")).unwrap_or_default();
+    let all = policy_runs::history(connection, policy, selection).await?;
+    let mut backups = policy_runs::candidates(&all);
+    backups.retain(|backup| snapshots::policy(backup.item).is_some() && pvcs.contains(&backup.volume));
+    let by = selection.at.map(|at| format!(" by {at:.0}")).unwrap_or_default();
+    let runs = group_into_runs(&backups, selection.at);
+    let newest = runs.first().with_context(|| {
+        format!("no run of SnapshotPolicy {name}{by} has a backup of its PVCs. Nothing was changed")
+    })?;
+    let use_newest = format!(
+        "The run of {:.0} has only {}. To roll back to it and keep the current data of the other PVCs, run:\n    {}",
+        newest.start,
+        newest.backups.keys().copied().collect::<Vec<_>>().join(", "),
+        Command::new("rollback")
+            .args(
+                newest
+                    .backups
+                    .values()
+                    .map(|backup| Selection::of_snapshot(backup.item).source)
+            )
+            .namespace(&connection.namespace)
+    );
+    let mut run = choose(&backups, &pvcs, selection.at, 0);
+    if run.is_none() {
+        // A StatefulSet may have gained replicas since. The confirmation names their PVCs.
+        let claims =
+            objects::list::<PersistentVolumeClaim>(connection, Some(&connection.namespace), None).await?;
+        // Creation times have whole seconds.
+        let is_new = |claim: &&PersistentVolumeClaim| {
+            claim
+                .creation_timestamp()
+                .is_some_and(|time| time.0.as_second() >= newest.start.as_second())
+        };
+        let mut existed = pvcs.clone();
+        existed.retain(|pvc| {
+            newest.backups.contains_key(pvc)
+                || claims.iter().filter(is_new).all(|claim| claim.name_any() != *pvc)
+        });
+        run = choose(&backups, &existed, selection.at, 0);
+    }
+    let Some(run) = run else {
         bail!(
-            "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. To roll back \
-             one PVC on its own, add --pvc {}",
-            pvcs.join(", "),
-            pvcs.join(" or --pvc ")
+            "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. {use_newest}",
+            pvcs.join(", ")
         );
     };
-    if let Some(later) = run.iter().filter_map(|chosen| Some(chosen.newer?.start)).max() {
-        transcript::warn(&format!(
-            "the later run of {later:.0} does not have all PVCs. To roll back one PVC to it, use --pvc."
-        ));
+    if run.iter().any(|chosen| chosen.newer.is_some()) {
+        transcript::warn(&format!("a later run does not have all PVCs. {use_newest}"));
     }
     let mut sources = Vec::new();
     for chosen in &run {
         let snapshot = chosen.backup.item;
         policy_runs::check_chosen(chosen, selection)?;
         warn_about_member(chosen.backup.volume, snapshot, selection.at);
-        sources.push(SelectedBackup::of_snapshot(snapshot, Some(policy.clone())));
+        sources.push(SelectedBackup::read(connection, snapshot).await?);
     }
     Ok(sources)
 }
@@ -141,7 +197,7 @@ async fn with_other_safety_backups(
     if !source.is_safety_backup {
         return Ok(vec![source]);
     }
-    let all = list_snapshots(connection).await?;
+    let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
     let name = source.spec.source.snapshot_ref.as_ref().map(|named| &named.name);
     let run = all
         .iter()

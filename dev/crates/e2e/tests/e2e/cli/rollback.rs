@@ -6,7 +6,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
 use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, shell, suffix};
-use holdfast_e2e::{Lab, eventually, objects, restores};
+use holdfast_e2e::{Lab, eventually, objects, pods, restores};
 use serde_json::{Value, json};
 use tokio::process::Child;
 
@@ -115,12 +115,27 @@ impl App {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
+        self.wait_for(object).await?;
+        Ok(child)
+    }
+
+    async fn wait_for(&self, object: &str) -> Result<()> {
         eventually(object, || async {
             ensure!(!self.find(object).await?.is_empty(), "there is none");
             Ok(())
         })
-        .await?;
-        Ok(child)
+        .await
+    }
+
+    /// Presses Ctrl-C, and returns the plugin's error output.
+    async fn interrupt(&self, plugin: Child) -> Result<String> {
+        let id = plugin.id().context("the plugin has ended")?;
+        self.shell(&format!("kill -INT {id}")).await?;
+        Ok(String::from_utf8(plugin.wait_with_output().await?.stderr)?)
+    }
+
+    async fn on_repository(&self, script: &str) -> Result<String> {
+        pods::run_on_pvc(&self.scenario.lab, &self.scenario.namespace, "vault", script).await
     }
 
     /// Starts the application by hand, runs a script in it, and stops it again.
@@ -343,16 +358,132 @@ async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_
         Ok(())
     })
     .await?;
-    app.shell(&format!(
-        "kill -INT {}",
-        child.id().context("the plugin has ended")?
-    ))
-    .await?;
-    let message = String::from_utf8(child.wait_with_output().await?.stderr)?;
+    let message = app.interrupt(child).await?;
     assert!(message.contains("deployment/app stays stopped"), "{message}");
+    // A scheduled backup stores the unwanted files meanwhile.
+    app.back_up().await?;
     app.shell(&format!("{} --yes --timeout 10m", remedy(&message)?))
         .await?;
     assert_eq!(app.exec("cat wiki/*").await?, "old\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn missing_pack_neither_breaks_the_undo_nor_stops_the_application() -> Result<()> {
+    const LOSE_PACK: &str = "find . -type f -size +1000k -exec rm -f {} +";
+    let app = App::new("missing-pack", &["wiki"]).await?;
+    app.exec("echo old > wiki/page").await?;
+    app.tenant
+        .expect("backup app --name first --timeout 8m", 0, "succeeded")
+        .await?;
+    let files = app
+        .exec("head -c 3000000 /dev/urandom > wiki/large && md5sum wiki/*")
+        .await?;
+    app.back_up().await?;
+    app.on_repository(LOSE_PACK).await?;
+    let output = app
+        .tenant
+        .expect("rollback snapshot/first --yes --timeout 10m", 0, "To undo")
+        .await?;
+    app.undo(&output, "To undo").await?;
+    assert_eq!(app.exec("md5sum wiki/*").await?, files);
+
+    app.on_repository(LOSE_PACK).await?;
+    let refusal = app.refused(ROLL_BACK).await?;
+    assert!(refusal.contains("damaged"), "{refusal}");
+    assert_eq!(app.exec("md5sum wiki/*").await?, files);
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
+async fn application_can_use_its_files_after_its_user_has_changed() -> Result<()> {
+    const USE_FILES: &str =
+        "cat wiki/private/key && echo new | tee wiki/private/key wiki/private/more > wiki/top";
+    let mut app = App::new("new-user", &["wiki"]).await?;
+    // The kubelet applies `fsGroup` only to a CSI volume.
+    app.kubectl("delete deployment/app pvc/wiki --timeout=5m").await?;
+    let mut pvc = objects::pvc(&app.scenario.namespace, "wiki");
+    pvc["spec"]["storageClassName"] = json!(CSICLASS);
+    app.scenario.lab.create(pvc).await?;
+    let run_as = |app: &mut App, id: u32| {
+        let pod = &mut app.template["spec"]["securityContext"];
+        for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+            pod[field] = json!(id);
+        }
+        pod["fsGroupChangePolicy"] = json!("OnRootMismatch");
+    };
+    run_as(&mut app, 568);
+    app.deploy().await?;
+    app.exec("umask 077 && mkdir wiki/private && echo old > wiki/private/key")
+        .await?;
+    app.back_up().await?;
+    run_as(&mut app, 1000);
+    app.deploy().await?;
+    app.exec(USE_FILES).await?;
+
+    let output = app.tenant.run(&ROLL_BACK.split(' ').collect::<Vec<_>>()).await?;
+    assert!(
+        output.code == Some(0) && output.err.contains("Owners change"),
+        "{}",
+        output.err
+    );
+    assert_eq!(app.exec(USE_FILES).await?, "old\n");
+
+    app.kubectl("scale deployment/app --replicas=0").await?;
+    app.kubectl("delete pvc/wiki --timeout=5m").await?;
+    app.tenant
+        .expect("restore app --timeout 8m", 0, "Owners change")
+        .await?;
+    app.kubectl("scale deployment/app --replicas=1").await?;
+    assert_eq!(app.exec(USE_FILES).await?, "old\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn backups_stay_usable_after_the_policy_has_moved_to_another_repository() -> Result<()> {
+    let app = App::new("moved", &["wiki"]).await?;
+    let Scenario { lab, namespace } = &app.scenario;
+    app.exec("echo old > wiki/page").await?;
+    app.back_up().await?;
+    let before = jiff::Timestamp::now();
+    lab.create(objects::pvc(namespace, "second")).await?;
+    lab.create(objects::repository(namespace, "second", "second", SECRET, None))
+        .await?;
+    app.kubectl(r#"patch kopiasp/app --type=merge -p '{"spec":{"repository":{"name":"second"}}}'"#)
+        .await?;
+    app.exec("mv wiki/page wiki/renamed").await?;
+    app.back_up().await?;
+
+    app.tenant.expect("find app page", 0, "page").await?;
+    app.tenant
+        .expect(&format!("cat app page --at {before}"), 0, "old")
+        .await?;
+    app.tenant
+        .expect(&format!("{ROLL_BACK} --at {before}"), 0, "To undo")
+        .await?;
+    assert_eq!(app.exec("ls wiki").await?, "page\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn interrupted_restore_says_that_it_continues_and_how_to_cancel_it() -> Result<()> {
+    let app = App::new("continues", &["wiki"]).await?;
+    app.exec("echo old > wiki/page").await?;
+    app.back_up().await?;
+    app.kubectl(&format!("delete secret/{SECRET}")).await?;
+    let plugin = app
+        .run_until("restore app --path page --yes", "kopiarestore")
+        .await?;
+    let message = app.interrupt(plugin).await?;
+    assert!(message.contains("The Restore continues"), "{message}");
+    app.shell(remedy(&message)?).await?;
+    assert!(app.find("kopiarestore").await?.is_empty());
+    let secret = objects::secret(&app.scenario.namespace, SECRET, objects::PASSWORD);
+    app.scenario.lab.create(secret).await?;
     app.scenario.end().await
 }
 
@@ -390,7 +521,10 @@ async fn repeated_rollback_restores_again_although_the_killed_ones_restore_has_f
     app.back_up().await?;
     app.exec("echo first > wiki/page").await?;
     let restores = format!("kopiarestore -l {}", names::ROLLBACK);
-    drop(app.run_until(ROLL_BACK, &restores).await?);
+    let rollback = app.run_until(ROLL_BACK, "leases").await?;
+    // The dry run has the same label, and is gone once the Lease exists.
+    app.wait_for(&restores).await?;
+    drop(rollback);
     app.kubectl(&format!("wait {restores} --for=condition=Ready --timeout=5m"))
         .await?;
     app.run_by_hand("echo second > wiki/page").await?;
