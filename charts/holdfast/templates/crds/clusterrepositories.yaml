@@ -28,6 +28,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=='Ready')].status
       name: Ready
       type: string
+    - jsonPath: .status.pvcHealth.summary
+      name: Losses
+      type: string
     - jsonPath: .status.backend
       name: Backend
       type: string
@@ -3049,6 +3052,169 @@ spec:
                 - Failed
                 nullable: true
                 type: string
+              pvcHealth:
+                description: >-
+                  Problems of the PVCs that have backups here but no policy, and of deleted
+                  namespaces.
+                nullable: true
+                properties:
+                  acceptedLosses:
+                    additionalProperties:
+                      format: date-time
+                      type: string
+                    description: >-
+                      Copies of at most 1,000 `loss-accepted` annotations, by `NAMESPACE/PVC`, which
+                      outlast the annotated objects.
+                    type: object
+                  missingNamespaces:
+                    description: >-
+                      At most 1,000 deleted namespaces that this cluster has backed up, latest backup
+                      first.
+                    items:
+                      description: A deleted namespace whose PVCs have backups.
+                      properties:
+                        lastBackupTime:
+                          description: Start of the newest of those backups.
+                          format: date-time
+                          type: string
+                        name:
+                          description: Name of the namespace.
+                          type: string
+                        pvcCount:
+                          description: Number of its PVCs that have backups and were not retired.
+                          minimum: 0.0
+                          type: integer
+                        severity:
+                          description: Error, and Warning after a week.
+                          enum:
+                          - Warning
+                          - Error
+                          type: string
+                        since:
+                          description: When the operator first missed the namespace.
+                          format: date-time
+                          type: string
+                      required:
+                      - lastBackupTime
+                      - name
+                      - pvcCount
+                      - severity
+                      - since
+                      type: object
+                    type: array
+                  omittedNamespaces:
+                    description: Number of namespaces that `missingNamespaces` has no room for.
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  omittedPvcs:
+                    description: Number of PVCs with a problem that `pvcs` has no room for.
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  pvcs:
+                    description: >-
+                      At most 100 PVCs that have a problem, errors first. Namespaces share the
+                      entries equally.
+                    items:
+                      description: Health of one PVC's backups in one repository.
+                      properties:
+                        lastGoodBackup:
+                          description: >-
+                            Newest backup that has the PVC's data. Neither a safety backup nor one that was
+                            taken after an open loss.
+                          nullable: true
+                          properties:
+                            sizeBytes:
+                              description: Logical size in bytes.
+                              format: int64
+                              nullable: true
+                              type: integer
+                            snapshot:
+                              description: Name of the Snapshot.
+                              type: string
+                            startTime:
+                              description: Start of the backup.
+                              format: date-time
+                              type: string
+                          required:
+                          - snapshot
+                          - startTime
+                          type: object
+                        namespace:
+                          description: Namespace of the PVC.
+                          type: string
+                        problems:
+                          description: Open problems, most urgent first.
+                          items:
+                            description: An open problem of a PVC.
+                            properties:
+                              acceptWith:
+                                description: >-
+                                  Value of the annotation `loss-accepted` that ends this problem and no later
+                                  one. Unset if a user cannot accept it.
+                                format: date-time
+                                nullable: true
+                                type: string
+                              cause:
+                                description: Reason of the underlying failure or wait, such as QuotaExceeded.
+                                nullable: true
+                                type: string
+                              message:
+                                description: One sentence that describes the problem.
+                                type: string
+                              reason:
+                                description: >-
+                                  PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
+                                  SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup or
+                                  RestoreTestFailed. Later versions can add reasons.
+                                type: string
+                              restore:
+                                description: Restore that has the details. It may have been deleted.
+                                nullable: true
+                                type: string
+                              severity:
+                                description: Error or Warning.
+                                enum:
+                                - Warning
+                                - Error
+                                type: string
+                              since:
+                                description: When the problem began, or else when the operator first saw it.
+                                format: date-time
+                                type: string
+                              snapshot:
+                                description: Snapshot that has the details. It may have been deleted.
+                                nullable: true
+                                type: string
+                            required:
+                            - message
+                            - reason
+                            - severity
+                            - since
+                            type: object
+                          type: array
+                        pvc:
+                          description: Name of the PVC.
+                          type: string
+                        repository:
+                          description: Name of the Repository or ClusterRepository.
+                          type: string
+                        retired:
+                          description: The PVC does not exist, and a user has accepted that.
+                          type: boolean
+                      required:
+                      - namespace
+                      - pvc
+                      - repository
+                      type: object
+                    type: array
+                  summary:
+                    description: "`None`, or the reason of the most urgent problem and the number of others. For display only."
+                    type: string
+                required:
+                - summary
+                type: object
               resolvedCredentialVersion:
                 description: resourceVersion of the password Secret that was last tried.
                 nullable: true

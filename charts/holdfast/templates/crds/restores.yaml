@@ -1475,6 +1475,22 @@ spec:
                         type: string
                     type: object
                 type: object
+              retriedFailure:
+                description: >-
+                  Why the last attempt failed. Removed when a later attempt gets further, or the
+                  Restore ends.
+                nullable: true
+                properties:
+                  kopiaErrorClass:
+                    description: Machine-readable error class, also used in conditions and metrics.
+                    type: string
+                  message:
+                    description: Human-readable cause and remedy.
+                    type: string
+                required:
+                - kopiaErrorClass
+                - message
+                type: object
               sourceKind:
                 description: Which key of `spec.source` is set.
                 nullable: true

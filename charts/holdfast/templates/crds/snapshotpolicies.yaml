@@ -36,8 +36,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=='Ready')].status
       name: Ready
       type: string
+    - jsonPath: .status.health.summary
+      name: Health
+      type: string
     - jsonPath: .status.conditions[?(@.type=='SourcesReady')].status
       name: Sources
+      priority: 1
       type: string
     - jsonPath: .spec.suspend
       name: Suspended
@@ -1702,6 +1706,123 @@ spec:
                 required:
                 - finishedAt
                 - jobUid
+                type: object
+              health:
+                description: Last good backup and open problems of each PVC.
+                nullable: true
+                properties:
+                  observedGeneration:
+                    description: Generation of the policy that was evaluated.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  omittedPvcs:
+                    description: Number of former PVCs with a problem that `pvcs` has no room for.
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  pvcs:
+                    description: >-
+                      One entry for each PVC and repository, followed by at most 100 former PVCs of
+                      the policy that have a problem.
+                    items:
+                      description: Health of one PVC's backups in one repository.
+                      properties:
+                        lastGoodBackup:
+                          description: >-
+                            Newest backup that has the PVC's data. Neither a safety backup nor one that was
+                            taken after an open loss.
+                          nullable: true
+                          properties:
+                            sizeBytes:
+                              description: Logical size in bytes.
+                              format: int64
+                              nullable: true
+                              type: integer
+                            snapshot:
+                              description: Name of the Snapshot.
+                              type: string
+                            startTime:
+                              description: Start of the backup.
+                              format: date-time
+                              type: string
+                          required:
+                          - snapshot
+                          - startTime
+                          type: object
+                        namespace:
+                          description: Namespace of the PVC.
+                          type: string
+                        problems:
+                          description: Open problems, most urgent first.
+                          items:
+                            description: An open problem of a PVC.
+                            properties:
+                              acceptWith:
+                                description: >-
+                                  Value of the annotation `loss-accepted` that ends this problem and no later
+                                  one. Unset if a user cannot accept it.
+                                format: date-time
+                                nullable: true
+                                type: string
+                              cause:
+                                description: Reason of the underlying failure or wait, such as QuotaExceeded.
+                                nullable: true
+                                type: string
+                              message:
+                                description: One sentence that describes the problem.
+                                type: string
+                              reason:
+                                description: >-
+                                  PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
+                                  SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup or
+                                  RestoreTestFailed. Later versions can add reasons.
+                                type: string
+                              restore:
+                                description: Restore that has the details. It may have been deleted.
+                                nullable: true
+                                type: string
+                              severity:
+                                description: Error or Warning.
+                                enum:
+                                - Warning
+                                - Error
+                                type: string
+                              since:
+                                description: When the problem began, or else when the operator first saw it.
+                                format: date-time
+                                type: string
+                              snapshot:
+                                description: Snapshot that has the details. It may have been deleted.
+                                nullable: true
+                                type: string
+                            required:
+                            - message
+                            - reason
+                            - severity
+                            - since
+                            type: object
+                          type: array
+                        pvc:
+                          description: Name of the PVC.
+                          type: string
+                        repository:
+                          description: Name of the Repository or ClusterRepository.
+                          type: string
+                        retired:
+                          description: The PVC does not exist, and a user has accepted that.
+                          type: boolean
+                      required:
+                      - namespace
+                      - pvc
+                      - repository
+                      type: object
+                    type: array
+                  summary:
+                    description: "`Healthy`, or the reason of the most urgent problem and the number of others. For display only."
+                    type: string
+                required:
+                - summary
                 type: object
               lastSuccessfulSnapshot:
                 description: >-

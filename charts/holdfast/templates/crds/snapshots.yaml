@@ -314,6 +314,11 @@ spec:
                   inconsistent:
                     description: A pod restarted between the hooks, so the backup is restored only by name.
                     type: boolean
+                  lastGoodBackupTime:
+                    description: Start of what was the PVC's last good backup when this backup began.
+                    format: date-time
+                    nullable: true
+                    type: string
                   otherCluster:
                     description: ID of the cluster that took the snapshot, unless that is this cluster.
                     nullable: true
