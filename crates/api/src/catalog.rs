@@ -96,14 +96,22 @@ pub struct CatalogStatus {
     pub over_limit_count: Option<i64>,
     /// Snapshots that have no object because their namespace is missing or may not use the repository.
     pub without_namespace_count: Option<i64>,
-    /// PVCs whose backups have no Snapshot objects for this repository, at most the 500 with the newest backups. For a
-    /// ClusterRepository, their namespace does not exist. For a Repository, another namespace has the objects.
+    /// Namespaces with PVCs whose backups have no Snapshot objects for this repository, at most 2000. For a
+    /// ClusterRepository, the namespace does not exist or is not allowed. For a Repository, it has the objects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unplaced_namespaces: Vec<UnplacedNamespace>,
+    /// What does not fit in `unplacedNamespaces`. A later scan lists it, once the listed namespaces exist.
+    pub unplaced_omitted: Option<UnplacedOmitted>,
+    /// Details of at most 500 of the PVCs that `unplacedNamespaces` counts. It has all PVCs of a namespace, or none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unplaced: Vec<UnplacedPvc>,
     /// IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
     /// `replaces-clusters` annotation lists the ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_clusters: Vec<String>,
+    /// Number of clusters that do not fit in `otherClusters`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub other_clusters_omitted: u32,
     /// Error of the last scan.
     pub last_error: Option<String>,
     /// Consecutive failed scans.
@@ -118,6 +126,39 @@ pub struct CatalogStatus {
     pub journal_config_maps: Vec<String>,
     /// Progress of the running scan.
     pub progress: Option<ScanProgress>,
+}
+
+/// A namespace whose backups have no Snapshot objects.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UnplacedNamespace {
+    /// Name of the namespace.
+    pub name: String,
+    /// Number of PVCs that have backups.
+    pub pvc_count: u32,
+    /// Start of the newest backup.
+    pub start_time: Timestamp,
+    /// Start of the same PVC's backup before it.
+    pub previous_start_time: Option<Timestamp>,
+    /// Total logical size of each PVC's newest backup, in bytes.
+    pub size_bytes: i64,
+    /// One of those backups ran as root, or only root can restore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_root: bool,
+    /// `spec.allowedNamespaces` excludes the namespace, or would exclude it if it were created without labels.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub not_allowed: bool,
+}
+
+/// The namespaces that do not fit in the status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UnplacedOmitted {
+    /// Number of namespaces.
+    pub namespaces: u32,
+    /// Number of their PVCs that have backups.
+    pub pvcs: u32,
 }
 
 /// The newest backup of a PVC that has no Snapshot objects.

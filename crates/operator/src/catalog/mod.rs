@@ -138,8 +138,8 @@ async fn synchronize(
     {
         warn_unplaced(ctx, view, plan.without_namespace).await;
     }
-    let other_clusters = other_clusters::report(ctx, view, listing).await;
-    let unplaced = unplaced::report(&scan, |listed| missing_namespace(ctx, view, listed));
+    let (other_clusters, other_clusters_omitted) = other_clusters::report(ctx, view, listing).await;
+    let unplaced = unplaced::find(&scan, |listed| missing_namespace(ctx, view, listed));
     let all_recorded_at = summary.is_all_recorded().then_some(started);
     if let Err(error) = usage::listed(ctx, view, started, listing, |listed| {
         namespace_for(ctx, view, listed)
@@ -158,7 +158,8 @@ async fn synchronize(
         }
         let catalog = status.catalog.get_or_insert_default();
         catalog.other_clusters.clone_from(&other_clusters);
-        catalog.unplaced.clone_from(&unplaced);
+        catalog.other_clusters_omitted = other_clusters_omitted;
+unplaced::report(catalog, &unplaced, |name| would_allow(ctx, view, name));
         catalog.last_scan_started_at = Some(started);
         scanned.record(&mut status.pvc_health, started);
         journal.report(status, all_recorded_at, now);
@@ -254,16 +255,23 @@ fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) 
     candidates.find(|name| may_use(ctx, view, name))
 }
 
-/// The namespace that would get the snapshot's object if a user created it.
+/// The namespace that would get the snapshot's object if a user created and allowed it.
 fn missing_namespace(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
     let name = original_namespace(ctx, view, listed)?;
-    let labels = [("kubernetes.io/metadata.name".to_owned(), name.clone())].into();
     let is_missing = is_name(&name)
         && name.len() <= 63
         && !name.contains('.')
-        && allows(view.allowed.as_ref()?, &name, &labels)
         && namespace_for(ctx, view, listed).is_none();
     is_missing.then_some(name)
+}
+
+/// Whether `spec.allowedNamespaces` includes the namespace as it is, or as a recovery would create it.
+fn would_allow(ctx: &Context, view: &RepositoryView, name: &str) -> bool {
+    let labels = match ctx.cache.namespace_view(name) {
+        Some(namespace) => namespace.labels,
+        None => [("kubernetes.io/metadata.name".to_owned(), name.to_owned())].into(),
+    };
+    view.allowed.iter().all(|allowed| allows(allowed, name, &labels))
 }
 
 /// The namespace that the snapshot's identity names, which may not exist. `None` if the snapshot is ignored.

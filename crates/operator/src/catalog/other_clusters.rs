@@ -13,14 +13,15 @@ use std::collections::BTreeSet;
 
 const MAX_REPORTED: usize = 16;
 
-/// Returns the value of `status.catalog.otherClusters`, and emits an event if it has changed.
-pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnapshot]) -> Vec<String> {
+/// Returns the value of `status.catalog.otherClusters` and the number of IDs that it omits. Emits an event if it has changed.
+pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnapshot]) -> (Vec<String>, u32) {
     let replaced = view.replaced_clusters();
     let mut ids: BTreeSet<&String> = listing
         .iter()
         .filter_map(|listed| listed.cluster.as_ref())
         .collect();
     ids.retain(|id| is_id(id) && **id != ctx.cluster && !replaced.contains(id));
+    let omitted = ids.len().saturating_sub(MAX_REPORTED);
     let ids: Vec<String> = ids.into_iter().take(MAX_REPORTED).cloned().collect();
     let known = view
         .status
@@ -39,7 +40,7 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
             .warn(view, Reason::OtherClustersFound, &note, "ReviewClusters")
             .await;
     }
-    ids
+    (ids, omitted.try_into().unwrap_or(u32::MAX))
 }
 
 /// Any client with the repository's keys can write the tag, and users paste the ID into a command.

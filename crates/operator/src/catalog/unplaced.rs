@@ -2,34 +2,43 @@
 //! name the namespace that has the Snapshots (`docs/design/plugin.md#recovery`).
 
 use super::plan::Scan;
-use holdfast_api::catalog::UnplacedPvc;
+use holdfast_api::catalog::{CatalogStatus, UnplacedNamespace, UnplacedOmitted, UnplacedPvc};
 use holdfast_api::protection::RecordedProtection;
 use holdfast_api::reference::is_name;
 use holdfast_protocol::chunks::ListedSnapshot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-const MAX_REPORTED: usize = 500;
-/// Maximum bytes of recorded settings in the status.
-const PROTECTION_BUDGET: usize = 64 * 1024;
+// With the longest names, both lists together take half of the 1.5 MiB that etcd allows for an object.
+const MAX_NAMESPACES: usize = 2_000;
+const MAX_PVCS: usize = 500;
 
-/// Returns the value of `status.catalog.unplaced`. `missing_namespace` returns the namespace that has to be created for
-/// a snapshot of a ClusterRepository.
-pub fn report(
-    scan: &Scan<'_>,
+/// A PVC whose backups have no Snapshot objects for the scanned repository.
+pub struct Unplaced<'a> {
+    pub namespace: String,
+    pub pvc: &'a str,
+    /// The newest backup. It is a safety backup or an inconsistent one only if the PVC has no other.
+    pub newest: &'a ListedSnapshot,
+    previous: Option<&'a ListedSnapshot>,
+    policy: Option<String>,
+}
+
+/// Returns all such PVCs, sorted by namespace and name. `missing_namespace` returns the namespace that has to be created
+/// or allowed for a snapshot of a ClusterRepository.
+pub fn find<'a>(
+    scan: &Scan<'a>,
     missing_namespace: impl Fn(&ListedSnapshot) -> Option<String>,
-) -> Vec<UnplacedPvc> {
+) -> Vec<Unplaced<'a>> {
     let own = scan.repository.key.namespace();
     let objects = scan.snapshots.iter();
     let objects: HashMap<_, _> = objects
         .filter_map(|view| Some((view.snapshot_id()?, view)))
         .collect();
-    let mut newest_first: Vec<_> = scan.listing.iter().collect();
-    newest_first.retain(|listed| !listed.metadata.safety && !listed.metadata.inconsistent);
-    newest_first.sort_by_key(|listed| Reverse(listed.start_time));
-    let mut found = BTreeMap::<_, UnplacedPvc>::new();
-    let mut budget = PROTECTION_BUDGET;
-    for listed in newest_first {
+    let is_regular = |listed: &ListedSnapshot| !listed.metadata.safety && !listed.metadata.inconsistent;
+    let mut best_first: Vec<_> = scan.listing.iter().collect();
+    best_first.sort_by_key(|listed| Reverse((is_regular(listed), listed.start_time)));
+    let mut found = BTreeMap::<_, Unplaced<'_>>::new();
+    for listed in best_first {
         let (namespace, policy) = match (objects.get(listed.snapshot_id.as_str()), own) {
             (None, None) => (missing_namespace(listed), None),
             (Some(view), Some(own)) if view.key().namespace != own => {
@@ -40,30 +49,75 @@ pub fn report(
         let Some((namespace, pvc)) = namespace.zip(pvc_of(listed)) else {
             continue;
         };
-        let key = (namespace.clone(), pvc);
-        if let Some(entry) = found.get_mut(&key) {
-            entry.previous_start_time.get_or_insert(listed.start_time);
-        } else if found.len() < MAX_REPORTED {
-            let record = listed.metadata.protection.as_deref();
-            let record = record.and_then(RecordedProtection::decode);
-            let needs_root = record.as_ref().is_some_and(RecordedProtection::needs_root);
-            let mut protection = record.map(|record| record.redacted().encode());
-            protection = protection.filter(|text| own.is_none() && text.len() <= budget);
-            budget -= protection.as_ref().map_or(0, String::len);
-            let entry = UnplacedPvc {
+        found
+            .entry((namespace.clone(), pvc))
+            .and_modify(|entry| entry.previous = entry.previous.or(is_regular(listed).then_some(listed)))
+            .or_insert(Unplaced {
                 namespace,
-                pvc: pvc.to_owned(),
+                pvc,
+                newest: listed,
+                previous: None,
                 policy,
-                start_time: listed.start_time,
-                previous_start_time: None,
-                size_bytes: listed.size_bytes.and_then(|bytes| bytes.try_into().ok()),
-                needs_root: needs_root || listed.metadata.restore_needs_root,
-                protection,
-            };
-            found.insert(key, entry);
-        }
+            });
     }
     found.into_values().collect()
+}
+
+/// Writes the result of [`find`] to the status, and counts what does not fit.
+pub fn report(catalog: &mut CatalogStatus, all: &[Unplaced<'_>], is_allowed: impl Fn(&str) -> bool) {
+    let namespaces = all.chunk_by(|a, b| a.namespace == b.namespace);
+    let mut namespaces: Vec<_> = namespaces
+        .filter_map(|pvcs| {
+            let name = &pvcs.first()?.namespace;
+            Some((!is_allowed(name), name, pvcs))
+        })
+        .collect();
+    // A namespace leaves the list when a recovery creates it. Those that would stay must not keep the others out.
+    namespaces.sort_by_key(|(not_allowed, ..)| *not_allowed);
+    let omitted = namespaces.split_off(namespaces.len().min(MAX_NAMESPACES));
+    catalog.unplaced_omitted = (!omitted.is_empty()).then(|| UnplacedOmitted {
+        namespaces: count(omitted.len()),
+        pvcs: count(omitted.iter().map(|(.., pvcs)| pvcs.len()).sum()),
+    });
+    catalog.unplaced.clear();
+    catalog.unplaced_namespaces.clear();
+    for (not_allowed, name, pvcs) in namespaces {
+        let pvcs: Vec<_> = pvcs.iter().map(describe).collect();
+        let sizes = pvcs.iter().filter_map(|pvc| pvc.size_bytes);
+        let newest = pvcs.iter().max_by_key(|pvc| pvc.start_time);
+        catalog.unplaced_namespaces.push(UnplacedNamespace {
+            name: name.clone(),
+            pvc_count: count(pvcs.len()),
+            start_time: newest.map(|pvc| pvc.start_time).unwrap_or_default(),
+            previous_start_time: newest.and_then(|pvc| pvc.previous_start_time),
+            size_bytes: sizes.fold(0, i64::saturating_add),
+            needs_root: pvcs.iter().any(|pvc| pvc.needs_root),
+            not_allowed,
+        });
+        if !not_allowed && catalog.unplaced.len() + pvcs.len() <= MAX_PVCS {
+            catalog.unplaced.extend(pvcs);
+        }
+    }
+}
+
+fn count(number: usize) -> u32 {
+    number.try_into().unwrap_or(u32::MAX)
+}
+
+fn describe(unplaced: &Unplaced<'_>) -> UnplacedPvc {
+    let newest = unplaced.newest;
+    let record = newest.metadata.protection.as_deref();
+    let record = record.and_then(RecordedProtection::decode);
+    UnplacedPvc {
+        namespace: unplaced.namespace.clone(),
+        pvc: unplaced.pvc.to_owned(),
+        policy: unplaced.policy.clone(),
+        start_time: newest.start_time,
+        previous_start_time: unplaced.previous.map(|listed| listed.start_time),
+        size_bytes: newest.size_bytes.and_then(|bytes| bytes.try_into().ok()),
+        needs_root: newest.metadata.restore_needs_root || record.is_some_and(|record| record.needs_root()),
+        protection: None,
+    }
 }
 
 /// For a snapshot that another tool took, the name comes from the recorded path.

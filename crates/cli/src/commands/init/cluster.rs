@@ -192,7 +192,7 @@ pub async fn next_step(connection: &Connection, repository: &Repository) -> Resu
     let pvcs = objects::list(connection, None, None).await?;
     let status = repository.status.as_ref();
     let catalog = status.and_then(|status| status.catalog.as_ref());
-    let lacks_namespaces = catalog.is_some_and(|catalog| !catalog.unplaced.is_empty());
+    let lacks_namespaces = catalog.is_some_and(|catalog| !catalog.unplaced_namespaces.is_empty());
     let count = status.and_then(|status| status.storage_stats.as_ref()?.snapshot_count);
     Ok(match count {
         Some(count @ 1..) if lacks_namespaces || !recovery::missing::find(&snapshots, &pvcs).is_empty() => {

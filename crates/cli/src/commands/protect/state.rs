@@ -86,10 +86,15 @@ impl NamespaceState {
         // If the namespace is newer than the last scan, only the newest backup of each PVC is known.
         let shared = self.repositories(RepositoryKind::ClusterRepository);
         let catalogs = shared.filter_map(|repository| repository.repository_status()?.catalog.as_ref());
-        let unplaced = catalogs
-            .flat_map(|catalog| &catalog.unplaced)
-            .filter(|one| one.namespace == self.namespace && pvcs.contains(&one.pvc));
-        listed.count() + unplaced.count()
+        let unplaced = catalogs.map(|catalog| {
+            let own = || catalog.unplaced.iter().filter(|one| one.namespace == self.namespace);
+            match catalog.unplaced_namespaces.iter().find(|one| one.name == self.namespace) {
+                // The status has no room for the names, so any of the PVCs may have backups.
+                Some(namespace) if own().next().is_none() => pvcs.len().min(namespace.pvc_count as usize),
+                Some(_) | None => own().filter(|one| pvcs.contains(&one.pvc)).count(),
+            }
+        });
+        listed.count() + unplaced.sum::<usize>()
     }
 
     /// Whether the PVC's files may need root, judged by its application or else by its backups. `None` if

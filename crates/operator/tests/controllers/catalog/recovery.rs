@@ -75,8 +75,7 @@ async fn scan_reports_missing_namespaces_without_the_commands_of_hooks() {
         json!([only["namespace"], only["pvc"], only["needsRoot"]]),
         json!(["lost", "data", true])
     );
-    let shown = only["protection"].as_str().unwrap();
-    assert!(shown.contains("hooks") && !shown.contains("secret"), "{shown}");
+    assert!(!only.to_string().contains("secret"), "{only}");
     let (_, discovered) = fixture.server.under(&format!("{BASE}/snapshots")).remove(0);
     assert_eq!(
         discovered["status"]["discovered"]["protection"],
@@ -102,4 +101,33 @@ async fn second_repository_names_the_namespace_that_has_the_snapshots() {
         json!([owner["namespace"], owner["policy"], owner["pvc"]]),
         json!(["first", "p", "data"])
     );
+}
+
+#[tokio::test]
+async fn bounded_status_counts_every_pvc_of_the_missing_namespaces() {
+    let fixture = shared(4);
+    let selector = json!({ "matchExpressions": [
+        { "key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["lost-0"] },
+    ] });
+    fixture.server.edit(SHARED, |repository| {
+        repository["spec"]["allowedNamespaces"] = json!({ "selector": selector });
+    });
+    let stored = || RepositoryView::cluster(serde_json::from_value(fixture.server.get(SHARED).unwrap()).unwrap());
+    for (namespaces, omitted, not_allowed) in [(200, 0, 1), (2_010, 10, 0)] {
+        let listing = (0..namespaces * 3).map(|n| {
+            let mut snapshot = listed(&format!("id{n}"));
+            snapshot.source.hostname = format!("lost-{}", n / 3);
+            snapshot.metadata.pvc = Some(format!("data-{}", n % 3));
+            snapshot.metadata.safety = n % 7 == 0;
+            snapshot
+        });
+        scan(&fixture, stored(), &listing.collect::<Vec<_>>()).await;
+        let catalog = stored().status.catalog.unwrap();
+        let rest = catalog.unplaced_omitted.unwrap_or_default();
+        assert_eq!((rest.namespaces, rest.pvcs), (omitted, omitted * 3));
+        let named = || catalog.unplaced_namespaces.iter();
+        assert_eq!(named().map(|one| one.pvc_count).sum::<u32>() + rest.pvcs, namespaces * 3);
+        assert_eq!(named().filter(|one| one.not_allowed).count(), not_allowed);
+        assert_eq!(catalog.unplaced.len(), 498, "no namespace has a part of its PVCs");
+    }
 }
