@@ -67,8 +67,8 @@ pub const BACKUP_REPOSITORY_ID: &str = "kopiur.home-operations.com/backup-reposi
 /// Annotation on a backup Job while it is suspended to give a batch exclusive access: start of the
 /// suspension, RFC 3339.
 pub const SUSPENDED_AT: &str = "kopiur.home-operations.com/suspended-for-deletions-at";
-/// Annotation on a restore Job: unique ID of the repository, if that repository limits concurrent Jobs.
-pub const RESTORE_REPOSITORY_ID: &str = "kopiur.home-operations.com/restore-repository-id";
+/// Annotation on a Job: the concurrency limit toward which it counts, as `<class>/<unique ID of the repository>`.
+pub const CONCURRENCY_SLOT: &str = "kopiur.home-operations.com/concurrency-slot";
 /// Annotation on a bootstrap Job: hash of the connection settings. The Job is replaced when they change.
 pub const CONNECTION_SETTINGS_HASH: &str = "kopiur.home-operations.com/connection-settings-hash";
 /// Annotation on a listing Job: the [`SCAN_REQUESTED_AT`] value that it handles.

@@ -244,14 +244,30 @@ pub struct BootstrapFailurePolicy {
     pub pod_startup_deadline_seconds: Option<UnsupportedValue>,
 }
 
-/// Limits on the Jobs that use a repository at the same time.
+/// Limits on the Jobs that use a repository at the same time. In a ClusterRepository, one namespace may use all but one
+/// of a limit above 1. Each namespace may run one Job of a rollback above the limits.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Concurrency {
-    /// New backups wait while this many backups and restores are running. Restores never wait. 0 means unlimited.
+    /// New backups wait while this many backups and replications are running. 0, the default, means unlimited.
     #[serde(default)]
     #[schemars(range(max = 100_000))]
     pub max_concurrent_jobs: u32,
+    /// New restores wait while this many restores are searching or reading the repository. Defaults to 8. 0 means unlimited.
+    #[schemars(range(max = 100_000))]
+    pub max_concurrent_restores: Option<u32>,
+    /// Verifications and restore tests wait while this many of them are reading the repository. Defaults to 4. 0 means
+    /// unlimited.
+    #[schemars(range(max = 100_000))]
+    pub max_concurrent_verifications: Option<u32>,
+}
+
+impl Concurrency {
+    /// Default of `maxConcurrentRestores`.
+    pub const DEFAULT_RESTORES: u32 = 8;
+    /// Default of `maxConcurrentVerifications`.
+    pub const DEFAULT_VERIFICATIONS: u32 = 4;
 }
 
 /// Health check settings of a repository.

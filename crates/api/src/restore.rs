@@ -359,6 +359,10 @@ pub struct RestoreStatus {
     pub crashes: Option<u32>,
     /// Why the last attempt failed. Removed when a later attempt gets further, or the Restore ends.
     pub retried_failure: Option<RunFailure>,
+    /// Start of the current wait for a concurrency limit.
+    pub queued_since: Option<Timestamp>,
+    /// Seconds of the earlier such waits, which extend the Restore's time limits. Reset when the snapshot is selected.
+    pub queued_seconds: Option<u32>,
     /// Earliest time of the next retry.
     pub next_attempt_at: Option<Timestamp>,
     /// Cause of the failure.

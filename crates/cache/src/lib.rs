@@ -394,6 +394,13 @@ impl Cache {
             .collect()
     }
 
+    /// The Jobs that have neither succeeded nor failed.
+    #[must_use]
+    pub fn unfinished_jobs(&self) -> Vec<Arc<JobView>> {
+        let state = self.read();
+        lookup(Some(&state.unfinished_jobs), &state.jobs)
+    }
+
     /// The pending and running backups to this physical repository, excluding terminating Snapshots.
     #[must_use]
     pub fn unfinished_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotView>> {

@@ -194,6 +194,7 @@ pub struct State {
     policies_by_pvc: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
+    pub(super) unfinished_jobs: BTreeSet<ObjectKey>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
     /// Pending and running Snapshots by policy. Changes to the policy or its repository requeue them.
     unfinished: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
@@ -900,6 +901,9 @@ impl State {
         if let (Some(owner), Some(_)) = (new.label(names::OWNER_UID_LABEL), new.label(names::OP_LABEL)) {
             link(&mut self.jobs_by_owner, owner.to_owned(), key.clone());
         }
+        if !new.is_terminal() {
+            self.unfinished_jobs.insert(key.clone());
+        }
         if new.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH) {
             self.batch_jobs.insert(key);
         }
@@ -911,6 +915,7 @@ impl State {
         if let Some(owner) = old.label(names::OWNER_UID_LABEL) {
             unlink(&mut self.jobs_by_owner, &owner.to_owned(), &key);
         }
+        self.unfinished_jobs.remove(&key);
         self.batch_jobs.remove(&key);
     }
 

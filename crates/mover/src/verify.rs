@@ -28,6 +28,11 @@ pub(crate) fn run(
         snapshots: snapshots.len() as u64,
         ..Verification::default()
     };
+    if !tuning.skip_pack_check
+        && let Some(kopia) = repository.as_kopia()
+    {
+        result.packs_intact = Some(kopia.check_packs()?);
+    }
     let mut damage = repository.verify(&snapshots, read_percent)?;
     if let (Some(to), Some(newest), true) = (restore_to, snapshots.first(), damage.is_empty()) {
         let options = RestoreOptions {

@@ -56,10 +56,12 @@ pub struct Context {
     pub queues: Queues,
     /// Prevents conflicting Jobs from starting on the same repository.
     pub locks: Locks,
-    /// The backups that wait for `maxConcurrentJobs`.
-    pub waiting_backups: crate::jobs::driver::limits::WaitList,
+    /// The objects that wait for a concurrency limit.
+    pub wait_list: crate::jobs::driver::limits::WaitList,
     /// When a Job last used each repository successfully.
     pub last_success: crate::jobs::driver::last_success::LastSuccess,
+    /// When the packs of each repository were last found intact.
+    pub pack_checks: crate::repository_state::pack_checks::PackChecks,
     /// The persistent caches that kept a pod from starting.
     pub skipped_caches: crate::jobs::volumes::persistent_cache::SkippedCaches,
     /// Quota accounting, if it is enabled.
@@ -100,8 +102,9 @@ impl Context {
             identity: leader::identity(&settings.pod_name),
             queues: Queues::default(),
             locks: Locks::default(),
-            waiting_backups: Default::default(),
+            wait_list: Default::default(),
             last_success: Default::default(),
+            pack_checks: Default::default(),
             skipped_caches: Default::default(),
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),

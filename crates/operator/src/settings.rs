@@ -41,7 +41,7 @@ pub struct Settings {
     /// Maximum number of concurrent delete Jobs in the cluster. 0 means unlimited.
     #[arg(long, env = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS", default_value_t = 0)]
     pub max_concurrent_delete_jobs: u32,
-    /// New backups wait while this many backups and restores run in the cluster. 0 means unlimited.
+    /// New backups wait while this many backups run in the cluster. 0 means unlimited.
     #[arg(long, env = "KOPIUR_MAX_CONCURRENT_JOBS", default_value_t = 0)]
     pub max_concurrent_jobs: u32,
     /// Seconds a Snapshot deletion waits so that related deletions share one Job. A shorter window lets a

@@ -71,6 +71,25 @@ pub struct CacheSizes {
 }
 
 /// Small enough for a pod without a cache volume.
+impl CacheSizes {
+    /// Share of its volume that the cache may fill. The rest is for kopia's temporary files.
+    pub const USABLE_PERCENT: u64 = 90;
+    /// The room for the repository's indexes, to which kopia's cache limits do not apply. A million files take about 35 MB.
+    const INDEX_MIB: u64 = 2048;
+
+    /// The size of a volume for caches with these soft limits in MiB, as a Kubernetes quantity. `None` is the default limit.
+    #[must_use]
+    pub fn volume_size(contents: Option<u32>, metadata: Option<u32>) -> String {
+        let default = Self::default();
+        let soft = u64::from(contents.unwrap_or(default.contents[0]))
+            + u64::from(metadata.unwrap_or(default.metadata[0]));
+        format!(
+            "{}Mi",
+            (2 * soft * 100).div_ceil(Self::USABLE_PERCENT) + Self::INDEX_MIB
+        )
+    }
+}
+
 impl Default for CacheSizes {
     fn default() -> Self {
         Self {
@@ -104,6 +123,9 @@ pub struct VerifyTuning {
     pub max_errors: Option<u32>,
     /// Number of files restored at the same time.
     pub restore_parallel: Option<u32>,
+    /// Do not search the whole repository for truncated packs, because a recent search found none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_pack_check: bool,
 }
 
 /// Format and parameters of a Kopia repository. Absent fields keep kopia's default or the current value.

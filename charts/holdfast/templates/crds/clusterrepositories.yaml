@@ -664,10 +664,26 @@ spec:
                   maxConcurrentJobs:
                     default: 0
                     description: >-
-                      New backups wait while this many backups and restores are running. Restores
-                      never wait. 0 means unlimited.
+                      New backups wait while this many backups and replications are running. 0, the
+                      default, means unlimited.
                     maximum: 100000.0
                     minimum: 0.0
+                    type: integer
+                  maxConcurrentRestores:
+                    description: >-
+                      New restores wait while this many restores are searching or reading the
+                      repository. Defaults to 8. 0 means unlimited.
+                    maximum: 100000.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  maxConcurrentVerifications:
+                    description: >-
+                      Verifications and restore tests wait while this many of them are reading the
+                      repository. Defaults to 4. 0 means unlimited.
+                    maximum: 100000.0
+                    minimum: 0.0
+                    nullable: true
                     type: integer
                 type: object
               create:
@@ -2704,6 +2720,10 @@ spec:
                     items:
                       type: string
                     type: array
+                  otherClustersOmitted:
+                    description: Number of clusters that do not fit in `otherClusters`.
+                    minimum: 0.0
+                    type: integer
                   overLimitCount:
                     description: Snapshots that have no object because of `spec.catalog.retain`.
                     format: int64
@@ -2754,9 +2774,8 @@ spec:
                     type: string
                   unplaced:
                     description: >-
-                      PVCs whose backups have no Snapshot objects for this repository, at most the
-                      500 with the newest backups. For a ClusterRepository, their namespace does not
-                      exist. For a Repository, another namespace has the objects.
+                      Details of at most 500 of the PVCs that `unplacedNamespaces` counts. It has all
+                      PVCs of a namespace, or none.
                     items:
                       description: The newest backup of a PVC that has no Snapshot objects.
                       properties:
@@ -2799,6 +2818,65 @@ spec:
                       - startTime
                       type: object
                     type: array
+                  unplacedNamespaces:
+                    description: >-
+                      Namespaces with PVCs whose backups have no Snapshot objects for this
+                      repository, at most 2000. For a ClusterRepository, the namespace does not exist or is not
+                      allowed. For a Repository, it has the objects.
+                    items:
+                      description: A namespace whose backups have no Snapshot objects.
+                      properties:
+                        name:
+                          description: Name of the namespace.
+                          type: string
+                        needsRoot:
+                          description: One of those backups ran as root, or only root can restore it.
+                          type: boolean
+                        notAllowed:
+                          description: "`spec.allowedNamespaces` excludes the namespace, or would exclude it if it were created without labels."
+                          type: boolean
+                        previousStartTime:
+                          description: Start of the same PVC's backup before it.
+                          format: date-time
+                          nullable: true
+                          type: string
+                        pvcCount:
+                          description: Number of PVCs that have backups.
+                          minimum: 0.0
+                          type: integer
+                        sizeBytes:
+                          description: Total logical size of each PVC's newest backup, in bytes.
+                          format: int64
+                          type: integer
+                        startTime:
+                          description: Start of the newest backup.
+                          format: date-time
+                          type: string
+                      required:
+                      - name
+                      - pvcCount
+                      - sizeBytes
+                      - startTime
+                      type: object
+                    type: array
+                  unplacedOmitted:
+                    description: >-
+                      What does not fit in `unplacedNamespaces`. A later scan lists it, once the
+                      listed namespaces exist.
+                    nullable: true
+                    properties:
+                      namespaces:
+                        description: Number of namespaces.
+                        minimum: 0.0
+                        type: integer
+                      pvcs:
+                        description: Number of their PVCs that have backups.
+                        minimum: 0.0
+                        type: integer
+                    required:
+                    - namespaces
+                    - pvcs
+                    type: object
                   withoutNamespaceCount:
                     description: >-
                       Snapshots that have no object because their namespace is missing or may not use

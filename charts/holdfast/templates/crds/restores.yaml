@@ -1241,6 +1241,18 @@ spec:
                     format: int64
                     type: integer
                 type: object
+              queuedSeconds:
+                description: >-
+                  Seconds of the earlier such waits, which extend the Restore's time limits.
+                  Reset when the snapshot is selected.
+                minimum: 0.0
+                nullable: true
+                type: integer
+              queuedSince:
+                description: Start of the current wait for a concurrency limit.
+                format: date-time
+                nullable: true
+                type: string
               resolved:
                 description: Snapshot selected for this restore.
                 nullable: true

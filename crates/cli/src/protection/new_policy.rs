@@ -14,8 +14,8 @@ use crate::backups::runs;
 use crate::client::any_object::AnyObject;
 use crate::client::objects;
 
-/// Weekly, after the default time of the backup.
-const VERIFICATION_SCHEDULE: &str = "H 5 * * 0";
+/// Weekly, after the default time of the backup. Each policy gets its own day and minute.
+const VERIFICATION_SCHEDULE: &str = "H 5 * * H";
 
 /// The settings of a new policy that no flag changes.
 pub fn fixed_settings() -> SnapshotPolicySpec {

@@ -5,14 +5,17 @@ use holdfast_api::SnapshotPolicySpec;
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::repository::Engine;
 use holdfast_api::shared::RepositoryRef;
-use k8s_openapi::api::core::v1::ResourceQuota;
+use holdfast_protocol::work::CacheSizes;
+use holdfast_quota_core::amount;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
 use crate::protection::schedule::is_more_than_daily;
+use crate::workloads::pvc_group::{backs_up, requested_bytes};
 
 /// Sets `spec.mover.cache.mode` if a policy with the schedule `cron` gains from it, and neither the policy nor a
-/// repository sets a mode. `objects` and `quotas` are those of the policy's namespace.
+/// repository sets a mode. `objects`, `quotas` and `pvcs` are those of the policy's namespace.
 ///
 /// Returns the choice in words. `None` if there is nothing to choose.
 pub fn choose(
@@ -20,6 +23,7 @@ pub fn choose(
     cron: &str,
     objects: &[&AnyObject],
     quotas: &[ResourceQuota],
+    pvcs: &[PersistentVolumeClaim],
 ) -> Option<String> {
     let has_mode = |cache: Option<&MoverCache>| cache.is_some_and(|cache| cache.mode.is_some());
     if !is_more_than_daily(cron) || has_mode(spec.mover.as_ref().and_then(|mover| mover.own.cache.as_ref())) {
@@ -56,9 +60,39 @@ pub fn choose(
             quota.name_any()
         ));
     }
+    let size = size(spec, objects);
+    let largest = pvcs
+        .iter()
+        .filter(|pvc| backs_up(spec, pvc))
+        .filter_map(requested_bytes)
+        .max();
+    if largest.is_some() && largest < amount::units(&size).ok() {
+        return none(format!("its PVC of {size} would be larger than the volume"));
+    }
     let mover = spec.mover.get_or_insert_default();
     mover.own.cache.get_or_insert_default().mode = Some(CacheMode::Persistent);
-    Some("persistent, on one more PVC for each volume, so that frequent backups download little".to_owned())
+    Some(format!(
+        "persistent, on a PVC of {size} for each volume, so that frequent backups download little"
+    ))
+}
+
+/// The size of each cache PVC for the policy's first repository, as a Kubernetes quantity.
+pub fn size(spec: &SnapshotPolicySpec, objects: &[&AnyObject]) -> String {
+    let defaults = || {
+        find(objects, spec.repository_refs().next()?)?
+            .repository_spec()?
+            .mover_defaults
+            .clone()
+    };
+    let settings = spec
+        .mover
+        .clone()
+        .unwrap_or_default()
+        .over(&defaults().unwrap_or_default());
+    let cache = settings.cache.unwrap_or_default();
+    cache
+        .capacity
+        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_cache_size_mb, cache.metadata_cache_size_mb))
 }
 
 fn find<'a>(objects: &[&'a AnyObject], reference: &RepositoryRef) -> Option<&'a AnyObject> {

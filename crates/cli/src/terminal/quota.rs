@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use holdfast_api::{Snapshot, SnapshotPolicy, names, workload};
+use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
-use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
@@ -14,6 +13,7 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::terminal::transcript;
+use crate::workloads::pvc_group::{backs_up, requested_bytes};
 
 /// Prints a warning for each limit that backups of these policies can exceed. The policies need not exist yet. Only the
 /// operator enforces the quota, so a namespace that the user cannot read is skipped.
@@ -46,17 +46,11 @@ async fn warnings(
         .iter()
         .filter(|policy| policy.metadata.namespace.as_deref() == namespace)
     {
-        for pvc in pvcs.iter().filter(|pvc| backs_up(policy, pvc)) {
+        for pvc in pvcs.iter().filter(|pvc| backs_up(&policy.spec, pvc)) {
             growth.add(policy, pvc, &earlier);
         }
     }
     Ok(limits.iter().filter_map(|limit| growth.warning(limit)).collect())
-}
-
-fn backs_up(policy: &SnapshotPolicy, pvc: &PersistentVolumeClaim) -> bool {
-    policy.reported_pvcs().contains(&pvc.name_any().as_str())
-        || workload::selectable(&pvc.metadata)
-            .is_some_and(|labels| policy.spec.selector_of(&labels).is_some())
 }
 
 /// An estimate of the usage that new backups add.
@@ -88,7 +82,9 @@ impl Growth {
         } else {
             1
         };
-        let bytes = previous.map_or_else(|| capacity(pvc), changed_bytes).unwrap_or(0);
+        let bytes = previous
+            .map_or_else(|| requested_bytes(pvc), changed_bytes)
+            .unwrap_or(0);
         for _ in policy.spec.repository_refs() {
             self.bytes = self.bytes.saturating_add(bytes);
             self.count += count;
@@ -119,11 +115,6 @@ impl Growth {
             Command::new("quota").namespace(namespace)
         ))
     }
-}
-
-fn capacity(pvc: &PersistentVolumeClaim) -> Option<i64> {
-    let requests = pvc.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
-    amount::units(&requests.get("storage")?.0).ok()
 }
 
 /// `None` for a source's first backup, which does not show how fast the data changes.

@@ -3,13 +3,28 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_api::workload::is_from_claim_template;
+use holdfast_api::SnapshotPolicySpec;
+use holdfast_api::workload::{is_from_claim_template, selectable};
+use holdfast_quota_core::amount;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
 use crate::client::objects::{find, get, list};
+
+/// Whether the policy names or selects the PVC.
+pub fn backs_up(policy: &SnapshotPolicySpec, pvc: &PersistentVolumeClaim) -> bool {
+    let mut named = policy.sources.iter().filter_map(|source| source.pvc.as_ref());
+    named.any(|source| source.name == pvc.name_any())
+        || selectable(&pvc.metadata).is_some_and(|labels| policy.selector_of(&labels).is_some())
+}
+
+/// The size that the PVC requests.
+pub fn requested_bytes(pvc: &PersistentVolumeClaim) -> Option<i64> {
+    let requests = pvc.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+    amount::units(&requests.get("storage")?.0).ok()
+}
 
 /// The PVCs that one or more arguments name.
 #[derive(Debug, Clone)]

@@ -109,7 +109,7 @@ reasons! {
         SecurityContextNotInherited: Error, SET_USER, "`inheritSecurityContextFrom` finds no user. Start the workload, or set `spec.mover.securityContext.runAsUser`.";
         JobNamespaceUnavailable: Error, CHECK_NAMESPACE, "The namespace of the Job is terminating or missing. A deleted Snapshot keeps its data in this case.";
         RepositoryBusy: Normal, NoCommand, "The operation waits for a backup, deletion, pin, scan or maintenance run in the same repository.";
-        ConcurrencyLimitReached: Normal, NoCommand, "`maxConcurrentJobs` or `maxConcurrentDeleteJobs` is reached. The Job starts when another one finishes.";
+        ConcurrencyLimitReached: Normal, NoCommand, "A limit on simultaneous Jobs is reached, which the message names. The Job starts when another one finishes.";
         PodNotStarted: Transient, CHECK_EVENTS, "The pod has not started, or did not start before its deadline. The message gives the cause.";
         JobInterrupted: Transient, CHECK_EVENTS, "The Job's pod was evicted, deleted or killed. Another Job continues its work.";
         JobStalled: Error, ReadLogs, "The Job [made no progress](limits.md#stalls) and ended itself, usually because the storage, the network or a volume stopped responding. The operator retries.";

@@ -62,6 +62,17 @@ impl Connection {
         self.tuning = tuning;
     }
 
+    /// Searches the whole repository for truncated packs, and returns whether it has none. In that case, later
+    /// verifications on this connection do not repeat the search.
+    ///
+    /// # Errors
+    /// If the index or the list of packs cannot be read.
+    pub fn check_packs(&mut self) -> Result<bool, EngineError> {
+        let is_intact = self.truncated_objects()?.is_some_and(|found| found.is_empty());
+        self.tuning.skip_pack_check = is_intact;
+        Ok(is_intact)
+    }
+
     pub(super) fn find_damage(
         &self,
         snapshots: &[SnapshotInfo],
@@ -178,6 +189,9 @@ impl Connection {
     /// The objects with data beyond the end of their pack. `None` if there are some, but only reading every file
     /// can tell which.
     fn truncated_objects(&self) -> Result<Option<Corrupt>, EngineError> {
+        if self.tuning.skip_pack_check {
+            return Ok(Some(Corrupt::new()));
+        }
         let mut call = Call::new(CONTEXT, Access::ReadOnly, ["content", "verify"]);
         call.stderr_limit = FULL_STDERR_LIMIT;
         let result = self.session.run(&call)?;

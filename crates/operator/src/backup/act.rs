@@ -3,11 +3,13 @@
 use super::decide::BackupStep;
 use super::observe::BackupInputs;
 use super::{hooks, progress, protection};
+use crate::cache::Dirty;
 use crate::cache::keys;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::jobs::credentials::projection::Projection;
+use crate::jobs::driver::limits;
 use crate::jobs::pod::privileged;
 use crate::jobs::{
     self, BackupVolume, Blocked, Mover, MoverJob, Owner, Progress, StartError, backup, job_name,
@@ -46,7 +48,6 @@ const WATCHED: &[Reason] = &[
     Reason::NamespaceNotAllowed,
     Reason::RepositoryNotReady,
     Reason::BackendUnreachable,
-    Reason::ConcurrencyLimitReached,
 ];
 
 /// Obstacles that result from a deliberate restriction, counted in `kopiur_snapshot_refusals_total`.
@@ -225,11 +226,9 @@ async fn report_blocked(
         backup::fail(ctx, view, reason, message, now).await?;
         return Ok(Next::Settled);
     }
-    // A backup that cannot start releases its slot to the next one, and then waits for a slot again. Reporting that
-    // wait would change its status, which requeues it, so two such backups would reconcile each other forever.
-    if reason == Reason::ConcurrencyLimitReached && jobs::driver::limits::recently_released(ctx, &view.key())
-    {
-        return Ok(Next::After(Duration::from_secs(10)));
+    let object = Dirty::Snapshot(view.key());
+    if let Some(next) = limits::postpone_report(ctx, &object, reason) {
+        return Ok(next);
     }
     let stalled = reason == Reason::InvalidSpec;
     let state = if stalled {
@@ -254,7 +253,7 @@ async fn report_blocked(
     if REFUSALS.contains(&reason) && !has_reason(view, reason) {
         ctx.metrics.refused(&view.key().namespace, reason);
     }
-    if WATCHED.contains(&reason) {
+    if WATCHED.contains(&reason) || limits::is_queued(ctx, &object) {
         let until = view.awaits_retry_until();
         return Ok(until.map_or(Next::Settled, |until| until.duration_since(now).into()));
     }
@@ -362,6 +361,7 @@ async fn start(
     if inputs.policy.metadata.uid.is_some() {
         mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
     }
+    mover.is_rollback = view.label(names::ROLLBACK).is_some();
     mover.project_credentials = inputs.project_credentials;
     mover.annotate(
         names::BACKUP_REPOSITORY_ID,

@@ -159,7 +159,7 @@ async fn synchronize(
         let catalog = status.catalog.get_or_insert_default();
         catalog.other_clusters.clone_from(&other_clusters);
         catalog.other_clusters_omitted = other_clusters_omitted;
-unplaced::report(catalog, &unplaced, |name| would_allow(ctx, view, name));
+        unplaced::report(catalog, &unplaced, |name| would_allow(ctx, view, name));
         catalog.last_scan_started_at = Some(started);
         scanned.record(&mut status.pvc_health, started);
         journal.report(status, all_recorded_at, now);

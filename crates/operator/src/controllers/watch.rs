@@ -85,7 +85,7 @@ impl Feed {
         }
         let apply = |change| {
             sink(&ctx, update_cache(&ctx, change));
-            if kind == Kind::Job {
+            if matches!(kind, Kind::Job | Kind::Repository | Kind::ClusterRepository) {
                 crate::jobs::driver::limits::grant_free_slots(&ctx);
             }
         };

@@ -38,9 +38,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
                 let reconcile = |key| async move {
                     let dirty = Dirty::$dirty(Clone::clone(&key));
                     if is_paused(ctx, Kind::$kind, &dirty).await {
-                        if let Dirty::Snapshot(key) = &dirty {
-                            limits::release(ctx, key);
-                        }
+                        limits::release(ctx, &dirty);
                         return Ok(Next::After(PAUSED_REQUEUE));
                     }
                     $reconcile(ctx, &key).await
@@ -175,7 +173,7 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
 
 /// Reconciles a Snapshot's hooks, its backup and then its pin. A terminating Snapshot starts no Job.
 pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let _slot = limits::ReleaseOnDrop(ctx, key);
+    let _slot = limits::ReleaseOnDrop(ctx, Dirty::Snapshot(key.clone()));
     let view = match ctx.cache.snapshot(key) {
         Some(view) if ctx.cache.is_synced() => view,
         _ => {
@@ -206,6 +204,7 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
 
 /// Reconciles a Restore as a browse session, as a restore test, or as a plain restore.
 pub async fn reconcile_restore(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
+    let _slot = limits::ReleaseOnDrop(ctx, Dirty::Restore(key.clone()));
     let object = ctx.cache.restore(key);
     ctx.metrics.restore_phase(key, object.as_deref());
     let Some(object) = object else {

@@ -1,7 +1,7 @@
 //! Builds the Kubernetes Job that runs a mover, the short-lived container that accesses a backup repository.
 
 use super::credentials::projection::ProjectedSecret;
-use super::operation::{Cleanup, Concurrency, Profile};
+use super::operation::{Cleanup, Profile};
 use super::pod::{backend, privileged};
 use super::volumes::cache_volume;
 use super::{Mount, Owner, managed_metadata, pod};
@@ -63,6 +63,8 @@ pub struct Mover {
     pub(crate) owner: Owner,
     pub(crate) repository: Box<RepositoryView>,
     pub(crate) profile: Profile,
+    /// Whether the Job belongs to a rollback, for which an application is stopped.
+    pub(crate) is_rollback: bool,
     /// The pod settings in effect.
     pub settings: MoverDefaults,
     /// The Job's `backoffLimit`.
@@ -163,6 +165,7 @@ impl Mover {
             owner,
             repository: Box::new(repository.clone()),
             profile,
+            is_rollback: false,
             settings: repository.mover_defaults(),
             backoff_limit: 0,
             run_once: false,
@@ -327,10 +330,6 @@ impl Mover {
     fn job_annotations(&self) -> BTreeMap<String, String> {
         let mut annotations = self.annotations.clone();
         annotations.insert(names::JOB_OWNER.into(), self.owner.works_for.clone());
-        if self.profile.concurrency == Concurrency::Counted && self.repository.spec.concurrency.is_some() {
-            let unique_id = self.repository.unique_id().unwrap_or_default();
-            annotations.insert(names::RESTORE_REPOSITORY_ID.into(), unique_id.into());
-        }
         if self.profile.cleanup == Cleanup::ConfiguredTtl
             && let Some(seconds) = self.settings.ttl_seconds_after_finished
         {

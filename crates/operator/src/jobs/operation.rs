@@ -1,10 +1,11 @@
 //! The table of mover operations: how the Job of each one is labelled, locked, limited, mounted and cleaned up.
 
+use super::driver::limits::Class;
 use crate::cache::views::JobView;
 use crate::repository_state::lock::{self, Operation::Backup, Operation::Maintenance, Operation::Pin};
 use holdfast_api::names;
 use holdfast_protocol::work::Operation;
-use {Access::*, Cleanup::*, Concurrency::*, Lock::*};
+use {Access::*, Cleanup::*, Lock::*};
 
 /// Default `podStartupDeadlineSeconds` of the Jobs whose schedule starts another run.
 pub(crate) const DEFAULT_STARTUP_SECONDS: i64 = 300;
@@ -17,7 +18,8 @@ pub(crate) struct Profile {
     pub label: &'static str,
     pub lock: Lock,
     pub mount: Access,
-    pub concurrency: Concurrency,
+    /// The concurrency limit toward which the Job counts.
+    pub class: Option<Class>,
     /// How long the pod may take to start, unless the object sets a deadline.
     pub startup_seconds: Option<i64>,
     pub cleanup: Cleanup,
@@ -40,16 +42,6 @@ pub(crate) enum Lock {
     HeldByCaller,
 }
 
-/// How `maxConcurrentJobs` applies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Concurrency {
-    Exempt,
-    /// The Job occupies a slot, but never waits for one.
-    Counted,
-    /// The Job waits for a slot.
-    Limited,
-}
-
 /// What happens to a Job after its result is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cleanup {
@@ -64,29 +56,30 @@ pub(crate) enum Cleanup {
 
 /// Defines one constant for each row, and [`ALL`].
 macro_rules! table {
-    ($($name:ident: $label:ident, $lock:expr, $mount:expr, $concurrency:expr, $startup:expr, $cleanup:expr;)*) => {
+    ($($name:ident: $label:ident, $lock:expr, $mount:expr, $class:expr, $startup:expr, $cleanup:expr;)*) => {
         $(pub(crate) const $name: Profile = Profile {
             label: names::$label, lock: $lock, mount: $mount,
-            concurrency: $concurrency, startup_seconds: $startup, cleanup: $cleanup,
+            class: $class, startup_seconds: $startup, cleanup: $cleanup,
         };)*
         pub(crate) const ALL: &[Profile] = &[$($name),*];
     };
 }
 
 table! {
-    //            label             lock                  mount      concurrency  startup  cleanup
-    BOOTSTRAP:    OP_BOOTSTRAP,     NotNeeded,            ReadWrite, Exempt,      None,    Delete;
-    LIST:         OP_LIST,          NotNeeded,            ReadWrite, Exempt,      None,    Delete;
-    BACKUP:       OP_BACKUP,        OnStart(Backup),      ReadWrite, Limited,     STARTUP, ConfiguredTtl;
-    PIN:          OP_PIN,           OnStart(Pin),         ReadWrite, Exempt,      None,    Delete;
-    MAINTAIN:     OP_MAINTENANCE,   OnStart(Maintenance), ReadWrite, Exempt,      STARTUP, Delete;
-    DELETE_BATCH: OP_DELETE_BATCH,  HeldByCaller,         ReadWrite, Exempt,      None,    DeleteUnowned;
-    RESOLVE:      OP_RESOLVE,       NotNeeded,            ReadOnly,  Exempt,      None,    DefaultTtl;
-    RESTORE:      OP_RESTORE,       NotNeeded,            ReadOnly,  Counted,     None,    ConfiguredTtl;
-    VERIFY:       OP_VERIFY,        NotNeeded,            ReadOnly,  Exempt,      None,    Delete;
-    REPLICATE:    OP_REPLICATE,     NotNeeded,            ReadOnly,  Counted,     STARTUP, Delete;
-    SERVE_READS:  SERVER_COMPONENT, NotNeeded,            ReadOnly,  Exempt,      None,    Delete;
-    SERVE:        SERVER_COMPONENT, NotNeeded,            ReadWrite, Exempt,      None,    Delete;
+    //            label             lock                  mount      class                      startup  cleanup
+    BOOTSTRAP:    OP_BOOTSTRAP,     NotNeeded,            ReadWrite, None,                      None,    Delete;
+    LIST:         OP_LIST,          NotNeeded,            ReadWrite, None,                      None,    Delete;
+    BACKUP:       OP_BACKUP,        OnStart(Backup),      ReadWrite, Some(Class::Backup),       STARTUP, ConfiguredTtl;
+    PIN:          OP_PIN,           OnStart(Pin),         ReadWrite, None,                      None,    Delete;
+    MAINTAIN:     OP_MAINTENANCE,   OnStart(Maintenance), ReadWrite, None,                      STARTUP, Delete;
+    DELETE_BATCH: OP_DELETE_BATCH,  HeldByCaller,         ReadWrite, None,                      None,    DeleteUnowned;
+    RESOLVE:      OP_RESOLVE,       NotNeeded,            ReadOnly,  Some(Class::Restore),      None,    DefaultTtl;
+    BROWSE:       OP_RESOLVE,       NotNeeded,            ReadOnly,  None,                      None,    DefaultTtl;
+    RESTORE:      OP_RESTORE,       NotNeeded,            ReadOnly,  Some(Class::Restore),      None,    ConfiguredTtl;
+    VERIFY:       OP_VERIFY,        NotNeeded,            ReadOnly,  Some(Class::Verification), None,    Delete;
+    REPLICATE:    OP_REPLICATE,     NotNeeded,            ReadOnly,  Some(Class::Backup),       STARTUP, Delete;
+    SERVE_READS:  SERVER_COMPONENT, NotNeeded,            ReadOnly,  None,                      None,    Delete;
+    SERVE:        SERVER_COMPONENT, NotNeeded,            ReadWrite, None,                      None,    Delete;
 }
 
 impl Profile {
@@ -97,7 +90,8 @@ impl Profile {
             Operation::Verify { .. } => VERIFY,
             Operation::Pin { .. } => PIN,
             Operation::Backup { .. } => BACKUP,
-            Operation::Resolve { .. } | Operation::Browse { .. } => RESOLVE,
+            Operation::Resolve { .. } => RESOLVE,
+            Operation::Browse { .. } => BROWSE,
             Operation::Restore { .. } => RESTORE,
             Operation::Replicate(_) => REPLICATE,
             Operation::Maintain { .. } => MAINTAIN,

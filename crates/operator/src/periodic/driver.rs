@@ -135,7 +135,10 @@ async fn start_first_due<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Result<
     let mut first_blocked = None;
     for (task, recurrence) in runs.due {
         match Box::pin(start(ctx, periodic, task, recurrence.request)).await {
-            Err(StartError::Blocked(blocked)) => first_blocked = first_blocked.or(Some(blocked)),
+            // An object has one place in the wait list, which its next task would take over.
+            Err(StartError::Blocked(blocked)) if blocked.reason != Reason::ConcurrencyLimitReached => {
+                first_blocked = first_blocked.or(Some(blocked));
+            }
             result => return result,
         }
     }

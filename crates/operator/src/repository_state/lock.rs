@@ -28,8 +28,6 @@ pub struct Locks {
     repositories: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
     /// Serializes counting and creating delete Jobs under the cluster-wide limit. Taken after a repository's lock.
     pub delete_job_limit: Mutex<()>,
-    /// Serializes counting and creating backup Jobs under `maxConcurrentJobs`. Taken before a repository's lock.
-    pub backup_job_limit: Mutex<()>,
 }
 
 impl Locks {

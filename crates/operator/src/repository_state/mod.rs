@@ -12,6 +12,7 @@ pub mod journal;
 pub mod lease;
 pub mod lock;
 pub mod ownership;
+pub mod pack_checks;
 pub mod prune;
 pub mod scan;
 pub mod snapshot_status;

@@ -187,6 +187,7 @@ async fn select(
     };
     status::update(ctx, facts, |status| {
         status.resolved = Some(snapshot);
+        (status.queued_since, status.queued_seconds) = (None, None);
         status.job = None;
         status.attempts = None;
         status.retried_failure = None;

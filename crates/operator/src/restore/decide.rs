@@ -1,12 +1,14 @@
 //! Chooses the next step for a Restore. Performs no I/O.
 
-use super::destination::Target;
+use super::destination::{Target, prime};
 use super::facts::RestoreFacts;
 use super::stage::Stage;
 use super::step::RestoreStep;
 use super::{finish, select, write};
+use crate::jobs::{NoResult, Output};
 use holdfast_api::names;
 use holdfast_api::one_time::Start;
+use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use jiff::Timestamp;
 
@@ -61,7 +63,32 @@ fn precondition(facts: &RestoreFacts, target: Target<'_>) -> Option<RestoreStep>
     if facts.stage() == Stage::HandingOver {
         return None;
     }
-    target.reject(facts)
+    target.reject(facts).or_else(|| requeue(facts))
+}
+
+/// Ends an attempt whose pod cannot start, so that it does not keep other Restores waiting. The volume stays.
+fn requeue(facts: &RestoreFacts) -> Option<RestoreStep> {
+    let job = facts.job.as_ref()?;
+    if let Some(cause) = &facts.cause_to_requeue {
+        let message = format!(
+            "Job {} was stopped to let other restores run, because {cause}.",
+            job.job.key()
+        );
+        return Some(RestoreStep::Retry(Reason::PodNotStarted.into(), message, None));
+    }
+    // The step stops the Job with a deadline before it writes the status. If that write failed, the deadline must not
+    // be taken for the user's.
+    let configured = facts
+        .restore
+        .spec
+        .failure_policy
+        .as_ref()
+        .and_then(|policy| policy.active_deadline_seconds);
+    let was_stopped = prime::is_owned_by(facts, &job.job)
+        && job.output == Output::Missing(NoResult::DeadlineExceeded(1))
+        && configured != Some(1);
+    was_stopped
+        .then(|| RestoreStep::Retry(RestoreReason::JobInterrupted, "The Job was stopped.".into(), None))
 }
 
 fn delete_obsolete_jobs(facts: &RestoreFacts) -> Option<RestoreStep> {

@@ -45,6 +45,8 @@ pub struct RestoreFacts {
     pub job: Option<MoverJob>,
     /// What stopped `job`, if it did not end by itself.
     pub interruption: Option<Interruption>,
+    /// Why `job` has to give its slot to a waiting object.
+    pub cause_to_requeue: Option<String>,
     /// A pod of an earlier attempt that may still write.
     pub previous_pod: Option<String>,
     /// Other Jobs that still run, or hold a volume or a slot that is no longer needed.
@@ -94,6 +96,7 @@ impl RestoreFacts {
             conflicting_pod: None,
             job: None,
             interruption: None,
+            cause_to_requeue: None,
             previous_pod: None,
             obsolete_jobs: Vec::new(),
         }
@@ -227,6 +230,14 @@ impl RestoreFacts {
         backoff::REPOSITORY
             .waits(next, now)
             .then(|| next.duration_since(now))
+    }
+
+    /// How long the Restore has waited for a concurrency limit. That time counts toward no deadline.
+    #[must_use]
+    pub fn queued_for(&self, now: Timestamp) -> SignedDuration {
+        let status = self.status();
+        let current = now.duration_since(status.queued_since.unwrap_or(now));
+        current + SignedDuration::from_secs(status.queued_seconds.unwrap_or(0).into())
     }
 
     /// Whether the spec changed since the status was written.

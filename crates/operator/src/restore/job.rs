@@ -5,6 +5,7 @@ use super::facts::RestoreFacts;
 use super::stage::Stage;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
+use crate::jobs::driver::limits::Class;
 use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::restore::RestoreSpec;
@@ -12,6 +13,7 @@ use holdfast_api::{Restore, names};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::work::Operation;
+use kube::ResourceExt as _;
 
 /// The name of the current Job, which is unique per PVC, stage, generation and attempt. Once the files are written, spec
 /// changes no longer affect it.
@@ -97,6 +99,10 @@ pub fn mover(
     );
     mover.configure(settings.as_ref(), failure_policy.as_ref(), None);
     mover.project_credentials = projects_credentials(&facts.restore);
+    mover.is_rollback = facts.restore.labels().contains_key(names::ROLLBACK);
+    if facts.restore.is_test() {
+        mover.profile.class = Some(Class::Verification);
+    }
     mover.report_to_operator(ctx, &progress_id(facts));
     mover
 }

@@ -47,6 +47,10 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
     }
     let owner = Owner::of(&*facts.restore);
     facts.job = owner.find(ctx, None, Some(&job::name(facts))).await?;
+    facts.cause_to_requeue = facts
+        .job
+        .as_ref()
+        .and_then(|job| jobs::cause_to_requeue(ctx, job));
     if facts.stage() == Stage::Selecting {
         facts.source = Some(source::observe(ctx, facts).await?);
     }

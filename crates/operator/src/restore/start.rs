@@ -6,8 +6,10 @@ use super::facts::{Query, RestoreFacts};
 use super::step::{POLL_INTERVAL, PROGRESS_INTERVAL};
 use super::write::{request, user};
 use super::{finish, job, status};
+use crate::cache::Dirty;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::jobs::driver::limits;
 use crate::jobs::{self, Mover, StartError, Workloads};
 use holdfast_api::restore::{ResolvedRestore, RestoreStatus};
 use holdfast_core::restore::RestoreReason;
@@ -118,18 +120,25 @@ async fn record_or_create(
 ) -> Result<Next, StartError> {
     let key = mover.key();
     if facts.status().job.as_ref().is_none_or(|job| job.name != key.name) {
-        status::update(ctx, facts, |status| {
+        // The slot comes first, because a recorded Job keeps other pods off the volume and counts as a change to it.
+        limits::request_slot(ctx, &mover)?;
+        let recorded = status::update(ctx, facts, |status| {
             status.job = Some(mover.status());
             status.next_attempt_at = None;
             record(status);
         })
-        .await?;
+        .await;
+        limits::keep_after(ctx, &Dirty::Restore(facts.key()), recorded)?;
         return Ok(Next::Settled);
     }
     ctx.results
         .progress()
         .expect(&job::progress_id(facts), &key.namespace);
     jobs::start(ctx, mover).await?;
+    // A recorded Job can have waited too, for example after a restart of the operator.
+    if facts.status().queued_since.is_some() {
+        status::update(ctx, facts, record).await?;
+    }
     Ok(PROGRESS_INTERVAL.into())
 }
 
@@ -143,8 +152,16 @@ pub async fn report_if_blocked(
     match result {
         Ok(next) => Ok(next),
         Err(StartError::Blocked(blocked)) => {
+            let object = Dirty::Restore(facts.key());
+            if let Some(next) = limits::postpone_report(ctx, &object, blocked.reason) {
+                return Ok(next);
+            }
             status::report_wait(ctx, facts, blocked.reason.into(), &blocked.message, now).await?;
-            Ok(POLL_INTERVAL.into())
+            Ok(if limits::is_queued(ctx, &object) {
+                Next::Settled
+            } else {
+                POLL_INTERVAL.into()
+            })
         }
         Err(StartError::Failed(error)) => Err(error),
     }

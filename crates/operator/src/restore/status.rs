@@ -69,6 +69,11 @@ pub fn set_phase(
     };
     status.observed_generation = facts.restore.metadata.generation;
     status.phase = Some(phase);
+    if reason.reason() == Reason::ConcurrencyLimitReached {
+        status.queued_since.get_or_insert(now);
+    } else if status.queued_since.take().is_some() {
+        status.queued_seconds = facts.queued_for(now).as_secs().try_into().ok();
+    }
     let mut list = ConditionSet::new(&mut status.conditions, &facts.restore.metadata, now);
     if facts.is_background && reason != RestoreReason::InvalidSpec {
         return list.set_state(State::Ready, reason.reason(), message);

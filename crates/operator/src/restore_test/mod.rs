@@ -4,7 +4,9 @@
 mod observe;
 mod verdict;
 
+use crate::cache::Dirty;
 use crate::context::{Context, Error};
+use crate::jobs::driver::limits;
 use crate::restore::{self, Pvc, RestoreFacts, RestoreStep};
 use holdfast_api::Restore;
 use holdfast_api::restore_test::{TestResult, TestStatus};
@@ -59,8 +61,9 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
         next = POD_POLL_INTERVAL.into();
     }
     if after != before {
-        // The write requeues the Restore.
-        restore::update_status(ctx, &facts, |status| status.test = Some(Box::new(after))).await?;
+        // The write requeues the Restore, which must not lose its turn meanwhile.
+        let written = restore::update_status(ctx, &facts, |status| status.test = Some(Box::new(after))).await;
+        limits::keep_after(ctx, &Dirty::Restore(facts.key()), written)?;
         return Ok(next);
     }
     Ok(Box::pin(restore::apply(ctx, &facts, step, now))

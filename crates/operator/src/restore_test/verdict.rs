@@ -227,6 +227,11 @@ fn restore_progress(facts: &RestoreFacts) -> Option<RunOutcome> {
         {
             STARTUP_LIMIT
         }
+        _ if reason == Reason::ConcurrencyLimitReached => {
+            return Some(RunOutcome::Running(ready.message.clone()));
+        }
+        // Each wait for a slot restarts the clock, so a pod that is requeued again and again would never fail the run.
+        _ if reason == Reason::PodNotStarted && status.attempts >= Some(MAX_ATTEMPTS) => ERROR_LIMIT,
         Severity::Normal => return Some(RunOutcome::Running(restoring)),
         Severity::Transient => STARTUP_LIMIT,
         Severity::Warning | Severity::Error => ERROR_LIMIT,

@@ -80,9 +80,14 @@ impl Watch {
         Self::follow(Api::namespaced(client.clone(), namespace), names::OP_LIST).await
     }
 
+    /// Watches the lookup and restore Jobs instead.
+    pub async fn restores(api: Api<Job>) -> Result<Self> {
+        Self::follow(api, &[names::OP_RESOLVE, names::OP_RESTORE].join(",")).await
+    }
+
     async fn follow(api: Api<Job>, op: &str) -> Result<Self> {
         let seen: Arc<Mutex<Observed>> = Arc::default();
-        let config = watcher::Config::default().labels(&format!("{}={op}", names::OP_LABEL));
+        let config = watcher::Config::default().labels(&format!("{} in ({op})", names::OP_LABEL));
         let shared = Arc::clone(&seen);
         let task = tokio::spawn(async move {
             let mut events = std::pin::pin!(watcher::watcher(api, config));

@@ -4,7 +4,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::repository::{
-    AllowedNamespaces, ClusterRepositorySpec, Concurrency, Execution, ExecutionMode, ProjectionGrant,
+    AllowedNamespaces, ClusterRepositorySpec, Execution, ExecutionMode, ProjectionGrant,
 };
 use holdfast_api::{ClusterRepository, Repository, RepositorySpec, names};
 use holdfast_core::command::Command;
@@ -17,8 +17,6 @@ use crate::client::{objects, operator};
 use crate::recovery;
 
 pub const DEFAULT_NAME: &str = "shared";
-/// `protect --all -A` starts a backup of every PVC at once, and their schedules share one hour.
-const MAX_CONCURRENT_JOBS: u32 = 8;
 
 const PROJECTION_VALUE: &str = "features.credentialProjection.enabled";
 const CENTRAL_VALUE: &str = "features.centralMovers.enabled";
@@ -162,9 +160,6 @@ pub fn adapt(spec: &mut RepositorySpec, mode: Option<Mode>, namespace: &str) -> 
         "a PVC serves only the Jobs of its own namespace: use nfs://SERVER/PATH or a bucket for all namespaces"
     );
     spec.encryption.password_secret_ref.namespace = Some(namespace.to_owned());
-    spec.concurrency = Some(Concurrency {
-        max_concurrent_jobs: MAX_CONCURRENT_JOBS,
-    });
     Ok(())
 }
 

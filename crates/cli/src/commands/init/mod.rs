@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::backend::{BackendSecret, Storage};
 use holdfast_api::maintenance::RepositoryMaintenance;
-use holdfast_api::repository::{Engine, RepositorySpec};
+use holdfast_api::repository::{Concurrency, Engine, RepositorySpec};
 use holdfast_api::{Repository, Snapshot, conditions, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
@@ -40,6 +40,9 @@ use crate::protection::mover_resources;
 use crate::recovery::{self, missing::MissingPvc};
 use crate::terminal::submit::Flags;
 use target::Target;
+
+/// `protect --all` starts a backup of every PVC at once, and their schedules share one hour.
+const MAX_CONCURRENT_JOBS: u32 = 8;
 
 const DEFAULT_NAME: &str = "backups";
 /// Seconds after which the operator, which polls Secrets, has noticed a change.
@@ -281,6 +284,12 @@ fn repository(args: &Args, namespace: &str, name: &str, old: Option<&Repository>
     let mut spec = RepositorySpec {
         engine,
         backend: url::backend(&args.url, &args.s3, &credentials)?,
+        concurrency: old
+            .and_then(|old| old.spec.concurrency.clone())
+            .or(Some(Concurrency {
+                max_concurrent_jobs: MAX_CONCURRENT_JOBS,
+                ..Concurrency::default()
+            })),
         ..RepositorySpec::default()
     };
     match old {

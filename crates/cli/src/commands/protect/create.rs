@@ -111,6 +111,7 @@ pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &
         cron,
         &state.inventory.all_objects(),
         &state.inventory.quotas,
+        &state.inventory.pvcs,
     );
     choice
         .map(|text| format!("\n  Cache: {text}"))

@@ -87,8 +87,17 @@ impl NamespaceState {
         let shared = self.repositories(RepositoryKind::ClusterRepository);
         let catalogs = shared.filter_map(|repository| repository.repository_status()?.catalog.as_ref());
         let unplaced = catalogs.map(|catalog| {
-            let own = || catalog.unplaced.iter().filter(|one| one.namespace == self.namespace);
-            match catalog.unplaced_namespaces.iter().find(|one| one.name == self.namespace) {
+            let own = || {
+                catalog
+                    .unplaced
+                    .iter()
+                    .filter(|one| one.namespace == self.namespace)
+            };
+            match catalog
+                .unplaced_namespaces
+                .iter()
+                .find(|one| one.name == self.namespace)
+            {
                 // The status has no room for the names, so any of the PVCs may have backups.
                 Some(namespace) if own().next().is_none() => pvcs.len().min(namespace.pvc_count as usize),
                 Some(_) | None => own().filter(|one| pvcs.contains(&one.pvc)).count(),

@@ -83,7 +83,7 @@ fn pvc_without_csi_gets_a_policy_that_can_run() {
             "retention": { "keepLatest": 3, "keepDaily": 14, "keepWeekly": 8, "keepMonthly": 6 },
             "compression": { "compressor": "zstd" },
             "files": { "ignoreCacheDirs": false },
-            "verification": { "quick": { "schedule": { "cron": "H 5 * * 0" } } },
+            "verification": { "quick": { "schedule": { "cron": "H 5 * * H" } } },
         })
     );
     assert_eq!(
@@ -266,7 +266,7 @@ fn frequent_kopia_backups_to_remote_storage_get_a_persistent_cache() {
         let plan = plan_photos(state, flags).unwrap();
         let is_set = spec(&plan.policy)["mover"] == json!({ "cache": { "mode": "Persistent" } });
         assert_eq!(
-            plan.summary.contains("Cache: persistent"),
+            plan.summary.contains("Cache: persistent, on a PVC of 3471Mi"),
             is_set,
             "{}",
             plan.summary
@@ -278,7 +278,14 @@ fn frequent_kopia_backups_to_remote_storage_get_a_persistent_cache() {
         use_bucket(&mut state, &json!({ "engine": "Restic" }));
         assert!(!has_cache(&state, "--schedule @hourly"));
         use_bucket(&mut state, &json!({}));
-        assert!(has_cache(&state, "--schedule @hourly") && !has_cache(&state, "--schedule @daily"));
+        for (size, expected) in [("100Mi", false), ("10Gi", true)] {
+            for pvc in &mut state.inventory.pvcs {
+                pvc.spec.get_or_insert_default().resources =
+                    serde_json::from_value(json!({ "requests": { "storage": size } })).unwrap();
+            }
+            assert_eq!(has_cache(&state, "--schedule @hourly"), expected, "{size}");
+        }
+        assert!(!has_cache(&state, "--schedule @daily"));
 
         for (limit, expected) in [
             ("pods", true),

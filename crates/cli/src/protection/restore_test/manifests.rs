@@ -27,7 +27,8 @@ use crate::client::objects::{self, Object};
 use crate::protection::new_policy;
 
 /// The default schedule of a restore test: weekly, after the default times of the backup and the verification.
-const SCHEDULE: &str = "H 6 * * 0";
+/// Each test gets its own day and minute.
+const SCHEDULE: &str = "H 6 * * H";
 /// The time limit of the command. It is set on the pod, which starts only after the restores, because they have no limit.
 const DEADLINE_SECONDS: i64 = 23 * 3600;
 /// How often a run starts again after its pod was evicted. The test itself may cause the node pressure.
@@ -215,11 +216,12 @@ fn retry_only_evictions() -> PodFailurePolicy {
 
 /// Describes a schedule that came from [`SCHEDULE`] in words, and returns any other as it is written.
 fn describe_schedule(cron: &str) -> String {
-    let minute = cron.strip_suffix(SCHEDULE.trim_start_matches('H'));
-    match minute.and_then(|minute| minute.parse::<u8>().ok()) {
-        Some(minute) => format!("Sundays at 06:{minute:02}"),
-        None => cron.to_owned(),
-    }
+    let in_words = || {
+        let (minute, day) = cron.split_once(SCHEDULE.trim_matches('H'))?;
+        let day = jiff::civil::Weekday::from_sunday_zero_offset(day.parse().ok()?).ok()?;
+        Some(format!("{day:?}s at 06:{:02}", minute.parse::<u8>().ok()?))
+    };
+    in_words().unwrap_or_else(|| cron.to_owned())
 }
 
 fn summary(name: &str, schedule: &str, pod: &PodSpec) -> String {

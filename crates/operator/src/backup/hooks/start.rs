@@ -174,7 +174,7 @@ async fn pause(
     })
     .await?;
     ctx.hooks.spawn(ctx, view.key(), id, run);
-    jobs::driver::limits::keep(ctx, &view.key());
+    jobs::driver::limits::keep(ctx, &crate::cache::Dirty::Snapshot(view.key()));
     Ok(())
 }
 

@@ -468,7 +468,7 @@ async fn next_attempt(
     let failed = FailedAttempt {
         obstacle,
         previous,
-        created_at: view
+        created_at: job
             .metadata
             .creation_timestamp
             .as_ref()

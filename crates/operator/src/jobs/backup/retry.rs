@@ -55,7 +55,7 @@ pub struct FailedAttempt<'a> {
     pub obstacle: Obstacle,
     /// The retry state before this attempt.
     pub previous: Option<&'a Interrupted>,
-    /// The creation time of the Snapshot.
+    /// The creation time of the Job. The first one starts the deadline, so that the wait for a slot does not count.
     pub created_at: Timestamp,
     pub is_scheduled: bool,
     /// Whether the attempt ran hooks, which a retry repeats.

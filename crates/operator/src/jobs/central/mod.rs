@@ -8,7 +8,7 @@ pub mod gc;
 pub mod source;
 
 use super::operation::Access;
-use super::{Blocked, Mover, Owner, StartError, blocked};
+use super::{Blocked, Mover, Owner};
 use crate::cache::views::{JobState, JobView, RepositoryView};
 use crate::context::{Context, Error};
 use holdfast_api::backend::Location;
@@ -161,7 +161,7 @@ pub(super) async fn occupied_slots(ctx: &Context, mover: &Mover) -> Result<usize
 }
 
 /// Blocks if a tenant that occupies this many slots may not start another Job.
-pub(super) fn check_slots(ctx: &Context, occupied: usize) -> Result<(), StartError> {
+pub(super) fn check_slots(ctx: &Context, occupied: usize) -> Result<(), Blocked> {
     let limit = ctx.settings.central_jobs_per_namespace;
     if occupied < limit as usize {
         return Ok(());
@@ -170,5 +170,5 @@ pub(super) fn check_slots(ctx: &Context, occupied: usize) -> Result<(), StartErr
         "Waiting for another Job of this namespace to finish: the Helm value \
          features.centralMovers.maxJobsPerNamespace is {limit}."
     );
-    Err(blocked(Reason::ConcurrencyLimitReached, message))
+    Err(Blocked::new(Reason::ConcurrencyLimitReached, message))
 }

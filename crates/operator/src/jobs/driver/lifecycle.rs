@@ -3,7 +3,7 @@
 //! An existing Job is never overwritten, so repeating a start is harmless.
 
 use super::output::{self, Output};
-use super::{completion, stuck};
+use super::{completion, limits, stuck};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::credentials::projection::ProjectedSecret;
@@ -42,7 +42,11 @@ pub async fn start_if(
     precondition: impl Future<Output = Result<bool, Error>>,
 ) -> Result<String, StartError> {
     crate::jobs::central::confine(ctx, &mut mover)?;
-    let slot = super::limits::acquire(ctx, &mover).await?;
+    let permit = limits::acquire(ctx, &mover).await?;
+    // Also without a limit, so that one that is set later counts the Job.
+    if let Some(class) = permit.as_ref().map_or(mover.profile.class, |permit| permit.class) {
+        mover.annotate(names::CONCURRENCY_SLOT, class.slot_in(&mover.repository));
+    }
     let create = async {
         let _guard = acquire_lock(ctx, &mover).await?;
         if !precondition.await? {
@@ -52,13 +56,19 @@ pub async fn start_if(
     };
     // Boxed because these futures are large: inlined into every caller, they overflow the stack in debug builds.
     let created = Box::pin(with_credentials(ctx, &mover, create)).await;
-    if created.is_ok()
-        && let Some(guard) = slot
-    {
-        drop(guard);
-        // The grant ends with this reconcile. From then on, only the cached Job marks the slot as occupied.
-        let key = mover.key();
-        wait_until(2, || ctx.cache.job(&key).is_some()).await;
+    if let (Some(permit), Some(object)) = (permit, limits::waiting_object(&mover)) {
+        drop(permit);
+        match &created {
+            Ok(_) => {
+                // Once the grant ends, only the cached Job marks the slot as occupied.
+                let key = mover.key();
+                wait_until(2, || ctx.cache.job(&key).is_some()).await;
+                limits::release(ctx, &object);
+            }
+            // A stale cache must not cost the object its turn.
+            Err(StartError::Failed(Error::Conflict)) => limits::keep(ctx, &object),
+            Err(_) => {}
+        }
     }
     created
 }
@@ -81,7 +91,7 @@ pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpe
 /// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.
 pub async fn check_capacity(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
     let check = async {
-        drop(super::limits::acquire(ctx, mover).await?);
+        drop(limits::acquire(ctx, mover).await?);
         acquire_lock(ctx, mover).await.map(drop)
     };
     Box::pin(check).await
@@ -250,9 +260,9 @@ pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
     patch(ctx, job, change).await
 }
 
-/// Ends the pod of a Job that only the operator considers finished, for example because a sidecar still runs. The Job stays.
+/// Ends the pod of a Job that Kubernetes does not consider finished, for example because a sidecar still runs. The Job stays.
 pub async fn stop(ctx: &Context, job: &JobView) -> Result<(), Error> {
-    if !stuck::ended_early(job) {
+    if job.is_terminal() && !stuck::ended_early(job) {
         return Ok(());
     }
     patch(ctx, job, json!({ "spec": { "activeDeadlineSeconds": 1 } })).await

@@ -1,7 +1,7 @@
 //! Handles Jobs that would otherwise stay unfinished for good: the pod cannot start, its node is lost, its process is
 //! frozen, or an injected sidecar keeps running after the backup or restore container has exited.
 
-use super::{completion, lost_node};
+use super::{completion, limits, lost_node};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::operation::Profile;
@@ -19,6 +19,11 @@ const ENDED_EARLY: &str = "EndedByOperator";
 
 /// How long a running mover may be unready. It also is when it has just started, and after a restart of the kubelet.
 const UNREADY_MARGIN: SignedDuration = SignedDuration::from_mins(2);
+
+/// How long a pod that is rejected or unschedulable keeps a slot for which other objects wait.
+const PENDING_PATIENCE: SignedDuration = SignedDuration::from_mins(2);
+/// The same for a pod whose node pulls the image or mounts the volumes, which can be slow and still succeed.
+const CREATING_PATIENCE: SignedDuration = SignedDuration::from_mins(10);
 
 fn end_early(observed: &mut MoverJob, succeeded: bool) {
     let status = Arc::make_mut(&mut observed.job).status.get_or_insert_default();
@@ -123,6 +128,19 @@ pub(crate) fn startup_obstacle(job: &MoverJob) -> Option<String> {
         NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_)
     )
     .then(|| cause.to_string())
+}
+
+/// Why the Job has to give up its slot: its pod does not start, and other objects wait. A running pod never has to.
+pub fn cause_to_requeue(ctx: &Context, job: &MoverJob) -> Option<String> {
+    let cause = startup_obstacle(job)?;
+    let is_creating = job.output == Output::Missing(NoResult::Creating);
+    let patience = if is_creating {
+        CREATING_PATIENCE
+    } else {
+        PENDING_PATIENCE
+    };
+    let age = ctx.clock.now().duration_since(job.job.creation_timestamp()?.0);
+    (age >= patience && limits::is_contended(ctx, &job.job)).then_some(cause)
 }
 
 /// Fingerprints the settings that can keep a pod from starting.

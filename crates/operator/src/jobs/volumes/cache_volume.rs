@@ -14,10 +14,6 @@ use serde_json::json;
 
 /// The name of the volume in the pod.
 pub(crate) const VOLUME: &str = "cache";
-/// Share of the volume that the cache may fill. The rest is for kopia's temporary files.
-const USABLE_PERCENT: u64 = 90;
-/// The room for the repository's indexes, to which kopia's cache limits do not apply. A million files take about 35 MB.
-const INDEX_MIB: u64 = 2048;
 const MIB: u64 = 1024 * 1024;
 
 /// Returns the `[soft, hard]` cache limits in MiB. The hard limit is twice the soft limit, reduced to fit the
@@ -39,7 +35,9 @@ pub fn sizes(cache: &MoverCache) -> CacheSizes {
     ]
     .map(u64::from);
     let total = (2 * soft.iter().sum::<u64>()).max(1);
-    let available = capacity(cache).map_or(total, |bytes| (bytes / MIB * USABLE_PERCENT / 100).min(total));
+    let available = capacity(cache).map_or(total, |bytes| {
+        (bytes / MIB * CacheSizes::USABLE_PERCENT / 100).min(total)
+    });
     let fitted = soft.map(|soft| {
         let hard = (2 * soft * available / total).max(1);
         [soft.min(hard), hard].map(|mib| u32::try_from(mib).unwrap_or(u32::MAX))
@@ -94,11 +92,10 @@ fn claim(size: String, storage_class_name: Option<String>) -> PersistentVolumeCl
 }
 
 fn pvc_size(cache: &MoverCache) -> String {
-    cache.capacity.clone().unwrap_or_else(|| {
-        let sizes = sizes(cache);
-        let hard = u64::from(sizes.contents[1]) + u64::from(sizes.metadata[1]);
-        format!("{}Mi", (hard * 100).div_ceil(USABLE_PERCENT) + INDEX_MIB)
-    })
+    cache
+        .capacity
+        .clone()
+        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_cache_size_mb, cache.metadata_cache_size_mb))
 }
 
 pub(super) fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {

@@ -5,7 +5,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, Mover, Owner, StartError};
 use holdfast_api::replication::SyncOptions;
-use holdfast_api::{RepositoryReplication, RepositoryReplicationSpec, names};
+use holdfast_api::{RepositoryReplication, RepositoryReplicationSpec};
 use holdfast_protocol::replication::{DESTINATION_DIR, DeleteExtra, Replication};
 use holdfast_protocol::work::Operation;
 
@@ -55,10 +55,6 @@ pub async fn mover(
     // The operator retries with an up-to-date list of deletions.
     mover.run_once();
     mover.settings.cache = None;
-    mover.annotate(
-        names::RESTORE_REPOSITORY_ID,
-        source.unique_id().unwrap_or_default(),
-    );
     mover.extra_mounts.push(mount);
     if let Some(name) = storage.service_account() {
         mover.service_account = Some(name.to_owned());

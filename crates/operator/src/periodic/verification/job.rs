@@ -1,6 +1,6 @@
 //! Describes the Job that verifies a SnapshotPolicy's backups.
 
-use super::{Mode, known_damage, last_run, projects_credentials};
+use super::{Mode, known_damage, last_run, projects_credentials, recurrence, request_id};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
@@ -53,11 +53,20 @@ pub(super) async fn mover(
         || known_damage::found_at(ctx, target)
             .is_some_and(|at| !known_damage::has_passed(target.policy.status.as_ref(), target, at));
     let percent = spec.verify_files_percent.unwrap_or(DEFAULT_READ_PERCENT);
+    let run = recurrence(ctx, target, mode, None)?;
+    let request = match &run.request {
+        Some(request) if run.is_requested() => Some(request_id(policy, request)),
+        Some(_) | None => None,
+    };
+    let skip_pack_check = !damaged
+        && ctx
+            .pack_checks
+            .covers(&repository, request.as_deref(), ctx.clock.now());
     let operation = Operation::Verify {
         source: identity::source_of(resolved.in_force.named(), policy),
         read_percent: if damaged { 100 } else { percent },
         restore_to: deep.then(|| RESTORE_DIR.to_owned()),
-        tuning: tuning(spec),
+        tuning: tuning(spec, skip_pack_check),
     };
     let mut mover = Mover::new(ctx, &repository, Owner::of(policy), name, operation);
     // The other fields are sized for backups.
@@ -77,7 +86,7 @@ pub(super) async fn mover(
     Ok(mover)
 }
 
-fn tuning(spec: &Verification) -> VerifyTuning {
+fn tuning(spec: &Verification, skip_pack_check: bool) -> VerifyTuning {
     let Verification {
         quick,
         deep,
@@ -99,6 +108,7 @@ fn tuning(spec: &Verification) -> VerifyTuning {
         file_queue_length,
         max_errors,
         restore_parallel: deep.as_ref().and_then(|deep| deep.parallel),
+        skip_pack_check,
     }
 }
 

@@ -10,9 +10,11 @@ mod report;
 
 use super::driver::{self, Activity, PeriodicJob};
 use super::timetable;
+use crate::cache::Dirty;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::credentials::projection::Consumer;
+use crate::jobs::driver::limits;
 use crate::jobs::{Inputs, Mover, MoverJob, Owner, StartError, blocked};
 use crate::targets::{self, Target};
 use holdfast_api::mover::MoverSpec;
@@ -44,6 +46,8 @@ impl Mode {
 
 /// Reconciles the verification of one SnapshotPolicy.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
+    let object = Dirty::Policy(key.clone());
+    let _slot = limits::ReleaseOnDrop(ctx, object.clone());
     let policy = match ctx.cache.policy(key) {
         Some(policy) if ctx.cache.is_synced() && policy.metadata.deletion_timestamp.is_none() => policy,
         _ => {
@@ -52,7 +56,12 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         }
     };
     let pod_settings = job::pod_settings(&policy);
-    driver::reconcile(ctx, &VerificationJob { policy, pod_settings }).await
+    let next = driver::reconcile(ctx, &VerificationJob { policy, pod_settings }).await?;
+    Ok(if limits::is_queued(ctx, &object) {
+        Next::Settled
+    } else {
+        next
+    })
 }
 
 struct VerificationJob {
@@ -132,7 +141,11 @@ impl PeriodicJob for VerificationJob {
     async fn report(&self, ctx: &Context, activity: Activity) -> Result<(), Error> {
         let mut status = self.policy.status.clone().unwrap_or_default();
         status.manual_verification = handled(&self.policy, &activity).or(status.manual_verification);
+        let object = Dirty::Policy(ObjectKey::of(self.object()));
         let obstacle = match activity {
+            Activity::Blocked(blocked) if limits::postpone_report(ctx, &object, blocked.reason).is_some() => {
+                return Ok(());
+            }
             Activity::Blocked(blocked) => Some(blocked),
             Activity::Idle(_) | Activity::Running(..) => None,
         };
@@ -142,6 +155,11 @@ impl PeriodicJob for VerificationJob {
 
 fn request(policy: &SnapshotPolicy) -> Option<String> {
     policy.annotations().get(names::RUN_REQUESTED).cloned()
+}
+
+/// Identifies a value of the policy's `run-requested` annotation among those of all policies.
+fn request_id(policy: &SnapshotPolicy, request: &str) -> String {
+    format!("{}/{request}", policy.uid().unwrap_or_default())
 }
 
 /// The policy's checks and their schedules. A policy that configures none gets a quick check on request.

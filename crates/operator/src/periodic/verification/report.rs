@@ -1,11 +1,11 @@
 //! Reports the results of backup verification in a SnapshotPolicy's status, events and metrics.
 
-use super::{Mode, known_damage, last_run, modes, run_in, run_key, target_of};
+use super::{Mode, known_damage, last_run, modes, request_id, run_in, run_key, target_of};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
 use crate::periodic::driver::handled_request;
-use crate::repository_state::damage;
+use crate::repository_state::{access, damage};
 use crate::targets;
 use holdfast_api::conditions::VERIFIED;
 use holdfast_api::diff;
@@ -39,6 +39,7 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         Some("deep") => Mode::Deep,
         _ => Mode::Quick,
     };
+    record_pack_check(ctx, policy, &target, job);
     let last = last_run(&target, mode);
     let verdict = parse_result(ctx, policy, job, mode);
     // First, so that a backup that a user starts after seeing the result is checked.
@@ -104,6 +105,21 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
             .await;
     }
     Ok(())
+}
+
+fn record_pack_check(ctx: &Context, policy: &SnapshotPolicy, target: &targets::Target, job: &MoverJob) {
+    if let Ok(OperationResult::Verified(result)) = job.output.outcome().map(|outcome| &outcome.result)
+        && let Some(is_intact) = result.packs_intact
+        && let Some(created) = &job.job.metadata.creation_timestamp
+        && let Some(repository) = target.repository_key().and_then(|key| ctx.cache.repository(&key))
+        // A tenant can point its policy at any repository while the Job runs.
+        && job.job.label(names::REPOSITORY_UID_LABEL) == Some(repository.uid())
+        && access::check_namespace(&ctx.cache, &repository, &ObjectKey::of(policy).namespace).is_ok()
+    {
+        let request = handled_request(job).map(|request| request_id(policy, &request));
+        ctx.pack_checks
+            .record(repository.uid(), is_intact, created.0, request);
+    }
 }
 
 /// Returns the verdict, or the error that kept the Job from checking.
@@ -177,7 +193,7 @@ pub async fn write(
     ctx: &Context,
     policy: &Arc<SnapshotPolicy>,
     mut status: SnapshotPolicyStatus,
-    obstacle: Option<Blocked>,
+    mut obstacle: Option<Blocked>,
 ) -> Result<(), Error> {
     let modes = modes(policy);
     let mut runs = Vec::new();
@@ -201,6 +217,8 @@ pub async fn write(
     status.verifications.retain(|key, _| keys.contains(key));
     let damage = runs.iter().find_map(|run| run.damage.clone());
     let error = runs.iter().find_map(|run| run.error.clone());
+    // Waiting for a slot is no failure, and leaves the last result in force.
+    let queued = obstacle.take_if(|blocked| blocked.reason == Reason::ConcurrencyLimitReached);
     let problem = damage
         .map(|text| Blocked::new(Reason::SnapshotsDamaged, text))
         .or(obstacle)
@@ -208,6 +226,9 @@ pub async fn write(
     let mut list = ConditionSet::new(&mut status.conditions, &policy.metadata, ctx.clock.now());
     match &problem {
         Some(problem) => list.set(VERIFIED, false, problem.reason, &problem.message),
+        None if let Some(queued) = &queued => {
+            list.set(VERIFIED, !runs.is_empty(), queued.reason, &queued.message)
+        }
         None if !runs.is_empty() => list.set(
             VERIFIED,
             true,

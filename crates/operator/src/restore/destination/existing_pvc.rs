@@ -86,7 +86,11 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
         );
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
     }
-    let until = facts.resolved()?.pinned_at.checked_add(MAX_WAIT).ok()?;
+    let until = facts
+        .resolved()?
+        .pinned_at
+        .checked_add(MAX_WAIT + facts.queued_for(now))
+        .ok()?;
     if now > until {
         let message = format!(
             "Pod {pod} still used PVC {pvc} after {MAX_WAIT:#}, so the Restore stopped waiting. Run `kubectl holdfast \

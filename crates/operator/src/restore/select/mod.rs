@@ -169,6 +169,7 @@ fn no_snapshot(
         .wait_timeout
         .as_deref()
         .and_then(duration)
+        .map(|wait| wait.saturating_add(facts.queued_for(now)))
         .unwrap_or_default();
     let since = Target::of(&facts.restore).requested_at(facts);
     match missing(on, since, wait, now, has_data) {

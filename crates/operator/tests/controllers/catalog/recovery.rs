@@ -112,7 +112,8 @@ async fn bounded_status_counts_every_pvc_of_the_missing_namespaces() {
     fixture.server.edit(SHARED, |repository| {
         repository["spec"]["allowedNamespaces"] = json!({ "selector": selector });
     });
-    let stored = || RepositoryView::cluster(serde_json::from_value(fixture.server.get(SHARED).unwrap()).unwrap());
+    let stored =
+        || RepositoryView::cluster(serde_json::from_value(fixture.server.get(SHARED).unwrap()).unwrap());
     for (namespaces, omitted, not_allowed) in [(200, 0, 1), (2_010, 10, 0)] {
         let listing = (0..namespaces * 3).map(|n| {
             let mut snapshot = listed(&format!("id{n}"));
@@ -126,7 +127,10 @@ async fn bounded_status_counts_every_pvc_of_the_missing_namespaces() {
         let rest = catalog.unplaced_omitted.unwrap_or_default();
         assert_eq!((rest.namespaces, rest.pvcs), (omitted, omitted * 3));
         let named = || catalog.unplaced_namespaces.iter();
-        assert_eq!(named().map(|one| one.pvc_count).sum::<u32>() + rest.pvcs, namespaces * 3);
+        assert_eq!(
+            named().map(|one| one.pvc_count).sum::<u32>() + rest.pvcs,
+            namespaces * 3
+        );
         assert_eq!(named().filter(|one| one.not_allowed).count(), not_allowed);
         assert_eq!(catalog.unplaced.len(), 498, "no namespace has a part of its PVCs");
     }

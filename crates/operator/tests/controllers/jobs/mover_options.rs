@@ -270,7 +270,7 @@ async fn persistent_cache_is_reused_by_later_backups() {
 
 #[tokio::test]
 async fn backups_wait_at_the_concurrency_limit() {
-    for (repository, cluster) in [(2, 0), (0, 2)] {
+    for (repository, cluster) in [(1, 0), (0, 1)] {
         let mut fixture = Fixture::new(10);
         fixture.ctx.settings.max_concurrent_jobs = cluster;
         edit_repository(

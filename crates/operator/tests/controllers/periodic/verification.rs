@@ -55,6 +55,7 @@ fn checked(snapshots: u64, damaged: &[&str]) -> String {
         newest_id: Some("newest".to_owned()),
         newest_files: Some(3),
         newest_bytes: None,
+        packs_intact: Some(true),
     });
     json!({ "version": 1, "uniqueId": "id", "result": result }).to_string()
 }
@@ -483,4 +484,46 @@ async fn backups_are_checked_until_every_policy_has_passed_since_the_damage() {
     assert_eq!(verify_now(&fixture, "p", &checked(1, &[])).await, 100);
     assert!(!is_known(&fixture));
     assert_eq!(verify_now(&fixture, "p", &checked(1, &[])).await, 1);
+}
+
+fn skips_pack_check(job: &Value) -> bool {
+    work(job)["operation"]["verify"]["tuning"]["skipPackCheck"] == true
+}
+
+#[tokio::test]
+async fn policies_take_turns_and_share_a_pack_check_that_found_nothing() {
+    for (is_intact, is_requested) in [(true, false), (false, false), (true, true)] {
+        let fixture = verifying(json!({ "quick": yearly() }));
+        fixture.server.edit(&repository_path(), |repository| {
+            repository["spec"]["concurrency"] = json!({ "maxConcurrentVerifications": 1 });
+        });
+        let mut other = fixture.server.get(&policy_path()).unwrap();
+        (other["metadata"]["name"], other["metadata"]["uid"]) = (json!("p2"), json!("p2"));
+        fixture.server.put(&format!("{}2", policy_path()), other);
+        let key = ObjectKey::new("backup", "p2");
+        let reconcile_other = async || {
+            Box::pin(verification::reconcile(&fixture.ctx, &key))
+                .await
+                .unwrap()
+        };
+        reconcile_other().await;
+        if is_requested {
+            fixture.server.edit(&policy_path(), |policy| {
+                policy["metadata"]["annotations"][names::RUN_REQUESTED] = json!(Timestamp::now());
+            });
+        }
+        assert_eq!(reconcile(&fixture).await, Next::Settled);
+        assert_eq!(verified(&fixture).1, "ConcurrencyLimitReached");
+
+        let (path, first) = fixture.only_job();
+        assert!(!skips_pack_check(&first));
+        fixture.end(
+            &path,
+            &checked(1, &[]).replace("true", &is_intact.to_string()),
+            true,
+        );
+        reconcile_other().await;
+        let second = run(&fixture, &checked(1, &[])).await;
+        assert_eq!(skips_pack_check(&second), is_intact && !is_requested);
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests of restores.
 
+mod concurrency;
 mod exclusive;
 pub mod identities;
 pub mod new_pvc;

@@ -82,6 +82,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository_state::lock::Locks"),
     ("context", "backup::exec::HookRunner"),
     ("context", "jobs::driver::limits::WaitList"),
+    ("context", "repository_state::pack_checks::PackChecks"),
     ("context", "jobs::driver::last_success::LastSuccess"),
     ("context", "jobs::volumes::persistent_cache::SkippedCaches"),
     ("context", "recycle_bin::Review"),

@@ -16,6 +16,7 @@ use crate::client::text::printable;
 use crate::commands::protect::plan::{self, PlannedObject, PolicyPlan};
 use crate::commands::protect::state::NamespaceState;
 use crate::commands::protect::{Args, create, update};
+use crate::protection::persistent_cache;
 use crate::protection::schedule;
 use crate::terminal::output::{cell, table};
 use crate::workloads::pvc_group::Group;
@@ -215,7 +216,7 @@ pub fn describe(namespaces: &[NamespacePlan]) -> String {
     let mut remarks = BTreeMap::<&str, Vec<String>>::new();
     for plan in namespaces {
         for policy in &plan.policies {
-            rows.push(row(plan.namespace(), policy));
+            rows.push(row(&plan.state, policy));
             for remark in policy.remarks.lines().chain(policy.pruning_warning.as_deref()) {
                 let policies = remarks.entry(remark).or_default();
                 policies.push(format!("{}/{}", plan.namespace(), policy.name()));
@@ -239,7 +240,7 @@ pub fn describe(namespaces: &[NamespacePlan]) -> String {
     text
 }
 
-fn row(namespace: &str, plan: &PolicyPlan) -> [String; 8] {
+fn row(state: &NamespaceState, plan: &PolicyPlan) -> [String; 8] {
     let spec = &plan.policy.object.spec;
     let repositories: Vec<_> = spec.repository_refs().map(|one| one.name.as_str()).collect();
     let cache = spec
@@ -252,13 +253,18 @@ fn row(namespace: &str, plan: &PolicyPlan) -> [String; 8] {
         (Some(_), None) => "back up",
     };
     [
-        namespace.to_owned(),
+        state.namespace.clone(),
         plan.name().to_owned(),
         action.to_owned(),
         plan.pvcs.join(","),
         repositories.join(","),
         format!("{:?}", spec.copy_method),
         if plan.requests_root { "root" } else { "not root" }.to_owned(),
-        cell((cache == Some(CacheMode::Persistent)).then_some("one more PVC each")),
+        cell((cache == Some(CacheMode::Persistent)).then(|| {
+            format!(
+                "{} each",
+                persistent_cache::size(spec, &state.inventory.all_objects())
+            )
+        })),
     ]
 }

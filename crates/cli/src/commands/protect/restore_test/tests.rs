@@ -145,7 +145,7 @@ fn pod_has_the_user_and_config_maps_but_no_secrets_host_access_or_live_data() {
         json!(test.cron_job)["spec"]["schedule"]
             .as_str()
             .unwrap()
-            .ends_with(" 6 * * 0")
+            .contains(" 6 * * ")
     );
     let selector = json!({ "matchLabels": { names::RESTORE_TEST_LABEL: "app-restore-test" } });
     assert_eq!(
@@ -239,6 +239,8 @@ fn doctor_reports_failed_overdue_and_outdated_tests() {
     ] {
         let mut state = tested();
         deploy(&mut state, &simple_pod(image));
+        let cron_job = state.inventory.restore_tests[0].cron_job.as_mut().unwrap();
+        cron_job.spec.as_mut().unwrap().schedule = "0 6 * * 0".into();
         let end = format!("2026-03-{day}T08:00:00Z");
         let run = json!({ "jobUid": "j", "endTime": end, "durationSeconds": 9, "failure": failure });
         state.inventory.restore_tests[0].restore.status =

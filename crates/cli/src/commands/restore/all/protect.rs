@@ -184,6 +184,7 @@ async fn add_local_settings(
             &schedule.cron,
             &inventory.all_objects(),
             &inventory.quotas,
+            &inventory.pvcs,
         );
     }
     Ok(())

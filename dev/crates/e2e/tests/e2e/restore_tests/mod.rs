@@ -124,7 +124,7 @@ async fn evicted_test_runs_again_on_a_new_copy() -> Result<()> {
     });
     let parts = [
         "Command: rm /volumes",
-        "Sundays at 06:",
+        "days at 06:",
         "wiki-restore-test passed in",
     ];
     tokio::try_join!(expect(&reader, protect, &parts), evict)?;

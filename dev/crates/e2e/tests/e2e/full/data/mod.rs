@@ -2,6 +2,7 @@
 //! stolen credentials.
 
 mod application;
+mod concurrency;
 mod false_success;
 mod files;
 mod migration;

@@ -1,0 +1,369 @@
+//! Makes backups, restores and verifications wait while their repository runs as many of them as it allows
+//! (`docs/design/backups.md#concurrency-limits`).
+//!
+//! Objects wait in memory. A free slot is granted to the namespace that occupies the fewest slots, round-robin among
+//! equals, and only that object is requeued. Grants decide the order only: an uncached count enforces the limit.
+
+mod slots;
+
+pub(crate) use slots::Class;
+
+use crate::cache::Dirty;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::jobs::{Blocked, Mover, StartError, central, operation};
+use holdfast_api::names;
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::queue::Next;
+use holdfast_runtime::read;
+use kube::api::{Api, ListParams};
+use parking_lot::{Mutex, MutexGuard};
+use slots::{Capacity, Request, Slot};
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a released slot is remembered. Covers the reconcile that the object's own status update causes.
+const RECENT: Duration = Duration::from_secs(5);
+/// When an object tries again if no grant will requeue it.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// The objects that are waiting for a slot, or have been granted a slot and have no Job yet.
+#[derive(Default)]
+pub struct WaitList {
+    state: Mutex<State>,
+    /// Serializes counting and creating backup Jobs. Taken before a repository's lock.
+    starting_backup: tokio::sync::Mutex<()>,
+    /// The same for other Jobs, which must not wait while a backup takes that lock.
+    starting_other: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    waiters: HashMap<Dirty, Waiter>,
+    /// The waiters without a grant, by namespace and then in order of arrival.
+    queues: HashMap<Request, HashMap<String, BTreeMap<u64, Dirty>>>,
+    grants: HashMap<Dirty, Slot>,
+    /// The sequence number of each namespace's last grant.
+    last_grant: HashMap<(Class, String), u64>,
+    sequence: u64,
+    /// When each object last released a slot without using it.
+    released: HashMap<Dirty, Instant>,
+}
+
+struct Waiter {
+    request: Request,
+    namespace: String,
+    arrival: u64,
+    /// Stays in the list when the current reconcile ends.
+    keep: bool,
+}
+
+impl State {
+    /// Adds an object to the end of its queue, unless it has already made this request.
+    fn join(&mut self, object: &Dirty, namespace: &str, request: &Request) {
+        if self
+            .waiters
+            .get(object)
+            .is_some_and(|waiter| waiter.request == *request)
+        {
+            return;
+        }
+        self.remove(object);
+        self.sequence += 1;
+        let namespaces = self.queues.entry(request.clone()).or_default();
+        let queue = namespaces.entry(namespace.to_owned()).or_default();
+        queue.insert(self.sequence, object.clone());
+        let waiter = Waiter {
+            request: request.clone(),
+            namespace: namespace.to_owned(),
+            arrival: self.sequence,
+            keep: false,
+        };
+        self.waiters.insert(object.clone(), waiter);
+    }
+
+    fn dequeue(&mut self, object: &Dirty) {
+        if let Some(waiter) = self.waiters.get(object)
+            && let Some(namespaces) = self.queues.get_mut(&waiter.request)
+            && let Some(queue) = namespaces.get_mut(&waiter.namespace)
+        {
+            queue.remove(&waiter.arrival);
+            if queue.is_empty() {
+                namespaces.remove(&waiter.namespace);
+            }
+            if namespaces.is_empty() {
+                self.queues.remove(&waiter.request);
+            }
+        }
+    }
+
+    /// Returns whether the object had a grant.
+    fn remove(&mut self, object: &Dirty) -> bool {
+        self.dequeue(object);
+        self.waiters.remove(object);
+        self.grants.remove(object).is_some()
+    }
+
+    /// Grants all free slots and requeues their objects. Returns the occupied slots. The `requester` is already being
+    /// reconciled, and a requeue would bypass its backoff if the Job cannot be created.
+    fn grant(&mut self, ctx: &Context, requester: Option<&Dirty>) -> Vec<Slot> {
+        let jobs = ctx.cache.unfinished_jobs();
+        let mut slots: Vec<_> = jobs.iter().filter_map(|job| Slot::of_job(ctx, job)).collect();
+        slots.extend(self.grants.values().cloned());
+        while let Some((object, slot)) = self.next_in_line(ctx, &slots) {
+            self.dequeue(&object);
+            self.sequence += 1;
+            self.last_grant
+                .insert((slot.class, slot.namespace.clone()), self.sequence);
+            if requester != Some(&object) {
+                ctx.queues.add([object.clone()].into());
+            }
+            slots.push(slot.clone());
+            self.grants.insert(object, slot);
+        }
+        slots
+    }
+
+    /// Looks only at the first object of each namespace, and at none while the repository has no free slot.
+    fn next_in_line(&self, ctx: &Context, slots: &[Slot]) -> Option<(Dirty, Slot)> {
+        let mut candidates = Vec::new();
+        for (request, namespaces) in &self.queues {
+            let Some(repository) = &ctx.cache.repository(&request.repository) else {
+                continue;
+            };
+            let capacity = Capacity {
+                ctx,
+                repository,
+                request,
+                slots,
+            };
+            if capacity.is_exhausted() {
+                continue;
+            }
+            let firsts = namespaces.iter().filter_map(|(namespace, queue)| {
+                let (arrival, object) = queue.first_key_value()?;
+                let is_own = |slot: &&Slot| slot.class == request.class && slot.namespace == *namespace;
+                let rank = (
+                    slots.iter().filter(is_own).count(),
+                    self.last_grant.get(&(request.class, namespace.clone())),
+                    // Within a namespace, a stopped application goes first, and a restore precedes further lookups.
+                    !request.is_rollback,
+                    request.operation == names::OP_RESOLVE,
+                    *arrival,
+                );
+                Some((rank, namespace, object))
+            });
+            let mut firsts: Vec<_> = firsts.collect();
+            firsts.sort_unstable_by_key(|(rank, ..)| *rank);
+            candidates.extend(
+                firsts.into_iter().find_map(|(rank, namespace, object)| {
+                    Some((rank, object, capacity.admit(namespace).ok()?))
+                }),
+            );
+        }
+        let (_, object, slot) = candidates.into_iter().min_by_key(|(rank, ..)| *rank)?;
+        Some((object.clone(), slot))
+    }
+}
+
+fn state(ctx: &Context) -> MutexGuard<'_, State> {
+    ctx.wait_list.state.lock()
+}
+
+/// Grants free slots to waiting objects. Call after a Job or a repository has changed in the cache.
+pub fn grant_free_slots(ctx: &Context) {
+    let mut state = state(ctx);
+    if state.waiters.is_empty() {
+        state.last_grant.clear();
+        return;
+    }
+    // No slot of a deleted repository will become free, so its objects have to report their new obstacle.
+    let orphaned = state
+        .queues
+        .iter()
+        .filter(|(request, _)| ctx.cache.repository(&request.repository).is_none());
+    let orphaned = orphaned.flat_map(|(_, namespaces)| namespaces.values().flat_map(BTreeMap::values));
+    ctx.queues.add(orphaned.cloned().collect());
+    state.grant(ctx, None);
+}
+
+/// Keeps the object's place or slot beyond the current reconcile.
+pub fn keep(ctx: &Context, object: &Dirty) {
+    if let Some(waiter) = state(ctx).waiters.get_mut(object) {
+        waiter.keep = true;
+    }
+}
+
+/// Calls [`keep`] if this result of a status update leads to another reconcile at once. An object whose updates are
+/// rejected must not keep a slot.
+pub fn keep_after<T>(ctx: &Context, object: &Dirty, written: Result<T, Error>) -> Result<T, Error> {
+    if matches!(written, Ok(_) | Err(Error::Conflict)) {
+        keep(ctx, object);
+    }
+    written
+}
+
+/// Gives up the object's place or slot.
+pub fn release(ctx: &Context, object: &Dirty) {
+    let mut state = state(ctx);
+    if state.remove(object) {
+        state.grant(ctx, None);
+    }
+}
+
+/// When to reconcile an object again whose wait for a slot must not be reported yet.
+///
+/// An object that cannot start passes its slot on, and then waits for a slot again. Reporting that wait would change its
+/// status, which requeues it, so two such objects would reconcile each other forever.
+pub fn postpone_report(ctx: &Context, object: &Dirty, reason: Reason) -> Option<Next> {
+    let is_recent = state(ctx)
+        .released
+        .get(object)
+        .is_some_and(|at| at.elapsed() < RECENT);
+    (reason == Reason::ConcurrencyLimitReached && is_recent).then_some(Next::After(RETRY))
+}
+
+/// Whether a grant will requeue the object, so that it does not have to poll.
+pub fn is_queued(ctx: &Context, object: &Dirty) -> bool {
+    let state = state(ctx);
+    state.waiters.get(object).is_some_and(|waiter| waiter.keep) && !state.grants.contains_key(object)
+}
+
+/// Whether any object waits for the limit toward which the Job counts.
+pub fn is_contended(ctx: &Context, job: &JobView) -> bool {
+    let Some(slot) = Slot::of_job(ctx, job) else {
+        return false;
+    };
+    state(ctx).queues.keys().any(|request| {
+        let repository = ctx.cache.repository(&request.repository);
+        repository.is_some_and(|repository| slot.is_in(ctx, &repository, request.class))
+    })
+}
+
+/// Spans one reconcile. On drop, the object gives up its place or slot unless it is still waiting for the limit or
+/// running its hooks, so that an object that is blocked for another reason delays no other.
+pub struct ReleaseOnDrop<'a>(pub &'a Context, pub Dirty);
+
+impl Drop for ReleaseOnDrop<'_> {
+    fn drop(&mut self) {
+        let Self(ctx, object) = &*self;
+        let mut state = state(ctx);
+        let Some(waiter) = state.waiters.get_mut(object) else {
+            return;
+        };
+        let stays = std::mem::take(&mut waiter.keep)
+            || (state.grants.contains_key(object)
+                && matches!(object, Dirty::Snapshot(key) if runs_hooks(ctx, key)));
+        if !stays && state.remove(object) {
+            state.released.retain(|_, at| at.elapsed() < RECENT);
+            state.released.insert(object.clone(), Instant::now());
+            state.grant(ctx, None);
+        }
+    }
+}
+
+/// A Snapshot keeps its slot while its `beforeSnapshot` hooks run, so that it does not pause the application and then wait.
+fn runs_hooks(ctx: &Context, snapshot: &ObjectKey) -> bool {
+    ctx.cache.snapshot(snapshot).is_some_and(|view| {
+        let hooks = view.status.as_ref().and_then(|status| status.hooks.as_ref());
+        // The finalizer marks that time, because it reaches the cache before the status does. A terminating Snapshot is
+        // excluded: it creates no Job, and no later reconcile would release the slot.
+        view.metadata.deletion_timestamp.is_none()
+            && view.has_hooks_finalizer()
+            && hooks.is_none_or(|hooks| hooks.post_attempts == 0 || hooks.post_completed_at.is_some())
+            && ctx.cache.jobs_of_snapshot(&view).is_empty()
+    })
+}
+
+/// The object that waits for the Job's slot. A replication has none: it occupies a slot, but never waits.
+pub(super) fn waiting_object(mover: &Mover) -> Option<Dirty> {
+    let key = mover.owner.key.clone();
+    match mover.profile.label {
+        names::OP_BACKUP => Some(Dirty::Snapshot(key)),
+        names::OP_RESTORE | names::OP_RESOLVE => Some(Dirty::Restore(key)),
+        names::OP_VERIFY => Some(Dirty::Policy(key)),
+        _ => None,
+    }
+}
+
+/// Adds the Job's object to the wait list, and blocks unless it has been granted a slot. Returns the class of that
+/// slot, or `None` if the Job needs no grant. Sends no request.
+pub(crate) fn request_slot(ctx: &Context, mover: &Mover) -> Result<Option<Class>, Blocked> {
+    let (Some(object), Some(request)) = (waiting_object(mover), &Request::of(ctx, mover)) else {
+        return Ok(None);
+    };
+    let namespace = &mover.owner.key.namespace;
+    let mut state = state(ctx);
+    state.join(&object, namespace, request);
+    let slots = &state.grant(ctx, Some(&object));
+    if let Some(slot) = state.grants.get(&object) {
+        return Ok(Some(slot.class));
+    }
+    drop(state);
+    let repository = &mover.repository;
+    let admitted = Capacity {
+        ctx,
+        repository,
+        request,
+        slots,
+    }
+    .admit(namespace);
+    admitted
+        .map(|slot| Some(slot.class))
+        .inspect_err(|_| keep(ctx, &object))
+}
+
+/// The permission to create a Job. Hold it until the Job exists, so that the next caller counts the Job.
+pub(super) struct Permit<'a> {
+    /// The class of the slot that the Job occupies.
+    pub class: Option<Class>,
+    _guard: tokio::sync::MutexGuard<'a, ()>,
+}
+
+/// Blocks if a limit is reached. Returns `None` if no limit applies.
+pub(super) async fn acquire<'a>(ctx: &'a Context, mover: &Mover) -> Result<Option<Permit<'a>>, StartError> {
+    let granted = request_slot(ctx, mover)?;
+    if granted.is_none() && mover.central.is_none() {
+        return Ok(None);
+    }
+    let guard = match mover.profile.label {
+        names::OP_BACKUP => ctx.wait_list.starting_backup.lock().await,
+        _ => ctx.wait_list.starting_other.lock().await,
+    };
+    if mover.central.is_some() {
+        // The grant is not kept. An interrupted restore can be what fills the tenant's limit, and needs it to continue.
+        central::check_slots(ctx, central::occupied_slots(ctx, mover).await?)?;
+    }
+    let mut class = mover.profile.class;
+    if let (Some(object), Some(mut request)) = (waiting_object(mover), Request::of(ctx, mover)) {
+        // The namespace's slot above the limits may have been granted to another object.
+        request.is_rollback = granted == Some(Class::Rollback);
+        let capacity = Capacity {
+            ctx,
+            repository: &mover.repository,
+            request: &request,
+            slots: &other_jobs(ctx, mover).await?,
+        };
+        // A replication, or a Job that the cache lacks, can have the slot. The object then keeps its grant and polls.
+        let slot = capacity
+            .admit(&mover.owner.key.namespace)
+            .inspect_err(|_| keep(ctx, &object))?;
+        class = Some(slot.class);
+    }
+    Ok(Some(Permit { class, _guard: guard }))
+}
+
+/// The slots of all other Jobs, uncached.
+async fn other_jobs(ctx: &Context, mover: &Mover) -> Result<Vec<Slot>, StartError> {
+    let counted = operation::ALL.iter().filter(|profile| profile.class.is_some());
+    let labels = counted.map(|profile| profile.label).collect::<Vec<_>>().join(",");
+    // Succeeded Jobs stay for an hour, and would make each list longer than the last.
+    let params = ListParams::default()
+        .labels(&format!("{} in ({labels})", names::OP_LABEL))
+        .fields("status.successful=0");
+    let jobs = read::list(&Api::<JobView>::all(ctx.client.clone()), &params).await?;
+    let others = jobs.iter().filter(|job| job.key() != mover.key());
+    Ok(others.filter_map(|job| Slot::of_job(ctx, job)).collect())
+}
