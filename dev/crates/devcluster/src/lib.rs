@@ -303,6 +303,12 @@ impl Running {
         result
     }
 
+    /// The PID of a component, such as the operator of a rootless cluster.
+    pub fn pid_of(&self, component: &str) -> Option<i32> {
+        let mut processes = self.state.processes.iter();
+        Some(processes.find(|process| process.name == component)?.pid)
+    }
+
     /// The main process of a container, named after the bare container ID. `id` is a pod's `containerID`. Fails
     /// unless the container is running in this cluster.
     pub fn container(&self, id: &str) -> Result<Process> {

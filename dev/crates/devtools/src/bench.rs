@@ -46,7 +46,7 @@ pub struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Name {
-    /// Start time, memory and deletion time with up to 100,000 Snapshots.
+    /// Start time, memory and deletion time with up to 100,000 Snapshots, and the recovery of 1,000 PVCs.
     Fleet,
     /// API writes of an approved mass deletion, and its speed compared with one Job per Snapshot.
     Drain,

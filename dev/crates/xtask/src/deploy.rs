@@ -82,19 +82,25 @@ pub fn deploy_local(running: &mut Running, set: &[String]) -> Result<()> {
             let step = ProgressStep::start("building operator and mover");
             let programs = build_binaries(workspace, &step, &PACKAGES, &[])?;
             drop(step);
-            rootless::prepare_upgrade(running)?;
-            let images = [rootless::OPERATOR_IMAGE, rootless::MOVER_IMAGE];
-            let set = [set, &["replicaCount=1".to_owned()]].concat();
-            install_chart(
-                workspace,
-                &workspace.join(CHART),
-                &running.kubeconfig(),
-                images,
-                &set,
-            )?;
-            rootless::start(running, NAMESPACE, &programs[0], &programs[1])
+            install_rootless(running, &programs[0], &programs[1], set)
         }
     }
+}
+
+/// Installs the chart in a rootless cluster, which then runs these two programs.
+pub fn install_rootless(running: &mut Running, operator: &Path, mover: &Path, set: &[String]) -> Result<()> {
+    rootless::prepare_upgrade(running)?;
+    let images = [rootless::OPERATOR_IMAGE, rootless::MOVER_IMAGE];
+    let set = [set, &["replicaCount=1".to_owned()]].concat();
+    let workspace = &running.paths.workspace;
+    install_chart(
+        workspace,
+        &workspace.join(CHART),
+        &running.kubeconfig(),
+        images,
+        &set,
+    )?;
+    rootless::start(running, NAMESPACE, operator, mover)
 }
 
 fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[String]) -> Result<()> {

@@ -8,7 +8,7 @@ mod fixed_costs;
 mod history;
 mod many_snapshots;
 mod new_pvc;
-mod process;
+pub mod process;
 mod repository;
 mod requests;
 mod restore;

@@ -1,5 +1,6 @@
-//! `cargo xtask bench fleet`: measures the operator in a cluster with many Snapshots.
+//! `cargo xtask bench fleet`: measures the operator in a cluster with many Snapshots, and the recovery of many PVCs.
 
+mod recovery;
 mod scale;
 mod tenants;
 
@@ -17,6 +18,9 @@ pub struct Args {
     /// For `fleet`: number of namespaces, each with a Repository.
     #[arg(long, default_value_t = tenants::TENANTS)]
     tenants: usize,
+    /// For `fleet/recovery`: number of namespaces to recover, each with five PVCs.
+    #[arg(long, default_value_t = recovery::NAMESPACES)]
+    lost_namespaces: usize,
 }
 
 #[derive(Debug, Deserialize)]
@@ -41,6 +45,9 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     if harness.selected(scale::PART) {
         harness.defer_error(runtime.block_on(Box::pin(scale::run(harness, limits, args))));
+    }
+    if harness.selected(recovery::PART) {
+        harness.defer_error(runtime.block_on(Box::pin(recovery::run(harness, limits, args.lost_namespaces))));
     }
     Ok(())
 }

@@ -74,6 +74,22 @@ impl Harness {
         control_plane_only: bool,
         api_server_flags: &[String],
     ) -> Result<(Running, ClusterGuard<'a>)> {
+        self.cluster_in(
+            cluster::Mode::Privileged,
+            name,
+            control_plane_only,
+            api_server_flags,
+        )
+    }
+
+    /// Like [`Self::cluster`], in the given mode.
+    pub fn cluster_in<'a>(
+        &'a self,
+        mode: cluster::Mode,
+        name: &'a str,
+        control_plane_only: bool,
+        api_server_flags: &[String],
+    ) -> Result<(Running, ClusterGuard<'a>)> {
         let workspace = &self.workspace;
         cluster::down(workspace, name)?;
         let guard = ClusterGuard { workspace, name };
@@ -82,7 +98,7 @@ impl Harness {
             name: name.to_owned(),
             minor: None,
             control_plane_only,
-            mode: cluster::Mode::Privileged,
+            mode,
         };
         Ok((cluster::up_with(&options, api_server_flags)?, guard))
     }

@@ -7,7 +7,7 @@ mod disaster;
 mod faults;
 mod kopia;
 mod migration;
-mod s3;
+pub mod s3;
 mod site;
 
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! An S3 server on the host's loopback interface, which survives the clusters of a drill and can be shared by them.
 
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::{fs, io, thread};
 
@@ -38,15 +38,17 @@ pub struct S3 {
 }
 
 impl S3 {
-    pub fn start(context: &Context, tls: bool) -> Result<Self> {
+    pub(super) fn start(context: &Context, tls: bool) -> Result<Self> {
+        Self::start_in(context.scratch.path(), &context.testkit, tls)
+    }
+
+    /// Starts the server of the `testkit` program, with its data under `scratch`.
+    pub fn start_in(scratch: &Path, testkit: &Path, tls: bool) -> Result<Self> {
         let service = if tls { "s3-tls" } else { "s3" };
-        let directory = context.scratch.path().join(service);
+        let directory = scratch.join(service);
         fs::create_dir(&directory)?;
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let mut command = sh::cmd(
-            &context.testkit,
-            ["s3", &format!("--listen={address}"), "--folder"],
-        );
+        let mut command = sh::cmd(testkit, ["s3", &format!("--listen={address}"), "--folder"]);
         command.arg(&directory).envs(CREDENTIALS).stdout(Stdio::null());
         let mut certificate = None;
         if tls {
@@ -86,12 +88,12 @@ impl S3 {
     }
 
     /// Creates a Service that leads to the server through the host's end of the cluster's private link.
-    pub fn expose(&self, site: &Site<'_>) -> Result<()> {
+    pub(super) fn expose(&self, site: &Site<'_>) -> Result<()> {
         self.expose_through(site, self.address)
     }
 
     /// Like [`Self::expose`], with the Service leading to `server`, which may be a proxy.
-    pub fn expose_through(&self, site: &Site<'_>, server: SocketAddr) -> Result<()> {
+    pub(super) fn expose_through(&self, site: &Site<'_>, server: SocketAddr) -> Result<()> {
         let host = site.running.gateway()?;
         let listener = TcpListener::bind((host, 0))?;
         let address = listener.local_addr()?;
