@@ -234,6 +234,8 @@ pub const CENTRAL_SOURCE: &str = "kopiur.home-operations.com/central-source";
 pub const CENTRAL_JOB: &str = "kopiur.home-operations.com/central-job";
 /// Name prefix of the PVCs that hold a persistent cache.
 pub const CACHE_PREFIX: &str = "holdfast-cache-";
+/// Annotation on a cache PVC: the UID of the Snapshot or Maintenance whose Job needed it first.
+pub const CACHE_CREATED_FOR: &str = "kopiur.home-operations.com/created-for";
 /// Job annotation: seconds within which the pod must start.
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
 /// Job annotation: hash of the pod settings that the Job was created with.

@@ -481,8 +481,9 @@ pub struct AdoptionStatus {
     pub repositories: Vec<String>,
     /// Time a snapshot was last adopted.
     pub last_adopted_at: Option<Timestamp>,
-    /// Identity and repository for which the initial scan has been requested or was not needed.
-    pub initial_scan_target: Option<String>,
+    /// Each identity and repository for which the initial scan has been requested or was not needed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub initial_scan_targets: Vec<String>,
     /// Snapshots not adopted because retention would immediately prune the object and keep the data.
     pub skipped_by_retention: Option<i64>,
 }

@@ -524,17 +524,6 @@ impl Cache {
         self.read().resolve_through(policy)
     }
 
-    /// All Snapshots, decoded one at a time. Do not collect them, and do not call this for every event.
-    pub fn all_snapshots(&self) -> impl Iterator<Item = Arc<SnapshotView>> + use<> {
-        let all: Vec<_> = self
-            .read()
-            .snapshots
-            .iter()
-            .map(|(_, stored)| stored.clone())
-            .collect();
-        all.into_iter().map(|stored| stored.view())
-    }
-
     /// The Snapshots that have any of these field values, sorted by key.
     #[must_use]
     pub fn snapshots_with<'a>(&self, terms: impl IntoIterator<Item = Term<'a>>) -> Vec<Arc<SnapshotView>> {

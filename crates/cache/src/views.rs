@@ -554,14 +554,6 @@ impl RepositoryView {
         self.status.deletion_protection.clone().unwrap_or_default()
     }
 
-    /// The recovery window that the operator reports in the status, or 0.
-    #[must_use]
-    pub fn reported_window(&self) -> jiff::SignedDuration {
-        let text = self.protection().recovery_window;
-        text.and_then(|text| holdfast_api::repository::parse_window(&text))
-            .unwrap_or_default()
-    }
-
     /// The namespace for repository-wide Jobs: the Repository's own, or the operator's for a
     /// ClusterRepository (`docs/design/deletion.md#delete-jobs`).
     #[must_use]

@@ -51,7 +51,7 @@ enum Command {
     Init(init::Args),
     /// Back up a PVC or a workload now and on a schedule.
     Protect(protect::Args),
-    /// Show repositories, policies, restore points, quota and PVCs without backups.
+    /// Show repositories, the last good backup of each PVC, and quota.
     Status(status::Args),
     /// Serve a web console on this computer.
     Ui(console::Args),
@@ -86,6 +86,7 @@ enum Command {
     /// List problems with the commands that address them, or check manifests offline.
     Doctor(doctor::Args),
     /// Send doctor's new errors to a webhook, and ping a heartbeat URL. The chart's CronJob runs this command.
+    #[command(hide = true)]
     Notify(notify::Args),
     /// List the deletions that are held for approval or recoverable from the recycle bin.
     Deletions(deletions::Args),
@@ -94,9 +95,9 @@ enum Command {
     /// Preview the effect of retention without changing anything.
     #[command(subcommand)]
     Forecast(forecast::Command),
-    /// Approve what an object waits for, such as permanently deleting the data of held Snapshots.
+    /// Approve what an object waits for, such as permanently deleting held backups.
     Approve(approve::Args),
-    /// Permanently delete named binned, retained or discovered snapshots now.
+    /// Permanently delete recoverable or discovered backups now.
     Purge(purge::Args),
     /// Show backup storage usage, quota limits and ways to free space.
     Quota(quota::Args),
@@ -112,10 +113,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let style = Style::of(&std::io::stderr());
-            let mut message = format!("{} {error:#}", style.bad("error:"));
-            if let Some(namespace) = &cli.connection.namespace {
-                message = failure::with_namespace(&message, namespace);
-            }
+            let message = format!("{} {error:#}", style.bad("error:"));
             eprintln!("{}", output::wrap(&message));
             ExitCode::from(failure::code_of(&error))
         }

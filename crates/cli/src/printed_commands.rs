@@ -41,7 +41,7 @@ fn code_in(directory: &Path) -> String {
 
 fn shipped_code() -> String {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    ["cli", "mover", "operator"]
+    ["cli", "mover", "operator", "quota", "quota-core"]
         .map(|name| code_in(&crates.join(name).join("src")))
         .concat()
 }
@@ -105,11 +105,9 @@ fn parse_error(line: &str) -> Option<String> {
         .collect();
     let error = Cli::try_parse_from(&words).err()?;
     let kind = error.kind();
-    // A sentence can name a command without its arguments.
-    let is_name = kind == ErrorKind::MissingRequiredArgument && words.len() == 2;
     let is_placeholder = matches!(kind, ErrorKind::ValueValidation | ErrorKind::InvalidValue)
         && error.to_string().contains(&format!("'{VALUE}'"));
-    let is_expected = is_name || is_placeholder || kind == ErrorKind::DisplayHelp;
+    let is_expected = is_placeholder || kind == ErrorKind::DisplayHelp;
     (!is_expected).then(|| format!("{line}: {error}"))
 }
 
@@ -140,5 +138,19 @@ fn only_the_builder_puts_values_into_commands() {
     assert!(
         formatted.is_empty(),
         "use holdfast_core::command::Command: {formatted:#?}"
+    );
+}
+
+/// Only the builder adds the namespace, without which a suggestion would act on the default one.
+#[test]
+fn plugin_suggests_no_literal_command() {
+    let code = code_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let quoted: Vec<_> = code
+        .lines()
+        .filter(|line| line.contains("`kubectl holdfast "))
+        .collect();
+    assert!(
+        quoted.is_empty(),
+        "use holdfast_core::command::Command: {quoted:#?}"
     );
 }

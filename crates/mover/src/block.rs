@@ -28,7 +28,7 @@ pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<boo
             "the snapshot is of a block volume, but the target PVC has volumeMode Filesystem",
             &format!(
                 "Restore into a PVC with volumeMode: Block, which spec.target.pvc creates, or get the file {IMAGE} \
-                 with `kubectl holdfast download`"
+                 with `kubectl holdfast download POLICY PATH`"
             ),
         )),
         (false, true) => Err(unsuitable(

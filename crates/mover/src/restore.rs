@@ -277,7 +277,7 @@ fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> 
     let advice = match tree::newest_with(&*reader, &all, &path).map(|info| info.start) {
         Some(time) => format!(
             "The newest backup that has it started at {time:.0}: select it with --at {time:.0}. If it is in the recycle \
-             bin, `kubectl holdfast find` shows its name"
+             bin, `kubectl holdfast find POLICY PATH` shows its name"
         ),
         None => suggest_paths(repository, selected[0], &path)?,
     };

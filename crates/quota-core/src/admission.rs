@@ -11,11 +11,13 @@
 //! rejection.
 
 use super::amount::{self, count_text, rounded_bytes};
+use super::capability::known;
 use super::ledger::{Estimate, Ledger};
-use super::record::Application;
+use super::record::{Application, Reason, Record};
 use super::reservations::Reservations;
 use super::usage::Usage;
 use super::{Dimension, Dimensions, string_enum};
+use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An admission request for a BackupJob.
@@ -131,6 +133,51 @@ pub struct InFlight {
     pub application: Application,
     /// The run's expected size.
     pub estimate: Estimate,
+    /// Set if the run's BackupJob no longer exists.
+    pub deleted_job: Option<DeletedJob>,
+}
+
+/// A deleted BackupJob whose driver may still be writing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeletedJob {
+    pub name: String,
+    /// The resource of the driver's own object, as `PLURAL.GROUP`, if Holdfast knows it.
+    pub driver_resource: Option<String>,
+    /// When the run stops counting, even if that object remains.
+    pub until: Timestamp,
+}
+
+impl DeletedJob {
+    fn of(run: &Record) -> Option<Self> {
+        if run.reason != Reason::JobDeleted {
+            return None;
+        }
+        let resource = run
+            .subject
+            .strategy()
+            .and_then(known)
+            .map(|driver| driver.resource);
+        Some(Self {
+            name: run.job.as_ref()?.name.clone(),
+            driver_resource: resource.map(|(group, _, plural)| format!("{plural}.{group}")),
+            until: super::runs::limit(run)?.0,
+        })
+    }
+
+    /// Says how long a new BackupJob must wait, and for what.
+    fn advice(&self) -> String {
+        let Self {
+            name,
+            driver_resource,
+            until,
+        } = self;
+        let sooner = driver_resource.as_ref().map_or_else(String::new, |resource| {
+            format!(", or once its object in {resource} has finished or is deleted")
+        });
+        format!(
+            "BackupJob {name} was deleted, but its driver may still be writing; try again after {until:.0}{sooner}"
+        )
+    }
 }
 
 impl InFlight {
@@ -174,6 +221,7 @@ pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) 
                 namespace: namespace.to_owned(),
                 application: application.clone(),
                 estimate: ledger.estimate(namespace, application),
+                deleted_job: ledger.get(uid).and_then(DeletedJob::of),
             });
         }
     }
@@ -418,15 +466,18 @@ fn check_limits(
     });
     let unestimated = others
         .iter()
-        .any(|run| run.has_application_of(request) && run.estimate == Estimate::None);
-    if let (Some(quota), true) = (sized, unestimated) {
+        .find(|run| run.has_application_of(request) && run.estimate == Estimate::None);
+    if let (Some(quota), Some(run)) = (sized, unestimated) {
+        let advice = run
+            .deleted_job
+            .as_ref()
+            .map_or_else(|| "try again when it has finished".to_owned(), DeletedJob::advice);
         let Application { kind, name, .. } = &request.application;
         return Decision::Reject {
             reason: RejectReason::SizeUnknown,
             message: format!(
                 "size unknown under quota: {}, resources: {}: a backup of {kind} {name} is already \
-                 running and there is no earlier backup size to estimate it from; try again when it \
-                 has finished",
+                 running and there is no earlier backup size to estimate it from; {advice}",
                 quota.name, dimensions.size
             ),
             quota: quota.name.clone(),

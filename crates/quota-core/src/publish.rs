@@ -29,6 +29,8 @@ pub struct Published {
     pub unaccounted: Option<i64>,
     /// The largest consumers, in descending order. Tenants cannot read Artifacts, so this is all that they can see.
     pub consumers: Vec<Consumer>,
+    /// Whether the operator enforces limits. Tenants cannot read its Deployment to find out.
+    pub enforced: bool,
 }
 
 impl Published {
@@ -57,6 +59,7 @@ impl Published {
             children: tenants.usage_of_members(ledger, namespace),
             unaccounted,
             consumers,
+            enforced: false,
         }
     }
 
@@ -86,6 +89,7 @@ impl Published {
             "logical": all.logical(),
             "writtenOff": all.written_off(),
             "shared": all.shared(),
+            "enforced": self.enforced,
             "clamped": all.used_size() > MAX_QUANTITY,
         })
         .to_string()

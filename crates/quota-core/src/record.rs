@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// The strategy group and kind that mark a prefix record.
 const PREFIX_STRATEGY: (&str, &str) = ("ledger.backups.cozystack.io", "Prefix");
+/// The strategy group and kind that mark the record of a snapshot.
+pub(super) const SNAPSHOT_STRATEGY: (&str, &str) = ("kopiur.home-operations.com", "Snapshot");
 
 string_enum! {
     /// The lifecycle state of a record.
@@ -134,11 +136,11 @@ impl Reason {
             }
             Self::PurgeFailed => {
                 "the backup driver failed to delete the data; check the driver, delete the data, then \
-                 free the quota with `kubectl holdfast quota write-off`"
+                 free the quota with `kubectl holdfast quota write-off ARTIFACT`"
             }
             Self::PurgeUnconfirmed => {
                 "the deletion was not confirmed within 24 hours; if no BackupStore covers the data, verify \
-                 that it is deleted, then free the quota with `kubectl holdfast quota write-off`"
+                 that it is deleted, then free the quota with `kubectl holdfast quota write-off ARTIFACT`"
             }
             Self::BackupMoved => {
                 "the last Backup now references another location; the data at this location still counts \
@@ -146,7 +148,7 @@ impl Reason {
             }
             Self::NoBackupRecorded => {
                 "a BackupJob may have written data, but no Backup references it; delete any leftover data, \
-                 and if no BackupStore covers it, free the quota with `kubectl holdfast quota write-off`"
+                 and if no BackupStore covers it, free the quota with `kubectl holdfast quota write-off ARTIFACT`"
             }
             Self::FailedRun => {
                 "the BackupJob failed or timed out after it started and may have left data; it counts as \
@@ -452,9 +454,9 @@ impl Record {
     /// Whether the record charges one of Holdfast's own snapshots. Its `backups` are then Snapshot objects.
     #[must_use]
     pub fn is_snapshot(&self) -> bool {
-        self.subject.strategy().is_some_and(|strategy| {
-            (strategy.group.as_str(), strategy.kind.as_str()) == super::snapshots::STRATEGY
-        })
+        self.subject
+            .strategy()
+            .is_some_and(|strategy| (strategy.group.as_str(), strategy.kind.as_str()) == SNAPSHOT_STRATEGY)
     }
 
     /// The bytes that another backup like this one is expected to add.

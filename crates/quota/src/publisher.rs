@@ -65,8 +65,12 @@ impl QuotaContext {
     pub fn published(&self, namespace: &str) -> Published {
         let tenants = self.cache.tenants();
         let unaccounted = self.unaccounted(namespace);
-        self.ledger
-            .read(|ledger| Published::of(ledger, &tenants, namespace, unaccounted))
+        Published {
+            enforced: self.settings.enforcement,
+            ..self
+                .ledger
+                .read(|ledger| Published::of(ledger, &tenants, namespace, unaccounted))
+        }
     }
 
     /// Queues a namespace that has finished syncing. The first update in a leadership term is not debounced.

@@ -118,7 +118,7 @@ fn ensure_complete(
         .saturating_sub(shown.count());
     ensure!(
         hidden == 0,
-        "cannot show {hidden} of the {held} held snapshots in the recycle bin of {key}: you may not list \
+        "cannot show {hidden} of the {held} held backups in the recycle bin of {key}: you may not list \
          DeletedSnapshots in namespace {operator_namespace}. Ask a user who may list them to approve"
     );
     Ok(())
@@ -143,7 +143,7 @@ pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str
         let message = format!(
             "you may not delete this data: you lack the verb {verb} on {key}. Ask a cluster administrator to do it or \
              to grant you the ClusterRole holdfast-approver:\n  {binding} backup-approvers \
-             --clusterrole=holdfast-approver --user=YOU\n`kubectl holdfast undelete NAME` does not need this permission."
+             --clusterrole=holdfast-approver --user=YOU\nUndeleting a backup does not need this permission."
         );
         (attributes, message)
     });

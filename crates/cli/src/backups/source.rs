@@ -9,6 +9,7 @@ use holdfast_api::restore::{
 };
 use holdfast_api::shared::{Identity, ProjectionUse};
 use holdfast_api::{ClusterRepository, DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, conditions};
+use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::choose;
@@ -255,9 +256,8 @@ impl Selection {
         let choice = choice::choose(&all, self.at).pop().with_context(|| {
             format!(
                 "PVC {pvc} has no backup{}, other than safety backups and inconsistent ones. To list its backups, run \
-                 `kubectl holdfast snapshots`",
-                self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default()
-            )
+                 `{}`",
+                self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default(),Command::new("snapshots").namespace(&connection.namespace)            )
         })?;
         let mut source = SelectedBackup::read(connection, choice.snapshot).await?;
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
@@ -360,9 +360,10 @@ async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Opti
 async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
     anyhow!(
         "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {}, and no matching backup of a \
-         PVC with that name. If you mean a policy, {}. To list backups, run `kubectl holdfast snapshots`",
+         PVC with that name. If you mean a policy, {}. To list backups, run `{}`",
         connection.namespace,
-        objects::alternatives::<SnapshotPolicy>(connection, name).await
+        objects::alternatives::<SnapshotPolicy>(connection, name).await,
+        Command::new("snapshots").namespace(&connection.namespace)
     )
 }
 

@@ -91,6 +91,7 @@ fn candidates(mut root: Command, before: &[String], partial: &str) -> Candidates
         return Candidates::Words(
             command
                 .get_subcommands()
+                .filter(|command| !command.is_hide_set())
                 .map(|command| command.get_name().to_owned())
                 .collect(),
         );

@@ -18,17 +18,17 @@ use crate::terminal::style::{Style, ago};
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast deletions -A       # one row for each PVC and cause
-  kubectl holdfast deletions photos   # one row for each snapshot of a policy";
+  kubectl holdfast deletions photos   # one row for each backup of a policy";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// List each deleted snapshot of this SnapshotPolicy, PVC or workload (KIND/NAME).
+    /// List each deleted backup of this SnapshotPolicy, PVC or workload (KIND/NAME).
     policy: Option<String>,
     /// Include all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Output format. `wide` lists each snapshot.
+    /// Output format. `wide` lists each backup.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
@@ -52,11 +52,25 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         ));
     }
     let each = args.policy.is_some() || args.output == Output::Wide;
-    Ok(list(&all, namespace, each, Timestamp::now(), style))
+    Ok(list(
+        &all,
+        namespace,
+        each,
+        args.output == Output::Wide,
+        Timestamp::now(),
+        style,
+    ))
 }
 
 /// Lists deletions by policy, followed by the commands that apply. With `each`, every snapshot has its own row.
-fn list(all: &[Deletion], namespace: Option<&str>, each: bool, now: Timestamp, style: Style) -> String {
+fn list(
+    all: &[Deletion],
+    namespace: Option<&str>,
+    each: bool,
+    wide: bool,
+    now: Timestamp,
+    style: Style,
+) -> String {
     if all.is_empty() {
         let scope = namespace.map_or_else(
             || "in any namespace".to_owned(),
@@ -79,8 +93,9 @@ fn list(all: &[Deletion], namespace: Option<&str>, each: bool, now: Timestamp, s
     let rows = groups.values().map(|group| {
         let first = group[0];
         let expires = match group.iter().filter_map(|one| one.expires_at).min() {
-            _ if first.state.is_held() => "needs approval".to_owned(),
-            Some(at) if first.state == State::Recoverable => format!("{} ({})", minute(at), ago(at, now)),
+            _ if first.state.is_held() => "on approval".to_owned(),
+            Some(at) if first.state == State::Recoverable && wide => minute(at),
+            Some(at) if first.state == State::Recoverable => ago(at, now),
             Some(_) | None => "-".to_owned(),
         };
         [
@@ -92,18 +107,22 @@ fn list(all: &[Deletion], namespace: Option<&str>, each: bool, now: Timestamp, s
             dates(group.iter().copied()),
             size(group),
             first.cause.clone(),
-            format!("{:?}", first.state),
+            if first.state.is_held() {
+                "Held".to_owned()
+            } else {
+                format!("{:?}", first.state)
+            },
             expires,
         ]
     });
     let columns = [
         ("NAMESPACE", namespace.is_none()),
         ("NAME", each),
-        ("POLICY", true),
+        ("POLICY", wide || !each),
         ("PVC", true),
-        ("SNAPSHOTS", !each),
-        ("TAKEN", true),
-        ("LOGICAL SIZE", true),
+        ("BACKUPS", !each),
+        ("TAKEN", wide || namespace.is_some()),
+        ("SIZE", wide),
         ("CAUSE", true),
         ("STATE", true),
         (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
@@ -120,21 +139,18 @@ fn legend(all: &[Deletion]) -> String {
             has_cause(Cause::External),
             "External: a user or another controller deleted the Snapshot.",
         ),
-        (
-            has_cause(Cause::Routine),
-            "Routine: retention pruned the Snapshot.",
-        ),
+        (has_cause(Cause::Routine), "Routine: retention pruned the backup."),
         (
             has_cause(Cause::Flood),
             "Flood: many new backups displaced much of the PVC's history.",
         ),
         (
             has_state(State::Held),
-            "Held: so many Snapshots were deleted at once that an approver must confirm it.",
+            "Held: so many backups were deleted at once that an approver must confirm it.",
         ),
         (
             has_state(State::ExpiryHeld),
-            "ExpiryHeld: the backup stays in the recycle bin until an approver confirms the deletion, because it is \
+            "Held: a backup stays in the recycle bin until an approver confirms the deletion, if it is \
              the last of its PVC or too many days would have no backup.",
         ),
     ];
@@ -145,11 +161,11 @@ fn legend(all: &[Deletion]) -> String {
 fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
     let command = |command: Command| style.strong(&command.to_string());
     let mut text = format!(
-        "\nTo get back one snapshot, or those of a policy except routine prunes:\n    {}\n",
-        command(Command::new("undelete NAME|POLICY").namespace(namespace.unwrap_or("NAMESPACE")))
+        "\nTo get back the backups of a policy, except routine prunes, which you can undelete by name:\n    {}\n",
+        command(Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE")))
     );
     if all.iter().any(|one| one.cause == Cause::RetentionChange.as_str()) {
-        text.push_str("Correct the policy's retention first. Otherwise its snapshots come back pinned.\n");
+        text.push_str("Correct the policy's retention first. Otherwise its backups come back pinned.\n");
     }
     let held = all.iter().filter(|one| one.state.is_held());
     for key in held
@@ -157,7 +173,7 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         .collect::<BTreeSet<_>>()
     {
         text.push_str(&format!(
-            "\n{} To get only the held snapshots back, or to review and approve their deletion:\n    {}\n    {}\n",
+            "\n{} To get only the held backups back, or to review and approve their deletion:\n    {}\n    {}\n",
             style.bad(&format!("Deletions are held on {key}.")),
             command(Command::new("undelete").object(&argument(key))),
             command(Command::new("approve").object(&argument(key))),
@@ -173,15 +189,22 @@ mod tests {
 
     #[test]
     fn deletions_are_listed_by_policy_with_dates_cause_and_expiry() {
-        let text = list(&listing().deletions(), Some("a"), false, now(), Style::PLAIN);
+        let text = list(
+            &listing().deletions(),
+            Some("a"),
+            false,
+            false,
+            now(),
+            Style::PLAIN,
+        );
         assert_eq!(
             lines(&text)[..5],
             [
-                "POLICY PVC SNAPSHOTS TAKEN LOGICAL SIZE CAUSE STATE NEXT EXPIRY",
-                "p data 1 2025-12-04 02:00Z 1.0 KiB External ExpiryHeld needs approval",
-                "p data 2 2025-12-01 02:00Z to 2025-12-02 02:00Z 2.0 KiB External Recoverable 2026-01-08 03:04Z (in 6 d)",
-                "p data 1 2025-12-03 02:00Z 1.0 KiB Routine Recoverable 2026-01-08 03:04Z (in 6 d)",
-                "p db 1 2026-01-01 00:00Z 1.0 KiB External Held needs approval",
+                "POLICY PVC BACKUPS TAKEN CAUSE STATE NEXT EXPIRY",
+                "p data 1 2025-12-04 02:00Z External Held on approval",
+                "p data 2 2025-12-01 to 2025-12-02 External Recoverable in 6 d",
+                "p data 1 2025-12-03 02:00Z Routine Recoverable in 6 d",
+                "p db 1 2026-01-01 00:00Z External Held on approval",
             ]
         );
         assert_eq!(
@@ -194,7 +217,7 @@ mod tests {
             text.contains("\nExternal: a user") && !text.contains("Flood"),
             "{text}"
         );
-        let each = list(&listing().deletions(), None, true, now(), Style::PLAIN);
+        let each = list(&listing().deletions(), None, true, true, now(), Style::PLAIN);
         assert!(
             lines(&each)[1].starts_with("a one-0a1b2c3d p data 2025-12-01"),
             "{each}"

@@ -15,7 +15,7 @@ use crate::terminal::output::{Output, cell, table};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Preview which Snapshots a policy's retention would prune, with its current or different settings.
+    /// Preview which backups a policy's retention would prune, with its current or different settings.
     Retention(Args),
 }
 

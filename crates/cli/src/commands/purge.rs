@@ -19,7 +19,7 @@ use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};
 
 const HELP: &str =
-    "Needs the verb acknowledge on the repository. Pinned snapshots are refused. The operator also refuses
+    "Needs the verb acknowledge on the repository. Pinned backups are refused. The operator also refuses
 snapshots of another cluster that is not in the repository's replaces-clusters annotation.";
 
 #[derive(Debug, clap::Args)]
@@ -44,7 +44,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let named = named.collect::<Result<BTreeSet<_>>>()?;
     let selected = named
         .iter()
-        .map(|name| select(&listing, name))
+        .map(|name| select(&listing, namespace, name))
         .collect::<Result<Vec<_>>>()?;
     for key in selected
         .iter()
@@ -58,8 +58,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         review::render(&selected, &listing.snapshots, Style::of(&std::io::stderr()))
     );
     let question = format!(
-        "This permanently deletes the data of {} snapshots.",
-        selected.len()
+        "This permanently deletes {}.",
+        holdfast_core::units::count(selected.len(), "backup")
     );
     prompt::confirm(&question, args.yes)?;
     for one in &selected {
@@ -70,7 +70,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return args.output.serialize(&json!({ "deletions": selected }));
     }
     Ok(format!(
-        "The next delete Job deletes the data. To watch it, and to see any snapshot that the operator refuses:\n    \
+        "The next delete Job deletes the data. To watch it, and to see any backup that the operator refuses:\n    \
          {}\n    \
          kubectl get events -n {namespace} --field-selector reason=PruneCancelled\n",
         Command::new("deletions").namespace(namespace)
@@ -78,7 +78,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 }
 
 /// Finds an object by its name or by the name that its Snapshot had, and checks that it may be deleted.
-fn select(listing: &Listing, name: &str) -> Result<Deletion> {
+fn select(listing: &Listing, namespace: &str, name: &str) -> Result<Deletion> {
     let mut entry = listing.entries.iter().find(|entry| entry.name_any() == name);
     let snapshot = listing
         .snapshots
@@ -93,7 +93,8 @@ fn select(listing: &Listing, name: &str) -> Result<Deletion> {
         (None, Some(snapshot)) if view_of(snapshot)?.is_discovered() => Deletion::of_snapshot(snapshot),
         (None, Some(snapshot)) if snapshot.metadata.deletion_timestamp.is_some() => {
             bail!(
-                "Snapshot {name} is being deleted: if it is held, run `kubectl holdfast approve`; otherwise purge it once it is in the bin"
+                "Snapshot {name} is being deleted: if it is held, run `{}`; otherwise purge it once it is in the recycle bin",
+                Command::new("approve").namespace(namespace)
             )
         }
         (None, Some(_)) => {
@@ -104,13 +105,14 @@ fn select(listing: &Listing, name: &str) -> Result<Deletion> {
             names::DELETE_NOW
         ),
         (None, None) => bail!(
-            "there is no DeletedSnapshot or Snapshot {name}: list them with `kubectl holdfast deletions -o wide` and \
-             `kubectl holdfast snapshots`"
+            "there is no DeletedSnapshot or Snapshot {name}: list them with `{}` and `{}`",
+            Command::new("deletions -o wide").namespace(namespace),
+            Command::new("snapshots").namespace(namespace)
         ),
     };
     ensure!(
         !found.pinned,
-        "{name} is pinned: remove the pin first, after undeleting the snapshot if it is in the bin"
+        "{name} is pinned: remove the pin first, after undeleting the backup if it is in the recycle bin"
     );
     ensure!(found.state != State::Undeleting, "{name} is being undeleted");
     Ok(found)
@@ -132,15 +134,18 @@ mod tests {
             s["metadata"]["labels"][names::ORIGIN_LABEL] = json!("discovered");
             s["status"]["origin"] = json!("discovered");
         }));
-        assert_eq!(select(&listing, "one-0a1b2c3d").unwrap().kind, "DeletedSnapshot");
-        assert_eq!(select(&listing, "one").unwrap().name, "one-0a1b2c3d");
-        assert_eq!(select(&listing, "found").unwrap().kind, "Snapshot");
+        assert_eq!(
+            select(&listing, "a", "one-0a1b2c3d").unwrap().kind,
+            "DeletedSnapshot"
+        );
+        assert_eq!(select(&listing, "a", "one").unwrap().name, "one-0a1b2c3d");
+        assert_eq!(select(&listing, "a", "found").unwrap().kind, "Snapshot");
         for (name, expected) in [
             ("pin-0a1b2c3d", "is pinned"),
             ("live", "belongs to a policy"),
             ("typo", "there is no"),
         ] {
-            let error = select(&listing, name).unwrap_err().to_string();
+            let error = select(&listing, "a", name).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

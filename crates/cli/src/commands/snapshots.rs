@@ -55,7 +55,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return args.output.serialize(&output::list(&all));
     }
     if all.is_empty() {
-        eprintln!("No matching Snapshots {}.", args.scope.describe_empty(connection));
+        eprintln!("No matching backups {}.", args.scope.describe_empty(connection));
         let binned = args
             .scope
             .list::<DeletedSnapshot>(connection)

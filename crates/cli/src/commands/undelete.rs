@@ -31,10 +31,10 @@ use crate::terminal::{prompt, submit, transcript};
 const MAX_SHOWN: usize = 20;
 
 const EXAMPLES: &str = "A policy and --all leave out routine prunes. A repository selects its held deletions.
-A snapshot that retention would prune again comes back pinned.
+A backup that retention would prune again comes back pinned.
 
 Examples:
-  kubectl holdfast undelete photos-x7k2p     # one snapshot
+  kubectl holdfast undelete photos-x7k2p     # one backup
   kubectl holdfast undelete policy/photos
   kubectl holdfast undelete repository/main
   kubectl holdfast undelete --all";
@@ -58,7 +58,7 @@ pub struct Args {
     /// Do not ask if the backups can exceed the namespace's quota.
     #[arg(short, long)]
     yes: bool,
-    /// How long to wait for the Snapshots. A timeout does not cancel the request.
+    /// How long to wait for the backups. A timeout does not cancel the request.
     #[arg(long, default_value = "5m", value_name = "DURATION")]
     timeout: SignedDuration,
     /// Output format.
@@ -224,7 +224,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         report.render()
     } else {
         format!(
-            "{}Other deleted snapshots that stay deleted: {left}. List them with `{}`, and \
+            "{}Other backups that stay deleted: {left}. List them with `{}`, and \
              undelete them by policy or, for routine prunes, by name.\n",
             report.render(),
             Command::new("deletions").scope(namespace)
@@ -235,8 +235,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     print(&text)?;
     let message = format!(
-        "{} snapshots are not back; check them with `kubectl holdfast deletions`",
-        report.failed.len()
+        "{} did not come back; see `{}`",
+        holdfast_core::units::count(report.failed.len(), "backup"),
+        Command::new("deletions").scope(namespace)
     );
     Err(failure(Code::Partial, message))
 }
@@ -318,7 +319,8 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
     }
     ensure!(
         !found.is_empty(),
-        "{name} has no held or recoverable deletion in namespace {namespace}: list them with `kubectl holdfast deletions -o wide`"
+        "{name} has no held or recoverable deletion in namespace {namespace}: list them with `{}`",
+        Command::new("deletions -o wide").namespace(namespace)
     );
     if found.len() > 1 {
         let names: Vec<_> = found
@@ -383,9 +385,15 @@ impl Report {
             return "Nothing to undelete.\n".to_owned();
         }
         let mut lines = Vec::new();
-        for one in self.undeleted.iter().take(MAX_SHOWN) {
+        // The first names of a long list say less than the count below.
+        let named = if self.undeleted.len() > MAX_SHOWN {
+            &[][..]
+        } else {
+            &self.undeleted
+        };
+        for one in named {
             let owner = one.policy.as_ref().map_or_else(
-                || "as a discovered Snapshot".to_owned(),
+                || "as a discovered backup".to_owned(),
                 |name| format!("to policy {name}"),
             );
             let pin = if one.newly_pinned { ", pinned" } else { "" };
@@ -400,7 +408,7 @@ impl Report {
             ));
         }
         lines.push(format!(
-            "Undeleted {} of {} snapshots.",
+            "Undeleted {} of {} backups.",
             self.undeleted.len(),
             self.undeleted.len() + self.failed.len()
         ));

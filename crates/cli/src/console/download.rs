@@ -26,7 +26,7 @@ pub async fn respond(console: &Console, params: &Params) -> Result<Reply> {
         .await?;
     ensure!(
         matches!(&found[..], [file] if file.kind == Kind::File && file.path.trim_matches('/') == params.path()),
-        "only regular files can be downloaded here: use `kubectl holdfast download`"
+        "only regular files can be downloaded here: a directory's page shows the command that downloads it"
     );
     Ok(stream(opened.client, opened.backup, params.path()))
 }

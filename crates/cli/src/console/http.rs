@@ -124,7 +124,7 @@ pub async fn admit(request: Request, token: &str) -> Result<Params, &'static str
     let (_, page) = path
         .split_once('/')
         .filter(|(given, _)| digest(given.as_bytes()) == digest(token.as_bytes()))
-        .ok_or("Open the link that `kubectl holdfast ui` printed. Each run has a new link.")?;
+        .ok_or("Open the link that the plugin printed. Each run has a new link.")?;
 
     const MALFORMED: &str = "The request is malformed.";
     let form = axum::body::to_bytes(body, FORM_LIMIT)

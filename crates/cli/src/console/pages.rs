@@ -467,7 +467,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             "object": format!("{}/{}", key.kind().to_lowercase(), key.name()), "name": key.name(),
             "namespace": key.namespace().or(data.namespace.as_deref()),
             "reasons": group.iter().map(|one| one.state).collect::<BTreeSet<_>>(),
-            "loss": approval::loss(group, &data.listing, PROBLEMS),
+            "count": group.len(), "empties_pvc": !approval::loss(group, &data.listing, 0)["warning"].is_null(),
         })
     });
     let groups = policies.iter().take(PROBLEMS).map(
@@ -500,6 +500,7 @@ pub async fn quota(console: &Console, params: &Params) -> Result<Page> {
     let all = report["namespaces"].as_array().cloned().unwrap_or_default();
     Ok(Page::new(
         "quota.html",
-        json!({ "namespaces": paged(&all, params, Value::clone), "notes": report["notes"], "advice": report["advice"] }),
+        json!({ "namespaces": paged(&all, params, Value::clone), "notes": report["notes"],
+            "enforced": report["enforced"], "advice": report["advice"] }),
     ))
 }

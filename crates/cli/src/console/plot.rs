@@ -25,7 +25,7 @@ pub fn timeline(good: &[Timestamp], failed: &[Timestamp], now: Timestamp) -> Val
     Value::Array(days.collect())
 }
 
-/// A chart of values over time, from zero up; null without values. Of close points, the largest is kept.
+/// A chart of values over time, from zero up; null without two points to connect. Of close points, the largest is kept.
 pub fn chart(values: &[(Timestamp, i64)]) -> Value {
     let times = || values.iter().map(|(time, _)| *time);
     let (Some(first), Some(last)) = (times().min(), times().max()) else {
@@ -50,5 +50,8 @@ pub fn chart(values: &[(Timestamp, i64)]) -> Value {
             json!({ "x": x, "y": y, "time": time, "value": value })
         })
         .collect();
+    if points.len() < 2 {
+        return Value::Null;
+    }
     json!({ "points": points, "top": top, "first": first, "last": last })
 }

@@ -253,7 +253,7 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
             "Approve the deletion"
         };
         for (page, expected) in [
-            ("", "kubectl holdfast protect forgotten -n a --context=test"),
+            ("", "kubectl holdfast protect forgotten -n a"),
             ("", "pvc://x"),
             ("?q=nothing", "matches the filter"),
             ("history?ns=a&policy=p", "kubectl holdfast backup p -n a"),
@@ -274,7 +274,7 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
                 "restore?ns=a&source=deletedsnapshot/one-0a1b2c3d&path=a%20b/c",
                 "&#x27;--path=a b/c&#x27;",
             ),
-            ("deletions", "would have no restore point left"),
+            ("deletions", "would have no backup left"),
             ("deletions", "Undelete all 4"),
             (
                 "approve?ns=a&source=repository/main",
@@ -310,7 +310,7 @@ async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
     }
     let overview = browser.get("").await;
     for expected in [
-        "kubectl holdfast restore --all -n a",
+        "Restore missing PVCs",
         "1</b>PVC can be restored",
         "\"Backups\">2<",
         "\"Size of the data\">1.0 KiB",

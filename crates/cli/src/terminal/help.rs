@@ -18,7 +18,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Deletion Commands",
         &["deletions", "undelete", "approve", "purge", "forecast"],
     ),
-    ("Other Commands", &["notify", "completion"]),
+    ("Other Commands", &["completion"]),
 ];
 
 /// Replaces the list of commands in the help of `root`.
@@ -53,11 +53,15 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn help_lists_each_command_once() {
+    fn help_lists_each_visible_command_once() {
         let help = with_groups(Cli::command()).render_help().to_string();
         for command in Cli::command().get_subcommands() {
             let row = format!("\n  {} ", command.get_name());
-            assert_eq!(help.matches(&row).count(), 1, "{row}: {help}");
+            assert_eq!(
+                help.matches(&row).count(),
+                usize::from(!command.is_hide_set()),
+                "{row}: {help}"
+            );
         }
         assert!(
             help.contains("--namespace") && help.contains("Exit codes"),

@@ -66,8 +66,8 @@ pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
         rows: rows.collect(),
         warning: (emptied > 0)
             .then(|| format!(
-                "No Snapshot remains for {emptied} of {} PVCs. This does not count other backups in the recycle bin, \
-                 or retained backups that the next repository scan will find.",
+                "No backup remains for {emptied} of {} PVCs. This does not count other backups in the recycle bin, \
+                 or those that the next repository scan will discover.",
                 sources.len()
             )),
     }
@@ -82,15 +82,15 @@ pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> Str
         "PVC",
         "DELETED",
         "TAKEN",
-        "LOGICAL SIZE",
+        "SIZE",
         "REMAINING",
         "REMAINING TAKEN",
     ];
-    let mut text = table(headings.map(|heading| (heading, true)), rows);
+    let mut text = table(headings.map(|heading| (heading, heading != "POLICY")), rows);
     if let Some(warning) = warning {
         text.push_str(&format!("{}\n", style.bad(&wrap(&warning))));
     }
-    text + "Backups share stored data, so a deletion usually frees less than the logical size.\n"
+    text + "Backups share stored data, so a deletion usually frees less than their size.\n"
 }
 
 pub fn size(group: &[&Deletion]) -> String {
@@ -103,10 +103,14 @@ pub fn size(group: &[&Deletion]) -> String {
 
 /// The time of one backup, or the first and last of several, in UTC.
 pub fn dates<'a>(group: impl Iterator<Item = &'a Deletion>) -> String {
-    let times: BTreeSet<String> = group.filter_map(|one| one.started_at).map(minute).collect();
-    match (times.first(), times.last()) {
-        (Some(first), Some(last)) if first != last => format!("{first} to {last}"),
-        (first, _) => cell(first),
+    let times: BTreeSet<Timestamp> = group.filter_map(|one| one.started_at).collect();
+    let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
+    match (times.first().copied(), times.last().copied()) {
+        (Some(first), Some(last)) if day(first) != day(last) => format!("{} to {}", day(first), day(last)),
+        (Some(first), Some(last)) if minute(first) != minute(last) => {
+            format!("{}-{}", first.strftime("%Y-%m-%d %H:%M"), last.strftime("%H:%MZ"))
+        }
+        (first, _) => cell(first.map(minute)),
     }
 }
 

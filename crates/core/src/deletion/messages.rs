@@ -7,6 +7,7 @@ use super::ack::{parse, render};
 use super::facts::{Owner, RepositoryKey, Sharing, SnapshotFacts};
 use super::plan::{Decision, RepositoryPlan};
 use super::verdict::{DeletionVerdict, NoDataReason, OrphanReason, RetainReason, Wait, Withdraw};
+use crate::command::Command;
 use jiff::Timestamp;
 
 /// Annotation keys used in messages. The caller supplies them from the API crate.
@@ -60,10 +61,13 @@ pub fn held(keys: AnnotationKeys<'_>, repository: &RepositoryPlan, member: &Snap
     let hold = repository.hold.as_ref()?;
     Some(format!(
         "{}. No backup data is deleted without approval. To approve all deletions held so far on {}: \
-         {}. To get this Snapshot back, use kubectl holdfast undelete. To remove it but keep its data: {}",
+         {}. To get this Snapshot back: {}. To remove it but keep its data: {}",
         hold_cause(repository),
         repository.key,
         acknowledge_command(keys, &repository.key, hold.newest),
+        Command::new("undelete")
+            .arg(format!("snapshot/{}", member.name))
+            .namespace(&member.namespace),
         skip_command(keys, &member.namespace, &member.name),
     ))
 }
@@ -98,12 +102,19 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
     }
     Some(format!(
         "{}. {} held for approval since {}, in namespaces: {}. To delete all of them: {}. To get them \
-         back, use kubectl holdfast undelete. To remove a Snapshot but keep its data, annotate it with {}.",
+         back: {}. To remove a Snapshot but keep its data, annotate it with {}.",
         hold_cause(repository),
         hold.held,
         render(hold.since),
         list.join(", "),
         acknowledge_command(keys, &repository.key, hold.newest),
+        Command::new("undelete")
+            .arg(format!(
+                "{}/{}",
+                repository.key.kind().to_lowercase(),
+                repository.key.name()
+            ))
+            .scope(repository.key.namespace()),
         keys.skip_snapshot_cleanup,
     ))
 }
@@ -260,7 +271,10 @@ pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
             "The run was cancelled by concurrencyPolicy Replace but had completed its snapshot, which was kept in the repository. {next_step}."
         ),
         RetainReason::MovedToBin => {
-            "The snapshot was moved to the recycle bin. To list it and get it back: kubectl holdfast deletions".to_owned()
+            format!(
+                "The backup was moved to the recycle bin. To list it and get it back: {}",
+                Command::new("deletions").namespace(&member.namespace)
+            )
         }
         RetainReason::SharedSnapshot => match &member.sharing {
             Sharing::WithLive(other) => {

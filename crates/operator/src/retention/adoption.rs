@@ -34,7 +34,7 @@ enum Action {
     Forget,
 }
 
-/// One line of `status.adoption.initialScanTarget`.
+/// One entry of `status.adoption.initialScanTargets`.
 fn describe(source: &SourceId, unique_id: &str) -> String {
     format!(
         "{}@{}:{} in {unique_id}",
@@ -44,10 +44,10 @@ fn describe(source: &SourceId, unique_id: &str) -> String {
 
 fn decide(policy: &SnapshotPolicy, source: Option<&SourceId>, repository: &RepositoryView) -> Action {
     let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
-    let known = adoption.and_then(|adoption| adoption.initial_scan_target.as_deref());
+    let known = adoption.map_or(&[][..], |adoption| &adoption.initial_scan_targets);
     if adoption::mode(policy, repository) != AdoptionMode::Adopt {
         let skipped = adoption.and_then(|adoption| adoption.skipped_by_retention);
-        return if known.is_some() || skipped.is_some() {
+        return if !known.is_empty() || skipped.is_some() {
             Action::Forget
         } else {
             Action::Nothing
@@ -60,7 +60,7 @@ fn decide(policy: &SnapshotPolicy, source: Option<&SourceId>, repository: &Repos
         return Action::Nothing;
     };
     let wanted = describe(source, unique_id);
-    if known.is_some_and(|known| known.lines().any(|line| line == wanted)) {
+    if known.contains(&wanted) {
         Action::Nothing
     } else if has_unowned_snapshots(catalog) || predates(catalog, policy) {
         Action::Scan(wanted)
@@ -117,7 +117,7 @@ pub async fn request_scan(
         return Ok(false);
     }
     let mut actions = Vec::new();
-    let mut initial_scan_target = Vec::new();
+    let mut initial_scan_targets = Vec::new();
     let mut to_scan = BTreeMap::new();
     for target in targets::of(&ctx.cache, policy) {
         let Some(repository) = repositories
@@ -132,7 +132,7 @@ pub async fn request_scan(
             to_scan.insert(&repository.key, repository);
         }
         if adoption::mode(policy, repository) == AdoptionMode::Adopt {
-            initial_scan_target.extend(
+            initial_scan_targets.extend(
                 source
                     .zip(repository.unique_id())
                     .map(|(source, id)| describe(&source, id)),
@@ -161,9 +161,9 @@ pub async fn request_scan(
         .iter()
         .any(|a| matches!(a, Action::Scan(_) | Action::NoScan(_)))
     {
-        json!({ "adoption": { "initialScanTarget": initial_scan_target.join("\n") } })
+        json!({ "adoption": { "initialScanTargets": initial_scan_targets } })
     } else if !actions.is_empty() && actions.iter().all(|a| *a == Action::Forget) {
-        json!({ "adoption": { "initialScanTarget": null, "skippedByRetention": null } })
+        json!({ "adoption": { "initialScanTargets": null, "skippedByRetention": null } })
     } else {
         return Ok(false);
     };
@@ -187,14 +187,14 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn policy(adoption: Value, initial_scan_target: Value) -> SnapshotPolicy {
+    fn policy(adoption: Value, initial_scan_targets: &[&str]) -> SnapshotPolicy {
         serde_json::from_value(json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
             "metadata": { "name": "p", "namespace": "a" },
             "spec": {
                 "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "data" } }], "adoption": adoption,
             },
-            "status": { "adoption": { "initialScanTarget": initial_scan_target } },
+            "status": { "adoption": { "initialScanTargets": initial_scan_targets } },
         }))
         .unwrap()
     }
@@ -233,18 +233,18 @@ mod tests {
     fn scan_is_requested_once_and_only_for_unowned_snapshots() {
         for left in ["discoveredBackupCount", "overLimitCount", "withoutNamespaceCount"] {
             let repository = repository(Value::Null, json!({ "lastRefreshAt": AT, left: 3 }));
-            let new = policy(Value::Null, Value::Null);
+            let new = policy(Value::Null, &[]);
             assert_eq!(decide(&new, &repository), Action::Scan(WANTED.into()), "{left}");
-            let requested = policy(Value::Null, json!(WANTED));
+            let requested = policy(Value::Null, &[WANTED]);
             assert_eq!(decide(&requested, &repository), Action::Nothing);
-            let moved = policy(Value::Null, json!("p@a:/pvc/other in id"));
+            let moved = policy(Value::Null, &["p@a:/pvc/other in id"]);
             assert_eq!(decide(&moved, &repository), Action::Scan(WANTED.into()));
         }
         let empty = repository(
             Value::Null,
             json!({ "lastRefreshAt": AT, "discoveredBackupCount": 0 }),
         );
-        let new = policy(Value::Null, Value::Null);
+        let new = policy(Value::Null, &[]);
         assert_eq!(decide(&new, &empty), Action::NoScan(WANTED.into()));
         let never = repository(Value::Null, json!({ "discoveredBackupCount": 3 }));
         assert_eq!(decide(&new, &never), Action::Nothing, "the first scan finds it");
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn adoption_is_overdue_after_an_hour() {
-        let mut adopting = policy(Value::Null, Value::Null);
+        let mut adopting = policy(Value::Null, &[]);
         let now: Timestamp = AT.parse().unwrap();
         assert!(!is_overdue(&adopting, now));
         let since = |minutes| now - SignedDuration::from_mins(minutes);
@@ -274,11 +274,11 @@ mod tests {
             (json!("Ignore"), Value::Null, false),
         ] {
             let repository = repository(theirs, left.clone());
-            let new = decide(&policy(own.clone(), Value::Null), &repository);
+            let new = decide(&policy(own.clone(), &[]), &repository);
             assert_eq!(new != Action::Nothing, adopts, "{own}");
-            let requested = decide(&policy(own.clone(), json!(WANTED)), &repository);
+            let requested = decide(&policy(own.clone(), &[WANTED]), &repository);
             assert_eq!(requested == Action::Forget, !adopts);
-            let mut skipping = policy(own, Value::Null);
+            let mut skipping = policy(own, &[]);
             let status = json!({ "adoption": { "skippedByRetention": 7 } });
             skipping.status = serde_json::from_value(status).unwrap();
             assert_eq!(decide(&skipping, &repository) == Action::Forget, !adopts);

@@ -277,6 +277,7 @@ impl Run {
             namespace: namespace.to_owned(),
             estimate: ledger.estimate(namespace, &application),
             application,
+            deleted_job: None,
         }
     }
 }

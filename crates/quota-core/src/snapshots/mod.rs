@@ -8,7 +8,7 @@ mod admission;
 
 pub use admission::{Run, Runs};
 
-use super::record::SnapshotEntry;
+use super::record::{SNAPSHOT_STRATEGY, SnapshotEntry};
 use super::transitions::released;
 use super::{
     Application, ArtifactId, BackupEntry, Change, Identity, Ledger, Location, Reason, Record, Size, State,
@@ -17,8 +17,6 @@ use super::{
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The strategy group and kind that mark the record of a snapshot.
-pub(super) const STRATEGY: (&str, &str) = ("kopiur.home-operations.com", "Snapshot");
 /// A listing frees only records that are this much older, to allow for clock skew and slow storage.
 pub const MIN_AGE: SignedDuration = SignedDuration::from_mins(5);
 
@@ -56,14 +54,14 @@ fn bounded(text: &str, limit: usize) -> String {
 
 fn strategy() -> StrategyKind {
     StrategyKind {
-        group: STRATEGY.0.to_owned(),
-        kind: STRATEGY.1.to_owned(),
+        group: SNAPSHOT_STRATEGY.0.to_owned(),
+        kind: SNAPSHOT_STRATEGY.1.to_owned(),
     }
 }
 
 fn application(policy: &str) -> Application {
     Application {
-        group: STRATEGY.0.to_owned(),
+        group: SNAPSHOT_STRATEGY.0.to_owned(),
         kind: "SnapshotPolicy".to_owned(),
         name: bounded(policy, 253),
     }

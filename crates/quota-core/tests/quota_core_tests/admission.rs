@@ -5,7 +5,7 @@ use holdfast_quota_core::admission::RejectReason;
 use holdfast_quota_core::admission::*;
 use holdfast_quota_core::ledger::Estimate;
 use holdfast_quota_core::reservations::{Reservation, Reservations};
-use holdfast_quota_core::runs::run_seen;
+use holdfast_quota_core::runs::{JobStart, job_deleted, run_seen};
 use holdfast_quota_core::transitions::backup_seen;
 use holdfast_quota_core::{Ledger, Usage};
 use std::time::Duration;
@@ -52,6 +52,7 @@ fn running(count: usize, estimate: Estimate) -> Vec<InFlight> {
             uid: format!("run-{n}"),
             application: app(&format!("other-{n}")),
             estimate,
+            deleted_job: None,
         })
         .collect()
 }
@@ -226,6 +227,25 @@ fn running_backups_are_estimated_but_new_job_is_not() {
         matches!(decide_with(&limit, used(0, 0), &huge), Decision::Reject { .. }),
         "saturates"
     );
+}
+
+#[test]
+fn rejection_names_a_deleted_job_and_when_it_stops_counting() {
+    let mut ledger = Ledger::default();
+    let mut fact = run("stuck", "Etcd");
+    fact.application = request().application;
+    apply(&mut ledger, run_seen(&Ledger::default(), &fact, t(0)));
+    ledger.apply(&job_deleted(&ledger, &fact.job.uid, JobStart::Unknown, t(1)).unwrap());
+    let runs = in_flight(&ledger, &Reservations::default(), NS);
+    let decision = decide_with(&[quota("q", Some("10Gi"), None)], used(0, 0), &runs);
+    let until = format!("after {:.0}", t(0) + jiff::SignedDuration::from_mins(20));
+    for part in [
+        "BackupJob stuck was deleted",
+        "etcdsnapshots.etcd-operator",
+        &until,
+    ] {
+        assert!(message(&decision).contains(part), "{decision:?}");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use holdfast_api::restore::Browse;
 use holdfast_api::{DeletedSnapshot, Restore, RestoreSpec};
+use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, LIFETIME_SECONDS, PORT, Wanted, digest};
 use holdfast_protocol::work::short_id;
 use jiff::Timestamp;
@@ -199,7 +200,7 @@ impl<'a> Sessions<'a> {
                 let _ = api.delete(&name, &DeleteParams::background()).await;
                 return dialed.context(format!(
                     "the repository uses central movers, so browsing needs access to namespace {central}. To get \
-                     files without it, run `kubectl holdfast restore NAME --to NEW-PVC --path PATH`"
+                     files without it, run `{}`",Command::new("restore POLICY --to NEW-PVC --path PATH").namespace(&self.connection.namespace)
                 ));
             }
             if let Some(client) = dialed? {

@@ -77,7 +77,10 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     );
     let count = review.wave.len() + review.binned.len();
     prompt::confirm(
-        &format!("This permanently deletes the data of {count} snapshots."),
+        &format!(
+            "This permanently deletes {}.",
+            holdfast_core::units::count(count, "backup")
+        ),
         args.yes,
     )?;
     approval::write(connection, key, &review.value).await?;
@@ -134,16 +137,19 @@ fn render(held: &Review, key: &RepositoryKey, listing: &Listing, style: Style) -
     for (group, effect) in [
         (
             &held.wave,
-            "Snapshots are deleted at once, without passing through the recycle bin",
+            "will be deleted at once, without passing through the recycle bin",
         ),
         (
             &held.binned,
-            "snapshots in the recycle bin are deleted when they expire, or now if they have",
+            "in the recycle bin will be deleted on expiry, or now if that has passed",
         ),
     ] {
         if !group.is_empty() {
             let table = review::render(group, &listing.snapshots, style);
-            text.push_str(&format!("\n{} {effect}:\n{table}", group.len()));
+            text.push_str(&format!(
+                "\n{} {effect}:\n{table}",
+                holdfast_core::units::count(group.len(), "backup")
+            ));
         }
     }
     text + &format!(
@@ -168,15 +174,15 @@ mod tests {
         );
         let shown = lines(&render(&review, &key, &listing, Style::PLAIN));
         for line in [
-            "a p db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
-            "a p data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",
+            "a db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
+            "a data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",
         ] {
             assert!(shown.iter().any(|one| one == line), "{line}: {shown:#?}");
         }
         for part in [
-            "No Snapshot remains for 1 of 1 PVCs.",
-            "retained backups",
-            "frees less than the logical size",
+            "No backup remains for 1 of 1 PVCs.",
+            "will discover",
+            "frees less than their size",
         ] {
             assert!(shown.join(" ").contains(part), "{part}: {shown:#?}");
         }

@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_api::{DeletedSnapshot, Snapshot};
+use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, File, Kind, Wanted};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 
 use crate::backups::browse::download::Download;
-use crate::backups::browse::protocol::{Client, Missing, Sink};
+use crate::backups::browse::protocol::{Client, Missing, Sink, Versions};
 use crate::backups::browse::session::{self, Sessions};
+use crate::backups::policy_target::PolicyTarget;
 use crate::backups::source::{SelectedBackup, Selection, parse_at};
 use crate::backups::{policy_runs, snapshots};
 use crate::client::connect::Connection;
-use crate::client::failure::{Code, failure};
+use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::objects;
 use crate::client::text::printable;
 use crate::terminal::output::{Output, print};
@@ -45,7 +47,7 @@ Examples:
 const FORMER_REPOSITORY_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 /// The arguments of all five commands.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 struct Common {
     #[command(flatten)]
     backup: Selection,
@@ -207,7 +209,12 @@ async fn no_backup(connection: &Connection, client: &mut Client, description: &s
     match (client.find("/").await, session::newest(connection).await) {
         (Ok(versions), Ok(wanted)) => {
             let all: Vec<_> = versions.found.into_iter().map(|(backup, _)| backup).collect();
-            anyhow::Error::msg(render::no_backup(description, &all, &wanted.binned))
+            anyhow::Error::msg(render::no_backup(
+                description,
+                &all,
+                &wanted.binned,
+                &connection.namespace,
+            ))
         }
         (Err(error), _) | (_, Err(error)) => {
             error.context(format!("cannot find {description} in the repository"))
@@ -234,7 +241,7 @@ async fn names(connection: &Connection) -> Result<Names> {
 }
 
 /// Makes the error for a missing path name the newest backup that has it.
-async fn explain<T>(connection: &Connection, path: &str, result: Result<T>) -> Result<T> {
+async fn explain<T>(connection: &Connection, backup: &Selection, path: &str, result: Result<T>) -> Result<T> {
     let Some(Missing(newest)) = result
         .as_ref()
         .err()
@@ -243,14 +250,30 @@ async fn explain<T>(connection: &Connection, path: &str, result: Result<T>) -> R
         return result;
     };
     let names = names(connection).await.unwrap_or_default();
-    Err(anyhow::Error::msg(render::missing(path, newest.as_ref(), &names)))
+    let find = |pattern: &str| {
+        Command::new("find")
+            .arg(&backup.source)
+            .arg(pattern)
+            .options("--pvc", backup.pvc.as_ref())
+            .options("--repository", backup.repository.as_ref())
+            .namespace(&connection.namespace)
+    };
+    Err(anyhow::Error::msg(render::missing(
+        path,
+        newest.as_ref(),
+        &names,
+        find,
+    )))
 }
 
 pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
     let files = opened.client.list(&backup, &args.path, args.recursive).await;
-    render::files(&explain(connection, &args.path, files).await?, args.output)
+    render::files(
+        &explain(connection, &args.common.backup, &args.path, files).await?,
+        args.output,
+    )
 }
 
 /// Writes one regular file to standard output.
@@ -287,7 +310,7 @@ pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let (path, result) = read(&mut opened.client, &backup, &args.path, &mut sink).await;
     // A closed pipe, as with `head`, is not an error.
     if !sink.pipe_closed {
-        explain(connection, &path, result).await?;
+        explain(connection, &args.common.backup, &path, result).await?;
     }
     Ok(String::new())
 }
@@ -309,7 +332,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         outcome = read(&mut opened.client, &backup, &args.path, &mut sink) => outcome,
         _ = tokio::signal::ctrl_c() => (args.path.clone(), Err(anyhow!("interrupted"))),
     };
-    let written = explain(connection, &path, result)
+    let written = explain(connection, &args.common.backup, &path, result)
         .await
         .and_then(|()| sink.finish());
     if written.is_err() && destination.is_dir() {
@@ -327,21 +350,16 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
     ))
 }
 
-pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
-    let mut opened = Opened::new(connection, &args.common).await?;
-    let mut versions = opened.client.search(&args.path).await?;
-    for backup in in_former_repositories(connection, &args.common.backup, &opened.source).await {
+/// Searches the backups of one PVC.
+async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Versions> {
+    let mut opened = Opened::new(connection, args).await?;
+    let mut versions = opened.client.search(path).await?;
+    for backup in in_former_repositories(connection, &args.backup, &opened.source).await {
         let common = Common {
             backup,
             timeout: FORMER_REPOSITORY_TIMEOUT,
         };
-        let search = async {
-            Opened::new(connection, &common)
-                .await?
-                .client
-                .search(&args.path)
-                .await
-        };
+        let search = async { Opened::new(connection, &common).await?.client.search(path).await };
         match Box::pin(search).await {
             Ok(earlier) => {
                 versions.found.extend(earlier.found);
@@ -356,21 +374,63 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
             .sort_by_key(|(backup, file)| (file.path.clone(), backup.started));
         versions.unreadable.sort_by_key(|(backup, _)| backup.started);
     }
-    if let Some(at) = args.common.backup.at {
+    if let Some(at) = args.backup.at {
         versions.found.retain(|(backup, _)| backup.started <= at);
         versions.unreadable.retain(|(backup, _)| backup.started <= at);
     }
-    let names = names(connection).await?;
-    let text = render::versions(&versions.found, &names, args.output)?;
-    if let Some((backup, cause)) = versions.unreadable.last() {
+    Ok(versions)
+}
+
+/// The values of `--pvc` that cover the selection: each PVC if it has several, and otherwise only `None`.
+async fn pvcs_to_search(connection: &Connection, backup: &Selection) -> Vec<Option<String>> {
+    // An argument without a policy may still be a Snapshot or a PVC. If it is neither, opening it says so.
+    if backup.pvc.is_none()
+        && let Ok(target) = PolicyTarget::get(connection, &backup.source).await
+    {
+        let all = target.policy.reported_pvcs().into_iter();
+        let pvcs: BTreeSet<_> = all.filter(|pvc| target.selects(Some(pvc))).collect();
+        if pvcs.len() > 1 {
+            return pvcs.into_iter().map(|pvc| Some(pvc.to_owned())).collect();
+        }
+    }
+    vec![None]
+}
+
+pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
+    let mut found = Vec::new();
+    let mut problems = Vec::new();
+    // A session serves the backups of one PVC.
+    for pvc in pvcs_to_search(connection, &args.common.backup).await {
+        let mut common = args.common.clone();
+        common.backup.pvc = pvc.clone().or(common.backup.pvc);
+        let search = Box::pin(search(connection, &common, &args.path));
+        let versions = match (search.await, &pvc) {
+            (Err(error), Some(pvc)) if !is_forbidden(&error) => {
+                problems.push(format!("PVC {pvc} could not be searched: {error:#}"));
+                continue;
+            }
+            (result, _) => result?,
+        };
+        if let Some((backup, cause)) = versions.unreadable.last() {
+            let (count, time) = (versions.unreadable.len(), backup.started);
+            problems.push(format!(
+                "{count} backups could not be searched. The newest is of {time:.0}: {cause}"
+            ));
+        }
+        found.extend(
+            versions
+                .found
+                .into_iter()
+                .map(|(backup, file)| (pvc.clone(), backup, file)),
+        );
+    }
+    let text = render::versions(&found, &names(connection).await?, args.output)?;
+    if !problems.is_empty() {
         print(&text)?;
-        let count = versions.unreadable.len();
-        let time = backup.started;
-        let message = format!("{count} backups could not be searched. The newest is of {time:.0}: {cause}");
-        return Err(failure(Code::Partial, printable(&message)));
+        return Err(failure(Code::Partial, printable(&problems.join("; "))));
     }
     ensure!(
-        !versions.found.is_empty(),
+        !found.is_empty(),
         "found no backup that has {:?}. To match a part of a name, use a pattern such as '*report*'",
         args.path
     );
@@ -421,7 +481,7 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
         (selected, other)
     };
     let changes = opened.client.diff(&from, &to, &args.path).await;
-    let changes = explain(connection, &args.path, changes).await?;
+    let changes = explain(connection, &args.common.backup, &args.path, changes).await?;
     eprintln!(
         "Changes from the backup of {:.0} to the backup of {:.0}: {}",
         from.started,

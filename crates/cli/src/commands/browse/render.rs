@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, Change, File, Kind};
 use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
@@ -47,11 +48,13 @@ fn suffix(file: &File) -> &'static str {
     if file.kind == Kind::Directory { "/" } else { "" }
 }
 
-/// The error for a path that a backup lacks.
-pub fn missing(path: &str, newest: Option<&Backup>, names: &Names) -> String {
+/// The error for a path that a backup lacks. `find` returns the command that searches for a pattern.
+pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn(&str) -> Command) -> String {
     let Some(Backup { id, started }) = newest else {
+        let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
         return format!(
-            "found no backup that has {path:?}. Paths are relative to the volume's root: search for a name with `kubectl holdfast find`"
+            "found no backup that has {path:?}. Paths are relative to the volume's root: search for similar names with `{}`",
+            find(&format!("*{name}*"))
         );
     };
     let argument = names
@@ -60,22 +63,26 @@ pub fn missing(path: &str, newest: Option<&Backup>, names: &Names) -> String {
         .unwrap_or_else(|| format!("--at {started:.0}"));
     format!(
         "{path:?} is not in this backup. The newest backup that has it is of {started:.0}: select it with {argument}, \
-         or list all versions with `kubectl holdfast find`"
+         or list all versions with `{}`",
+        find(path)
     )
 }
 
 /// The error if no backup matches. `all` are the source's backups, oldest first, and `binned` the shortened IDs of those
 /// in the recycle bin.
-pub fn no_backup(description: &str, all: &[Backup], binned: &[String]) -> String {
+pub fn no_backup(description: &str, all: &[Backup], binned: &[String], namespace: &str) -> String {
     let is_kept = |backup: &&Backup| binned.iter().all(|id| id != short_id(&backup.id));
     let advice = match all.iter().find(is_kept) {
         Some(oldest) => format!(
-            "the oldest backup is of {:.0}; list backups with `kubectl holdfast snapshots`",
-            oldest.started
+            "the oldest backup is of {:.0}; list backups with `{}`",
+            oldest.started,
+            Command::new("snapshots").namespace(namespace)
         ),
         None if all.is_empty() => "the source has no backups".to_owned(),
-        None => "all backups are in the recycle bin; list them with `kubectl holdfast deletions -o wide`, and name one"
-            .to_owned(),
+        None => format!(
+            "all backups are in the recycle bin; list them with `{}`, and name one",
+            Command::new("deletions -o wide").namespace(namespace)
+        ),
     };
     format!("cannot find {description} in the repository: {advice}")
 }
@@ -110,13 +117,16 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
     Ok(table(columns, rows))
 }
 
+/// A file in a backup, with the PVC if several were searched.
+pub type Version = (Option<String>, Backup, File);
+
 /// The output of `find`. The table shows only the newest of consecutive backups with the same contents.
-pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Result<String> {
+pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<String> {
     if output.is_structured() {
         let all: Vec<Value> = found
             .iter()
-            .map(|(backup, file)| {
-                json!({ "name": names.get(&backup.id), "id": backup.id, "started": backup.started, "file": file })
+            .map(|(pvc, backup, file)| {
+                json!({ "pvc": pvc, "name": names.get(&backup.id), "id": backup.id, "started": backup.started, "file": file })
             })
             .collect();
         return output.serialize(&all);
@@ -124,21 +134,23 @@ pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Resu
     let wide = output == Output::Wide;
     let columns = [
         ("BACKUP", true),
+        ("PVC", found.iter().any(|(pvc, ..)| pvc.is_some())),
         ("STARTED", true),
         ("BACKUPS", !wide),
         ("TYPE", wide),
         ("SIZE", true),
-        ("MODIFIED", true),
+        ("MODIFIED", wide),
         ("FINGERPRINT", wide),
         ("PATH", true),
     ];
-    let runs = found.chunk_by(|(_, a), (_, b)| {
-        !wide && a.path == b.path && a.kind == b.kind && a.fingerprint == b.fingerprint
+    let runs = found.chunk_by(|(pvc_a, _, a), (pvc_b, _, b)| {
+        !wide && pvc_a == pvc_b && a.path == b.path && a.kind == b.kind && a.fingerprint == b.fingerprint
     });
     let rows = runs.filter_map(|run| {
-        let (backup, file) = run.last()?;
+        let (pvc, backup, file) = run.last()?;
         Some([
             cell(names.get(&backup.id)),
+            cell(pvc.as_ref()),
             format!("{:.0}", backup.started),
             run.len().to_string(),
             kind(file).to_owned(),

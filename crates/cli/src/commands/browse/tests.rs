@@ -131,8 +131,8 @@ async fn lost_connection_leaves_no_partial_file() {
 #[test]
 fn versions_and_missing_paths_name_the_newest_backup() {
     let names = Names::from([("id-2".to_owned(), "deletedsnapshot/b".to_owned())]);
-    let found =
-        [(1, "old"), (2, "old"), (3, "newer")].map(|(n, text)| (backup(n), file("f", Kind::File, text)));
+    let found = [(1, "old"), (2, "old"), (3, "newer")]
+        .map(|(n, text)| (None, backup(n), file("f", Kind::File, text)));
     let text = render::versions(&found, &names, Output::Table).unwrap();
     let rows: Vec<_> = text
         .lines()
@@ -149,7 +149,9 @@ fn versions_and_missing_paths_name_the_newest_backup() {
         (2, "with deletedsnapshot/b,"),
         (3, "with --at 1970-01-01T00:00:03Z,"),
     ] {
-        let message = render::missing("f", Some(&backup(second)), &names);
+        let message = render::missing("f", Some(&backup(second)), &names, |path| {
+            holdfast_core::command::Command::new("find wiki").arg(path)
+        });
         assert!(message.contains(expected), "{message}");
     }
 }
@@ -163,7 +165,7 @@ fn missing_backup_names_the_oldest_one_or_the_recycle_bin() {
         (1, "00:00:02Z"),
         (2, "recycle bin"),
     ] {
-        let message = render::no_backup("it", &all, &binned[..count]);
+        let message = render::no_backup("it", &all, &binned[..count], "a");
         assert!(message.contains(expected), "{message}");
     }
 }

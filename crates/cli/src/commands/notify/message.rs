@@ -1,5 +1,6 @@
 //! Decides whether a notification is due, and writes its text.
 
+use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 
@@ -30,7 +31,10 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
     let entries: Vec<_> = new.chain(resolved).chain(ongoing).collect();
     text += &list(&entries, unrecorded, changes, check);
     if !check.errors.is_empty() {
-        text += "For details and fixes: kubectl holdfast doctor -A\n";
+        text += &format!(
+            "For details and fixes: {}\n",
+            Command::new("doctor").all_namespaces()
+        );
     }
     Some(text)
 }

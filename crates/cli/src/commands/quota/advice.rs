@@ -9,11 +9,11 @@ use holdfast_quota_core::{Ledger, State};
 
 use super::report::Namespace;
 
-const DELETE: &str = "Snapshots: delete some, unpin them, or shorten the SnapshotPolicy's retention. New backups can then \
+const DELETE: &str = "Backups of PVCs: delete some, unpin them, or shorten the SnapshotPolicy's retention. New backups can then \
     start, because the recycle bin is left out of the check, up to the amount of the limit.";
-const DELETE_AND_PURGE: &str = "Snapshots: the usage is at least twice the limit, so deleting them makes room only once \
+const DELETE_AND_PURGE: &str = "Backups of PVCs: the usage is at least twice the limit, so deleting them makes room only once \
     their data has left the recycle bin. A user with the role holdfast-approver can purge it.";
-const BIN_IS_FULL: &str = "Deleting Snapshots makes no room, because the recycle bin has reached the limit. Wait until its \
+const BIN_IS_FULL: &str = "Deleting backups makes no room, because the recycle bin has reached the limit. Wait until its \
     backups expire, or ask a user with the role holdfast-approver to purge them. To see them, with their dates:";
 /// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
 const COZYSTACK: &str = "Cozystack applications: shorten the application's backup retention if it has one, or ask an \

@@ -15,10 +15,15 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
     let mut text = String::new();
     if report.namespaces.is_empty() {
         text.push_str(
-            "No namespace has a backup limit or counted backups. Snapshots count only under a limit.\n",
+            "No namespace has a backup limit or counted backups. Backups of PVCs count only under a limit.\n",
         );
     } else {
         text.push_str(&overview(&report.namespaces, wide));
+        text.push_str(match report.enforced {
+            Some(true) => "\nLimits are enforced.\n",
+            Some(false) => "\nLimits are not enforced, because the Helm value quota.enforcement is false.\n",
+            None => "",
+        });
     }
     for namespace in &report.namespaces {
         if only == Some(namespace.namespace.as_str()) {
@@ -131,14 +136,12 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
     };
     let is_shared = |one: &Namespace| namespace.shares_limits_of.contains(&one.namespace);
     if is_full(namespace) || report.namespaces.iter().any(|one| is_shared(one) && is_full(one)) {
-        text.push_str(&format!(
-            "\n{}\n",
-            style.bad(
-                "The limit is reached. With the Helm value quota.enforcement=true, new BackupJobs are \
-                 rejected, and new Snapshots wait unless retention makes room for them or they fit without the \
-                 recycle bin. Restores still run."
-            )
-        ));
+        let effect = match report.enforced {
+            Some(true) => "Backups that would add to the usage do not run. Restores still run.",
+            Some(false) => "Backups still run.",
+            None => "The operator has not reported yet whether it enforces the limit.",
+        };
+        text.push_str(&format!("\n{} {effect}\n", style.bad("The limit is reached.")));
     }
     for ancestor in &namespace.shares_limits_of {
         text.push_str(&format!(
@@ -158,7 +161,7 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
         }
         // Otherwise a namespace with many Snapshots appears to store nothing.
         text.push_str(&format!(
-            "\nThis namespace has no backup limit. Snapshots are counted only after you add {} or {} to a \
+            "\nThis namespace has no backup limit. Backups of PVCs are counted only after you add {} or {} to a \
              ResourceQuota.\n",
             names::QUOTA_SIZE,
             names::QUOTA_COUNT
@@ -173,7 +176,7 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
     }
     if namespace.parts.logical > 0 {
         text.push_str(&format!(
-            "\nSnapshots are charged their stored size. Their logical size is {}.\n",
+            "\nBackups are charged their stored size. Their files add up to {}.\n",
             bytes(namespace.parts.logical)
         ));
     }

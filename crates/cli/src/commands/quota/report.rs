@@ -27,6 +27,8 @@ pub struct Report {
     /// Namespaces, sorted by name.
     pub namespaces: Vec<Namespace>,
     pub stores: Vec<Store>,
+    /// Whether the operator enforces the limits; null until it has published the usage of a ResourceQuota.
+    pub enforced: Option<bool>,
     /// Messages about data that could not be read.
     pub notes: Vec<String>,
 }
@@ -204,6 +206,7 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
         .into_iter()
         .map(|name| namespace(cluster, &tenants, name, unaccounted.of_namespace(name)));
     Report {
+        enforced: cluster.quotas.iter().find_map(|(_, quota)| is_enforced(quota)),
         namespaces: namespaces.collect(),
         stores: cluster.stores.iter().flatten().map(store).collect(),
         notes: cluster.notes.clone(),
@@ -253,6 +256,12 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
     let stores = cluster.stores.as_deref().unwrap_or_default();
     report.advice = super::advice::of(&report, cluster.ledger.as_ref(), stores);
     report
+}
+
+/// What the operator last published on the quota. The annotation of a quota without backup limits is not kept current.
+fn is_enforced(quota: &Quota) -> Option<bool> {
+    quota.limits(DIMENSIONS).next()?;
+    quota.breakdown.as_ref()?.parse::<Value>().ok()?["enforced"].as_bool()
 }
 
 impl Namespace {

@@ -212,7 +212,7 @@ fn namespace_omitted_from_store_status_is_unknown_not_zero() {
         Style::PLAIN,
     );
     assert!(text.contains("not measured"), "{text}");
-    assert!(text.contains("Snapshots are counted only after"), "{text}");
+    assert!(text.contains("Backups of PVCs are counted only after"), "{text}");
 }
 
 #[test]
@@ -254,11 +254,33 @@ fn user_without_artifact_access_sees_published_usage() {
 }
 
 #[test]
+fn tenant_sees_whether_the_limit_is_enforced() {
+    for (enforced, expected) in [
+        (true, ["Limits are enforced", "do not run"]),
+        (false, ["Limits are not enforced", "Backups still run"]),
+    ] {
+        let published = holdfast_quota_core::publish::Published {
+            enforced,
+            ..Default::default()
+        };
+        let full = json!({ names::QUOTA_COUNT: "2" });
+        let object = resource_quota(full.clone(), full, Some(&published.breakdown()));
+        let cluster = Cluster {
+            quotas: vec![quota(&object).unwrap()],
+            ..Cluster::default()
+        };
+        let only = Some("tenant-a");
+        let text = render::text(&report(&cluster, only), only, false, at(0), Style::PLAIN);
+        assert!(expected.iter().all(|part| text.contains(part)), "{text}");
+    }
+}
+
+#[test]
 fn deleting_snapshots_is_advised_only_if_it_makes_room() {
     for (used, binned, expected) in [
-        (15, 0, "Snapshots: delete some"),
-        (21, 0, "Snapshots: the usage is at least twice the limit"),
-        (21, 21, "Deleting Snapshots makes no room"),
+        (15, 0, "Backups of PVCs: delete some"),
+        (21, 0, "Backups of PVCs: the usage is at least twice the limit"),
+        (21, 21, "Deleting backups makes no room"),
     ] {
         let consumers = json!([{ "name": "SnapshotPolicy/app", "bytes": used, "count": 1 }]);
         let published = resource_quota(

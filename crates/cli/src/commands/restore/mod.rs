@@ -258,7 +258,8 @@ async fn spec_for_namespace(
     }
     ensure!(
         spec.source.identity.is_none(),
-        "a backup in the recycle bin cannot be restored into another namespace: run `kubectl holdfast undelete` first"
+        "a backup in the recycle bin cannot be restored into another namespace: run `{}` first",
+        Command::new("undelete NAME").namespace(&connection.namespace)
     );
     if let Some(snapshot) = &mut spec.source.snapshot_ref {
         snapshot.namespace = Some(connection.namespace.clone());

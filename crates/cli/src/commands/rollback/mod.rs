@@ -18,7 +18,9 @@ mod tests;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use holdfast_core::command::Command;
 use jiff::SignedDuration;
+use kube::ResourceExt as _;
 
 use self::execute::Rollback;
 use self::leftovers::Leftovers;
@@ -249,7 +251,10 @@ impl Planned<'_> {
 
 /// Fails if the backup may contain only a dump. Hooks that pause an application have a counterpart that resumes it.
 fn reject_dump(volume: &Volume) -> Result<()> {
-    let mut hooks = volume.source.policy.iter().flat_map(|policy| &policy.spec.hooks);
+    let Some(policy) = &volume.source.policy else {
+        return Ok(());
+    };
+    let mut hooks = policy.spec.hooks.iter();
     let may_dump = hooks.any(|hooks| !hooks.before_snapshot.is_empty() && hooks.after_snapshot.is_empty());
     if !may_dump || volume.is_block {
         return Ok(());
@@ -262,8 +267,12 @@ fn reject_dump(volume: &Volume) -> Result<()> {
         format!(
             "the policy runs a hook before each backup and excludes {rules}, so the backup may contain only a \
              database dump. A rollback would delete the excluded files, so nothing was changed. To load a dump, read \
-             it with `kubectl holdfast cat POLICY FILE`. If the application does not need the excluded files, run \
-             the command in a terminal without --yes"
+             it with `{}`. If the application does not need the excluded files, run \
+             the command in a terminal without --yes",
+            Command::new("cat")
+                .arg(policy.name_any())
+                .arg("FILE")
+                .namespace(policy.namespace().unwrap_or_default())
         ),
     ))
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use holdfast_api::names;
+use holdfast_core::command::Command;
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 
 use super::plan::VolumePlan;
@@ -66,9 +67,10 @@ async fn check_quota(connection: &Connection) -> Result<()> {
         ensure!(
             !limit.is_reached(),
             "ResourceQuota {} has no {} left for the safety backup. Nothing was changed: see \
-             `kubectl holdfast quota`, or add --no-safety-backup",
+             `{}`, or add --no-safety-backup",
             limit.name,
-            limit.resource
+            limit.resource,
+            Command::new("quota").namespace(&connection.namespace)
         );
     }
     Ok(())

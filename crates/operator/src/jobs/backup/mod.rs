@@ -509,9 +509,11 @@ async fn failure_policy(ctx: &Context, view: &SnapshotView) -> Result<FailurePol
 
 /// Omits the snapshot ID, which changes when a snapshot in a restic repository is pinned.
 fn success_message(taken: &TakenSnapshot) -> String {
-    let added = taken.bytes_new.map_or_else(String::new, |bytes| {
-        format!("; {} of stored data is new to this source", units::bytes(bytes))
-    });
+    let added = match taken.bytes_new {
+        Some(0) => " and needed no more storage".to_owned(),
+        Some(bytes) => format!(" and needed {} more storage", units::bytes(bytes)),
+        None => String::new(),
+    };
     let omitted = taken
         .omitted
         .as_ref()
@@ -523,7 +525,7 @@ fn success_message(taken: &TakenSnapshot) -> String {
         ""
     };
     format!(
-        "The snapshot contains {}{added}.{incomplete}{without}{omitted}",
+        "The backup contains {}{added}.{incomplete}{without}{omitted}",
         units::bytes(taken.size_bytes)
     )
 }

@@ -20,8 +20,6 @@ use std::collections::HashMap;
 
 /// How long a pod waits for its cache to be provisioned, attached and mounted.
 const PATIENCE: SignedDuration = SignedDuration::from_mins(1);
-/// A PVC that fails at a lower age has never worked, so the next one would probably fail too.
-const NEW: SignedDuration = SignedDuration::from_mins(5);
 /// How long a cache is skipped.
 const SKIPPED_FOR: SignedDuration = SignedDuration::from_hours(24);
 
@@ -63,6 +61,7 @@ pub(crate) async fn provide(
     };
     let mut metadata = managed_metadata(&owner.key.namespace, &name);
     metadata.owner_references = Some(vec![owner.reference()]);
+    metadata.annotations = Some([(names::CACHE_CREATED_FOR.to_owned(), mover.owner.uid.clone())].into());
     let pvc = PersistentVolumeClaim {
         metadata,
         spec: Some(pvc_spec(cache)),
@@ -131,15 +130,15 @@ pub(crate) async fn discard_if_unusable(ctx: &Context, job: &MoverJob) -> Result
         return Ok(false);
     };
     tracing::warn!(job = %job.job.key(), pvc = name, cause, "the cache keeps the pod from starting; running without it");
-    let scope = if pvc.as_ref().is_some_and(|pvc| age(pvc, now) < NEW) {
+    let owner = job.job.label(names::OWNER_UID_LABEL).unwrap_or_default();
+    let created_for = pvc
+        .as_ref()
+        .and_then(|pvc| pvc.annotations().get(names::CACHE_CREATED_FOR));
+    // A PVC that fails its first backup has never worked, so the next one would probably fail too.
+    let scope = if created_for.is_some_and(|uid| uid == owner) {
         Scope::Pvc(name.to_owned())
     } else {
-        Scope::Owner(
-            job.job
-                .label(names::OWNER_UID_LABEL)
-                .unwrap_or_default()
-                .to_owned(),
-        )
+        Scope::Owner(owner.to_owned())
     };
     ctx.skipped_caches.add(scope, now);
     if let Some(uid) = pvc.and_then(|pvc| pvc.uid()) {

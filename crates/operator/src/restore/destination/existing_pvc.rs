@@ -11,6 +11,7 @@ use crate::restore::stage::Stage;
 use crate::restore::step::{POLL_INTERVAL, RestoreStep};
 use holdfast_api::workload::uses_pvc;
 use holdfast_api::{Restore, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_runtime::read;
@@ -79,10 +80,15 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
     }
     let pod = facts.conflicting_pod.as_ref()?;
+    // Without a time, the command would restore the newest backup instead of the one that the user chose.
+    let rollback = Command::new("rollback")
+        .arg(format!("pvc/{pvc}"))
+        .options("--at", facts.resolved().and_then(|resolved| resolved.start_time))
+        .namespace(facts.restore.metadata.namespace.as_deref().unwrap_or_default());
     if facts.has_had_job() {
         let message = format!(
             "Pod {pod} started to use PVC {pvc} during the restore, so the volume may be inconsistent. Stop the pod's \
-             workload and whatever restarts it, and run `kubectl holdfast rollback`."
+             workload and whatever restarts it, and run `{rollback}`."
         );
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
     }
@@ -93,14 +99,14 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
         .ok()?;
     if now > until {
         let message = format!(
-            "Pod {pod} still used PVC {pvc} after {MAX_WAIT:#}, so the Restore stopped waiting. Run `kubectl holdfast \
-             rollback`, or stop the pod's workload and create a new Restore."
+            "Pod {pod} still used PVC {pvc} after {MAX_WAIT:#}, so the Restore stopped waiting. Run `{rollback}`, \
+             or stop the pod's workload and create a new Restore."
         );
         return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
     }
     let message = format!(
         "Waiting for pod {pod} to stop using PVC {pvc}, because a volume that is restored while in use can be \
-         corrupted. The Restore fails at {until:.0}. Stop the pod's workload, or delete this Restore and run `kubectl holdfast rollback`."
+         corrupted. The Restore fails at {until:.0}. Stop the pod's workload, or delete this Restore and run `{rollback}`."
     );
     Some(RestoreStep::Wait(
         Reason::TargetInUse.into(),

@@ -127,7 +127,7 @@ fn nothing_to_fill(facts: &RestoreFacts) -> RestoreStep {
 fn bound_elsewhere(pvc: &Pvc) -> RestoreStep {
     let message = format!(
         "PVC {} was bound to volume {} without the restored data, because its storage ignores dataSourceRef. Fill it \
-         with `kubectl holdfast rollback`, or re-create it with `selector: {{matchLabels: {{holdfast: none}}}}` in its spec, \
+         with `kubectl holdfast rollback POLICY`, or re-create it with `selector: {{matchLabels: {{holdfast: none}}}}` in its spec, \
          which makes provisioners such as local-path wait.",
         pvc.name,
         pvc.volume.clone().unwrap_or_default()

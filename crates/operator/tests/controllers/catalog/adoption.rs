@@ -433,8 +433,8 @@ async fn new_policy_requests_one_scan_if_snapshots_are_discovered() {
     assert!(due(&fixture)["at"].is_string());
     let policy = fixture.get_adopter();
     assert_eq!(
-        policy["status"]["adoption"]["initialScanTarget"],
-        "p@backup:/pvc/data in id"
+        policy["status"]["adoption"]["initialScanTargets"],
+        json!(["p@backup:/pvc/data in id"])
     );
     assert_eq!(fixture.events_with_reason("AdoptionScanRequested").len(), 1);
     let ready = fixture.condition(&policy, "Ready");

@@ -128,15 +128,20 @@ async fn backup_does_not_wait_for_a_cache_that_is_deleted_or_never_provisioned()
 
 #[tokio::test]
 async fn next_backup_gets_a_new_cache_unless_the_last_one_never_worked() {
-    for (age, is_replaced) in [(3600, true), (60, false)] {
-        let (fixture, pvc) = start(&json!({ "volumeName": "pv-cache" })).await;
-        fixture.server.set_created(&pvc, ago(age));
-        start_pod(&fixture, "a", None, unschedulable(OTHER_NODE));
-        reconcile(&fixture, "a").await;
-        assert_eq!(cache_of(&fixture, "a"), None);
-        fixture.complete_backup("a").await;
-        fixture.run("b");
-        fixture.runs("b").await;
-        assert_eq!(cache_of(&fixture, "b").is_some(), is_replaced, "{age}");
+    for has_worked in [true, false] {
+        let (fixture, _) = start(&json!({ "volumeName": "pv-cache" })).await;
+        let moved = if has_worked { "b" } else { "a" };
+        if has_worked {
+            fixture.complete_backup("a").await;
+            fixture.run(moved);
+            fixture.runs(moved).await;
+        }
+        start_pod(&fixture, moved, None, unschedulable(OTHER_NODE));
+        reconcile(&fixture, moved).await;
+        assert_eq!(cache_of(&fixture, moved), None);
+        fixture.complete_backup(moved).await;
+        fixture.run("next");
+        fixture.runs("next").await;
+        assert_eq!(cache_of(&fixture, "next").is_some(), has_worked);
     }
 }

@@ -14,6 +14,17 @@ pub fn page() -> Generated {
 Conditions, events and metric labels of all kinds share these reasons. Causes with the same remedy share a reason, and
 the message has the details. `kubectl holdfast doctor` lists the current errors and warnings with a command for each.
 
+## What is stable
+
+From the first release on, scripts and alerts can rely on the following. A release may add values, so never treat an unknown reason as healthy.
+
+- The condition types and reasons on this page, and the names and labels of [metrics](metrics.md).
+- `status.phase`, `status.conditions` and `status.observedGeneration`, in each kind that has them.
+- A Snapshot's `status.snapshot`, `status.stats` and `status.timing`, a repository's `status.uniqueId`, and `status.progress`.
+- The backup keys in a ResourceQuota's `status.used`, and the plugin's exit codes.
+
+Messages, the plugin's tables and all other status fields can change in any release.
+
 ## Conditions
 
 | Condition | Kinds | Meaning when `True` |

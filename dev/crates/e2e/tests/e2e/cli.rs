@@ -204,9 +204,9 @@ async fn held_deletions_are_listed_and_approval_deletes() -> Result<()> {
     assert_eq!(reported.code, Some(4), "{}{}", reported.out, reported.err);
     assert!(
         [
-            "4 Snapshots are deleted at once",
+            "4 backups will be deleted at once",
             "REMAINING",
-            "No Snapshot remains for 1 of 1 PVCs",
+            "No backup remains for 1 of 1 PVCs",
             "--yes"
         ]
         .iter()

@@ -141,9 +141,7 @@ impl<'a> RecoveryPlan<'a> {
     /// Returns an error message with a remedy for each PVC that is skipped, unless the user chose to skip it.
     pub fn left_out(&self, namespace: &str) -> Vec<String> {
         if self.has_no_choice() {
-            return vec![
-                "No backup can be chosen. To list the backups, run `kubectl holdfast snapshots`.".to_owned(),
-            ];
+            return vec!["No backup can be chosen.".to_owned()];
         }
         let problems = self
             .steps

@@ -70,6 +70,10 @@ async fn back_up_and_roll_back(scenario: &Scenario, user: &User) -> Result<()> {
         "succeeded",
     )
     .await?;
+    let versions = user.expect("find wiki home", 0, "en/home").await?;
+    for pvc in PVCS {
+        assert!(versions.contains(&format!(" {pvc} ")), "{versions}");
+    }
     kubectl(scenario, &write("bad")).await?;
     user.expect("rollback wiki --yes --timeout 8m", 0, "")
         .await

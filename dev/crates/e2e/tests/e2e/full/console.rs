@@ -8,7 +8,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_e2e::deletions::is_held;
-use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario};
+use holdfast_e2e::scenario::{DATA_PVC, Scenario};
 use holdfast_e2e::{Lab, eventually, pods};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -234,13 +234,13 @@ async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downl
     }
     browser.inspect("activity")?;
     browser
-        .choose(&format!("Back to {DATA_PVC}"), "2 restore points")
+        .choose(&format!("Back to {DATA_PVC}"), "2 backups")
         .await?;
     browser.choose("Volumes", "Last 30 days").await?;
     let stored = browser.text("//td[@data-label='Stored size']")?;
     ensure!(stored.contains("iB"), "{stored}");
     browser.inspect("overview")?;
-    browser.choose(DATA_PVC, "2 restore points").await?;
+    browser.choose(DATA_PVC, "2 backups").await?;
     browser.inspect("history")?;
     browser.choose("Browse files", "notes/").await?;
     browser.inspect("files")?;
@@ -249,13 +249,13 @@ async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downl
     browser
         .choose("Search all backups", "No backup has a match")
         .await?;
-    browser.choose(DATA_PVC, "2 restore points").await?;
+    browser.choose(DATA_PVC, "2 backups").await?;
     browser.choose("Browse files", "notes/").await?;
     browser.press("//input[@type='search']", &format!("*.html{ENTER}"))?;
     browser.shows(HOSTILE).await?;
     browser.inspect("find")?;
     browser.choose(HOSTILE, "1 version").await?;
-    browser.choose(DATA_PVC, "2 restore points").await?;
+    browser.choose(DATA_PVC, "2 backups").await?;
     browser.choose("Browse files", "notes/").await?;
     browser.choose("Compare", "removed").await?;
     browser.inspect("diff")?;
@@ -339,15 +339,13 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
 
     scenario.delete(&scenario.managed(2).await?[0].name_any()).await?;
     scenario.binned(1).await?;
-    browser
-        .choose("Deletions", &format!("{}/{POLICY}", scenario.namespace))
-        .await?;
+    browser.choose("Deletions", "1 deleted backup").await?;
     browser.inspect("bin")?;
     browser.act("Undelete").await?;
     scenario.binned(0).await?;
 
     delete_all(&scenario).await?;
-    browser.choose("Deletions", "no restore point left").await?;
+    browser.choose("Deletions", "no backup left").await?;
     browser.inspect("held")?;
     browser
         .choose("Review the deletion…", "you lack the verb")
@@ -370,7 +368,9 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
     delete_all(&scenario).await?;
     let (_admin_console, home) = console(&admin, &scenario.namespace).await?;
     browser.open(&home)?;
-    browser.choose("Review", "Would be lost").await?;
+    browser
+        .choose("Review", "holds the deletion of 2 backups")
+        .await?;
     browser
         .choose("Review the deletion…", "data of 2 backups")
         .await?;

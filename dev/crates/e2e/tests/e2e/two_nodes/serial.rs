@@ -3,7 +3,6 @@
 use super::{APP, App, FIRST, LOCAL, NETWORK, POWER, SECOND, kubectl};
 use anyhow::Result;
 use holdfast_api::conditions::READY;
-use holdfast_api::restore::RestorePhase;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_e2e::scenario::{describe_condition, shell};
 use holdfast_e2e::{Lab, eventually, objects, restores};
@@ -63,7 +62,7 @@ async fn repair(lab: &Lab) -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs cluster, two-nodes"]
-async fn drained_node_interrupts_only_a_restore_that_overwrites() -> Result<()> {
+async fn backups_and_restores_continue_after_their_node_is_drained() -> Result<()> {
     let lab = Lab::for_test().await?;
     repair(&lab).await?;
     let (backup, local, restore, overwrite) = tokio::try_join!(
@@ -85,11 +84,11 @@ async fn drained_node_interrupts_only_a_restore_that_overwrites() -> Result<()> 
         app.storage.resume();
     }
 
-    tokio::try_join!(backup.verify("one"), restore.verify_restore("one", APP, FIRST))?;
-    let status = restores::ended(&lab, &overwrite.s.namespace, "one").await?;
-    let ready = describe_condition(&status.conditions, READY);
-    assert_eq!(status.phase, Some(RestorePhase::Failed), "{ready}");
-    assert!(ready.contains("partially restored"), "{ready}");
+    tokio::try_join!(
+        backup.verify("one"),
+        restore.verify_restore("one", APP, FIRST),
+        overwrite.verify_restore("one", APP, FIRST)
+    )?;
 
     // A node-local volume cannot move, so its backup waits for the node.
     local
