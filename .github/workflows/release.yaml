@@ -14,6 +14,9 @@ env:
   IMAGE_PREFIX: ${{ vars.IMAGE_PREFIX }}
 
 jobs:
+  tests:
+    uses: ./.github/workflows/full.yaml
+
   images:
     uses: ./.github/workflows/images.yaml
 
@@ -68,7 +71,7 @@ jobs:
           path: dist
 
   publish:
-    needs: [images, linux, macos]
+    needs: [tests, images, linux, macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -81,6 +84,7 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v5
         with:
+          pattern: "!logs-*"
           path: builds
       - run: rustup default 1.95
       - name: Merge the builds and write the krew manifest

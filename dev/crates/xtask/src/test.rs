@@ -363,6 +363,17 @@ mod tests {
     }
 
     #[test]
+    fn scheduled_workflow_runs_every_stage() {
+        let all = running(&Args {
+            full: true,
+            ..Args::default()
+        });
+        let matrix = format!("[{}]", all.trim_start_matches("build ").replace(' ', ", "));
+        let workflow = include_str!("../../../../.github/workflows/full.yaml");
+        assert!(workflow.contains(&matrix), "full.yaml lacks {matrix}");
+    }
+
+    #[test]
     fn kept_cluster_is_not_deleted() {
         let args = Args {
             keep: true,

@@ -1,0 +1,63 @@
+# Runs the default test tier, or one stage of the full tier, on a local cluster with kopia.
+name: Test
+
+on:
+  workflow_call:
+    inputs:
+      stage:
+        description: A stage of the full tier. If empty, the default tier runs.
+        type: string
+        default: ""
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.stage && 360 || 90 }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: dev/csi/go.sum
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Take kopia from the image that the Dockerfile pins
+        run: |
+          docker build --target kopia --tag kopia .
+          docker cp "$(docker create kopia):/bin/kopia" "$RUNNER_TEMP/kopia"
+      # The local cluster needs root, cgroups and loop devices.
+      - name: Run the tests
+        env:
+          STAGE: ${{ inputs.stage }}
+        run: |
+          docker build --target toolchain --tag toolchain .
+          docker run --rm --init --privileged --cgroupns=host --workdir /holdfast \
+            --volume "$PWD:/holdfast" --volume /var/lib/holdfast --volume /dev:/dev \
+            --volume "$(go env GOROOT):/usr/local/go:ro" --volume "$MAMBA_EXE:/usr/local/bin/micromamba:ro" \
+            --volume "$RUNNER_TEMP/kopia:/usr/local/bin/kopia:ro" \
+            --env GOFLAGS=-buildvcs=false --env STAGE toolchain sh -ec '
+              ln -s /usr/local/go/bin/go /usr/local/bin/
+              rustup component add clippy rustfmt
+              [ -n "$STAGE" ] || exec .ci/run
+              apt-get update
+              DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends postgresql sqlite3
+              .ci/run --full --only "$STAGE"'
+      - name: Fail if a test was skipped, unless it needs Cozystack
+        if: inputs.stage
+        run: |
+          awk -F '\t' 'NR > 1 && $4 != "Passed" && $4 !~ /HOLDFAST_E2E_COZYSTACK/ { print; failed = 1 } END { exit failed }' \
+            target/test/results.tsv
+      - uses: actions/upload-artifact@v4
+        if: inputs.stage == ''
+        with:
+          name: site
+          path: target/docs/book
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-${{ inputs.stage || 'default' }}
+          path: target/test
