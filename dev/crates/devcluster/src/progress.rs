@@ -1,9 +1,11 @@
 //! Reports the progress of long-running steps on standard error: a spinner on a terminal, otherwise a line
-//! every ten seconds. Steps may run concurrently.
+//! every ten seconds, unless a log takes the details. Steps may run concurrently.
 
-use std::io::IsTerminal as _;
+use std::fs::File;
+use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -11,12 +13,28 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 static TERMINAL: LazyLock<bool> = LazyLock::new(|| std::io::stderr().is_terminal());
+static LOG: OnceLock<File> = OnceLock::new();
 const PLAIN_EVERY: Duration = Duration::from_secs(10);
 
 /// Prints one line, above any spinner that is being shown.
 pub fn print_line(line: impl AsRef<str>) {
     if !*TERMINAL || BARS.println(line.as_ref()).is_err() {
         eprintln!("{}", line.as_ref());
+    }
+}
+
+/// Appends the details of all later steps to the file at `path`, so that each step prints only one line.
+pub fn log_details_to(path: &Path) -> std::io::Result<()> {
+    let file = File::options().create(true).append(true).open(path)?;
+    LOG.get_or_init(|| file);
+    Ok(())
+}
+
+/// Writes a line to the log of [`log_details_to`], or prints it if there is none.
+pub fn print_detail(line: impl AsRef<str>) {
+    match LOG.get() {
+        Some(mut log) => drop(writeln!(log, "{}", line.as_ref())),
+        None => print_line(line),
     }
 }
 
@@ -60,7 +78,7 @@ impl ProgressStep {
                 while stopped.recv_timeout(PLAIN_EVERY) == Err(RecvTimeoutError::Timeout) {
                     let note = latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
                     let seconds = started.elapsed().as_secs();
-                    eprintln!("{label}: {seconds} s {note}");
+                    print_detail(format!("{label}: {seconds} s {note}"));
                 }
             });
             Display::Plain {
@@ -79,6 +97,9 @@ impl ProgressStep {
     /// Sets the status text shown after the step's name.
     pub fn note(&self, note: impl Into<String>) {
         let note = note.into();
+        if LOG.get().is_some() {
+            print_detail(format!("{}: {note}", self.name));
+        }
         match &self.display {
             Display::Bar(bar) => bar.set_message(note),
             Display::Plain { .. } => {

@@ -17,7 +17,7 @@ use super::{
     sysctls,
 };
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER, RUN_ROOT};
-use crate::progress::{print_line, seconds};
+use crate::progress::{print_detail, print_line, seconds};
 
 /// The cluster to start.
 #[derive(Clone, Debug)]
@@ -87,11 +87,11 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
     let _lock = lock(&paths)?;
     if let Some(running) = existing(options, &paths)? {
         print_line(format!(
-            "cluster {} is already running: Kubernetes {}, kubeconfig {}",
+            "cluster {} is already running: Kubernetes {}",
             paths.name,
-            running.version(),
-            paths.kubeconfig().display()
+            running.version()
         ));
+        print_detail(format!("  export KUBECONFIG={}", paths.kubeconfig().display()));
         return Ok(running);
     }
     if paths.exists() {
@@ -123,13 +123,14 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
         }
     };
     print_line(format!(
-        "cluster {} is up: Kubernetes {}, {} ({} for packages and builds)
-  export KUBECONFIG={}
-  {}",
+        "cluster {} is up: Kubernetes {}, {} ({} for packages and builds)",
         paths.name,
         running.version(),
         seconds(started.elapsed()),
         seconds(built),
+    ));
+    print_detail(format!(
+        "  export KUBECONFIG={}\n  {}",
         paths.kubeconfig().display(),
         paths.out.join("kubectl").display(),
     ));

@@ -1,4 +1,4 @@
-//! A tenant that takes real 1Mi backups under a quota of two backups. The demo and an end-to-end test run these steps in
+//! A tenant that takes real 1Mi backups under a quota of two backups. An end-to-end test runs these steps in
 //! order, and each step checks its own result.
 
 use crate::cozystack::Tenant;

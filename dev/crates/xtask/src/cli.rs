@@ -16,7 +16,7 @@ use crate::{DEVTOOLS_COMMANDS, cargo, cluster, demo, deploy, dist, exit_code, pa
 enum Command {
     /// Manage local Kubernetes clusters.
     Cluster(cluster::Args),
-    /// Back up an application on a real cluster, and rescue backups from several accidents.
+    /// Back up an application on a real cluster, and recover from several accidents.
     Demo(demo::Args),
     /// Build Holdfast, load or push its images and install the chart.
     Deploy(deploy::Args),
@@ -34,7 +34,7 @@ pub fn run() -> ExitCode {
     }
     exit_code(match Command::parse() {
         Command::Cluster(args) => cluster::run(args),
-        Command::Demo(demo) => demo.check().and_then(|()| exec_devtools(&args)),
+        Command::Demo(demo) => demo.check().and_then(|()| demo::exec(&args)),
         Command::Deploy(args) => deploy::run(&args),
         Command::Dist(args) => dist::run(&args),
         // Print no error after the summary line.

@@ -1,14 +1,33 @@
 //! The arguments of `cargo xtask demo`, and the checks that run before the demo is compiled. The demo itself is in
 //! devtools.
 
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::cluster::{Mode, preflight, rootless, tools};
 use crate::paths::{self, DEFAULT_CLUSTER};
-use crate::progress::print_line;
+use crate::progress::{ProgressStep, log_details_to, print_line};
 use crate::test::Engine;
+use crate::{cargo, sh};
+
+/// The log of the demo's build, set-up and waits, relative to the workspace.
+pub const LOG: &str = "target/demo.log";
+
+/// Builds devtools with Cargo's output in a new [`LOG`], and replaces this process with it.
+pub(crate) fn exec(args: &[OsString]) -> Result<()> {
+    let workspace = paths::workspace()?;
+    std::fs::create_dir_all(workspace.join("target"))?;
+    std::fs::write(workspace.join(LOG), "")?;
+    log_details_to(&workspace.join(LOG))?;
+    print_line(format!("The details of each step are in {LOG}."));
+    let step = ProgressStep::start("building the demo");
+    let devtools = cargo::build(&workspace, &step, &[cargo::DEVTOOLS], &[])?.remove(0);
+    step.done("built");
+    Err(sh::cmd(devtools, args).exec()).context("cannot start the demo")
+}
 
 /// Arguments of `cargo xtask demo`.
 #[derive(Clone, Debug, clap::Args)]
@@ -31,12 +50,9 @@ pub struct Args {
     /// Repository engine. Default: Kopia if it is installed, and otherwise Restic.
     #[arg(long, ignore_case = true)]
     engine: Option<Engine>,
-    /// Number of Snapshots in the first mass deletion. The second has half as many. Default: 700, or 100 with Kopia.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(50..=2000))]
+    /// Number of backups in the mass deletion. Default: 700, or 100 with Kopia.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(10..=2000))]
     objects: Option<u16>,
-    /// Skip the quota, which is the last step.
-    #[arg(long)]
-    pub no_quota: bool,
 }
 
 impl Args {
@@ -50,7 +66,7 @@ impl Args {
         self.engine.unwrap_or(default)
     }
 
-    /// The number of Snapshots in the first mass deletion.
+    /// The number of backups in the mass deletion.
     pub fn objects(&self) -> usize {
         let default = match self.engine() {
             // Each backup costs two kopia processes.
@@ -71,7 +87,10 @@ impl Args {
             preflight::check_existing(&workspace, &self.name, self.mode())?;
         }
         match (self.engine(), self.engine) {
-            (Engine::Kopia, _) => print_line(format!("Engine: Kopia ({}).", tools::kopia()?.display())),
+            (Engine::Kopia, _) => {
+                tools::kopia()?;
+                print_line("Engine: Kopia.");
+            }
             (Engine::Restic, Some(_)) => print_line("Engine: Restic."),
             (Engine::Restic, None) => print_line("Engine: Restic, because kopia is not in PATH."),
         }

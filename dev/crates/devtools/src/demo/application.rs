@@ -1,135 +1,148 @@
-//! Demo steps 1, 4 and 5: protects an application, undoes the deletion of its backups, and restores a file.
-//!
-//! The steps return the text to print, because they run at the same time as other steps.
-
-use std::collections::BTreeSet;
+//! The steps of the demo that concern one application: protection, quota, rollback and the recovery of its namespace.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_api::{DeletedSnapshot, Snapshot};
+use holdfast_api::{conditions, names};
+use holdfast_core::reasons::Reason;
+use holdfast_e2e::scenario::remove_namespace;
 use holdfast_e2e::wait::eventually;
-use holdfast_e2e::{Lab, objects, restores};
-use kube::api::ListParams;
+use holdfast_e2e::{Scenario, objects, restores};
 use serde_json::{Value, json};
 
-use super::terminal::Terminal;
+use super::terminal::{Terminal, during, heading, say};
 
 /// The file that is lost and restored.
 const FILE: &str = "home.md";
-/// The file's contents in the newest backup.
+/// The file's contents in the backups.
 const TEXT: &str = "Welcome to the wiki";
 
-/// Step 1: starts the application and takes two backups.
-pub async fn protect(terminal: &Terminal, ns: &str) -> Result<String> {
-    let lab = &terminal.lab;
-    for object in [
-        objects::namespace(ns, "demo"),
-        objects::pvc(ns, "wiki"),
-        objects::pvc(ns, "backups"),
-        deployment(ns, &lab.tools_image),
-    ] {
-        lab.create(object).await?;
-    }
-    terminal
-        .run(&format!(
-            "kubectl -n {ns} rollout status deployment/wiki --timeout=5m"
-        ))
-        .await?;
-    let in_volume = in_volume(lab, ns).await?;
-    let write = |text: &str| format!("{in_volume} sh -c 'echo {text} > {FILE}'");
-    terminal.run(&write("First draft")).await?;
-    let engine = format!("{:?}", objects::engine()).to_lowercase();
-    let mut lines = vec!["\n1. Protect an application with two commands.".to_owned()];
-    for command in [
-        format!("kubectl holdfast init pvc://backups --engine {engine} --timeout 5m -n {ns}"),
-        format!("kubectl holdfast protect deployment/wiki --timeout 5m -n {ns}"),
-        write(TEXT),
-        format!("kubectl holdfast backup wiki --timeout 5m -n {ns}"),
-    ] {
-        lines.push(terminal.show(&command).await?);
-    }
-    Ok(lines.join("\n"))
+/// The Deployment `wiki` with its PVC, in a namespace that also has the PVC `backups` for the repository.
+pub struct Wiki<'a> {
+    pub terminal: &'a Terminal,
+    pub namespace: &'a str,
 }
 
-/// Step 4: deletes every Snapshot, and gets the same backups back from the recycle bin.
-pub async fn undo_deletion(terminal: &Terminal, ns: &str) -> Result<String> {
-    let lab = &terminal.lab;
-    let before = backup_ids(lab, ns).await?;
-    ensure!(before.len() >= 2, "expected two backups, but found {before:?}");
-    let delete = format!("kubectl -n {ns} delete kopiasnap --all --timeout=5m");
-    let deleted = terminal.show(&delete).await?;
-    let entries = lab
-        .api::<DeletedSnapshot>(ns)
-        .list(&ListParams::default())
-        .await?;
-    let binned: BTreeSet<_> = entries
-        .items
-        .into_iter()
-        .map(|entry| entry.spec.snapshot.id)
-        .collect();
-    ensure!(
-        binned == before,
-        "the recycle bin has {binned:?} instead of {before:?}"
-    );
-    let listed = terminal
-        .show(&format!("kubectl holdfast deletions -n {ns}"))
-        .await?;
-    let undeleted = terminal
-        .show(&format!("kubectl holdfast undelete wiki -n {ns}"))
-        .await?;
-    eventually("the backups to be back", || async {
-        let after = backup_ids(lab, ns).await?;
-        ensure!(after == before, "found {after:?} instead of {before:?}");
+impl Wiki<'_> {
+    /// Starts the application in a new namespace, and writes its file.
+    pub async fn prepare(&self) -> Result<()> {
+        let (lab, ns) = (&self.terminal.lab, self.namespace);
+        remove_namespace(lab, ns).await?;
+        for object in [
+            objects::namespace(ns, "demo"),
+            objects::pvc(ns, "wiki"),
+            objects::pvc(ns, "backups"),
+            deployment(ns, &lab.tools_image),
+        ] {
+            lab.create(object).await?;
+        }
+        self.in_volume(&format!("echo {TEXT} > {FILE}")).await.map(drop)
+    }
+
+    pub async fn protect(&self) -> Result<()> {
+        heading("1. Protect a wiki.");
+        self.show(&init()).await?;
+        self.show("holdfast protect deployment/wiki").await
+    }
+
+    pub async fn reach_quota(&self) -> Result<()> {
+        heading("4. A quota limits the wiki's namespace to one backup.");
+        let count = names::QUOTA_COUNT;
+        self.show(&format!("create quota backups --hard={count}=1"))
+            .await?;
+        let counted = eventually("the backup to be counted", || async {
+            let used = self.run("get quota backups -o jsonpath={.status.used.*}").await?;
+            ensure!(used == "1", "the usage is {used:?}");
+            Ok(())
+        });
+        during("counting the backups", counted).await?;
+        self.show("holdfast backup wiki --name second --wait=false")
+            .await?;
+        let scenario = Scenario {
+            lab: self.terminal.lab.clone(),
+            namespace: self.namespace.to_owned(),
+        };
+        scenario
+            .snapshot_condition("second", conditions::READY, |ready| {
+                ready.reason == Reason::QuotaExceeded
+            })
+            .await?;
+        say("The backup waits, until an administrator raises the limit.");
+        let raised = json!({ "spec": { "hard": { count: "10" } } });
+        self.show(&format!("patch quota backups -p '{raised}'")).await?;
+        during("backing up", scenario.succeeded("second")).await?;
+        say("The waiting backup started by itself, and succeeded.");
         Ok(())
-    })
-    .await?;
-    Ok(format!(
-        "\n4. Someone deletes all of the wiki's backups by accident. They are still in the recycle bin.\n\
-         {deleted}\n{listed}\n{undeleted}"
-    ))
+    }
+
+    pub async fn roll_back(&self) -> Result<()> {
+        heading("5. Someone overwrites the wiki's home page. Roll it back.");
+        self.in_volume(&format!("echo Buy cheap watches > {FILE}"))
+            .await?;
+        self.show("holdfast rollback wiki --yes").await?;
+        self.check_file().await
+    }
+
+    /// Writes `password.txt` to the working directory.
+    pub async fn recover(&self) -> Result<()> {
+        let (lab, ns) = (&self.terminal.lab, self.namespace);
+        heading("6. Someone deletes the wiki's namespace. Recover it.");
+        self.run("get secret backups-password -o jsonpath={.data.KOPIA_PASSWORD} | base64 -d > password.txt")
+            .await?;
+        during(
+            "deleting the namespace",
+            restores::move_pvc(lab, ns, ns, "backups"),
+        )
+        .await?;
+        say("All that is left is the password, and the repository's volume in a new, empty namespace.");
+        self.show(&format!("{} --existing --password-file password.txt", init()))
+            .await?;
+        self.show("holdfast restore --all --yes --original-gone").await?;
+        lab.create(deployment(ns, &lab.tools_image)).await?;
+        self.check_file().await
+    }
+
+    async fn check_file(&self) -> Result<()> {
+        let text = self.in_volume(&format!("cat {FILE}")).await?;
+        ensure!(
+            text.trim() == TEXT,
+            "{FILE} contains {text:?} instead of {TEXT:?}"
+        );
+        say(format!("{FILE} says {TEXT:?} again."));
+        Ok(())
+    }
+
+    /// Waits for the application, and runs a script in its volume.
+    async fn in_volume(&self, script: &str) -> Result<String> {
+        self.run("rollout status deployment/wiki --timeout=5m").await?;
+        let lab = &self.terminal.lab;
+        if !lab.is_rootless() {
+            return self
+                .run(&format!("exec deployment/wiki -- sh -c '{script}'"))
+                .await;
+        }
+        let directory = restores::directory(lab, self.namespace, "wiki").await?;
+        let directory = directory.context("the wiki's volume is not on this machine")?;
+        self.terminal
+            .run(&format!("cd '{}' && {script}", directory.display()))
+            .await
+    }
+
+    /// Runs kubectl in the namespace without printing anything.
+    async fn run(&self, arguments: &str) -> Result<String> {
+        self.terminal
+            .run(&format!("kubectl -n {} {arguments}", self.namespace))
+            .await
+    }
+
+    /// Runs kubectl in the namespace as a part of the story.
+    async fn show(&self, arguments: &str) -> Result<()> {
+        self.terminal
+            .show(&format!("kubectl {arguments} -n {}", self.namespace))
+            .await
+    }
 }
 
-/// Step 5: deletes a file, and restores it while the application runs.
-pub async fn restore_file(terminal: &Terminal, ns: &str) -> Result<String> {
-    let mut lines =
-        vec!["\n5. A file is lost. Restore it from an undeleted backup while the wiki runs.".to_owned()];
-    let in_volume = in_volume(&terminal.lab, ns).await?;
-    let mut commands = vec![format!("{in_volume} rm {FILE}")];
-    // Browsing needs port forwarding, which needs a node.
-    if !terminal.lab.is_rootless() {
-        commands.push(format!("kubectl holdfast find wiki {FILE} -n {ns}"));
-    }
-    commands.push(format!(
-        "kubectl holdfast restore wiki --path {FILE} --yes --timeout 5m -n {ns}"
-    ));
-    for command in commands {
-        lines.push(terminal.show(&command).await?);
-    }
-    let read = terminal.show(&format!("{in_volume} cat {FILE}")).await?;
-    ensure!(
-        read.ends_with(TEXT),
-        "the restored file should contain {TEXT:?}:\n{read}"
-    );
-    lines.push(read);
-    Ok(lines.join("\n"))
-}
-
-/// The prefix of a shell command that runs in the application's volume.
-async fn in_volume(lab: &Lab, ns: &str) -> Result<String> {
-    if !lab.is_rootless() {
-        return Ok(format!("kubectl -n {ns} exec deployment/wiki --"));
-    }
-    let directory = restores::directory(lab, ns, "wiki").await?;
-    let directory = directory.context("the wiki's volume is not on this machine")?;
-    Ok(format!("cd '{}' &&", directory.display()))
-}
-
-/// The repository's IDs of the backups that have a Snapshot object.
-async fn backup_ids(lab: &Lab, ns: &str) -> Result<BTreeSet<String>> {
-    let all = lab.api::<Snapshot>(ns).list(&ListParams::default()).await?.items;
-    Ok(all
-        .into_iter()
-        .filter_map(|snapshot| Some(snapshot.status?.snapshot?.kopia_snapshot_id))
-        .collect())
+fn init() -> String {
+    format!("holdfast init pvc://backups --engine {:?}", objects::engine()).to_lowercase()
 }
 
 /// An application that runs as its own user.

@@ -1,11 +1,9 @@
-//! `cargo xtask demo`: backs up an application on a real cluster, and rescues backups from several accidents.
+//! `cargo xtask demo`: backs up an application on a real cluster, and recovers from several accidents.
 //!
-//! The demo verifies each result before it prints it, and stops at the first failed check. The steps mostly wait
-//! for the cluster, so those of different namespaces run at the same time and are printed in order.
+//! The demo verifies each result before it prints it, and stops at the first failed check.
 
 mod application;
 mod incident;
-mod tenant;
 pub mod terminal;
 
 use std::path::{Path, PathBuf};
@@ -13,17 +11,18 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use holdfast_api::repository::Engine;
-use holdfast_e2e::scenario::{remove_namespace, suffix};
+use holdfast_e2e::scenario::suffix;
 use holdfast_e2e::{Lab, lab, objects};
-use xtask::demo::Args;
+use xtask::demo::{Args, LOG};
 
+use self::application::Wiki;
 use self::incident::Incident;
-use self::terminal::{Progress, Terminal};
+use self::terminal::Terminal;
 use crate::cluster::{self, Mode, Options};
 use crate::deploy;
 use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
-use crate::progress::{ProgressStep, print_line, seconds};
+use crate::progress::{ProgressStep, log_details_to, print_line, seconds};
 
 /// The namespace of the application, and the prefix of the incident's namespace.
 const NAMESPACE: &str = "holdfast-demo";
@@ -50,8 +49,8 @@ impl Target {
 
 /// Runs `cargo xtask demo`.
 pub fn run(args: &Args) -> Result<()> {
-    let started = Instant::now();
     let workspace = paths::workspace()?;
+    log_details_to(&workspace.join(LOG))?;
     objects::set_engine(match args.engine() {
         xtask::test::Engine::Kopia => Engine::Kopia,
         xtask::test::Engine::Restic => Engine::Restic,
@@ -66,14 +65,12 @@ pub fn run(args: &Args) -> Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let playing = Instant::now();
+    // The story's commands write a password file.
+    let start = std::env::current_dir()?;
+    let directory = tempfile::tempdir()?;
+    std::env::set_current_dir(&directory)?;
     runtime.block_on(Box::pin(play(&target, &namespace, args)))?;
-    print_line(format!(
-        "\ndemo: all checks passed (the steps took {}; {} with the build and set-up)",
-        seconds(playing.elapsed()),
-        seconds(started.elapsed())
-    ));
-    print_next_steps(args, &target, &namespace)
+    print_next_steps(args, &target, &namespace, &start)
 }
 
 /// Brings up the cluster and installs Holdfast in it.
@@ -113,7 +110,7 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
     }
     deploy::install(workspace, kubeconfig, &images, &settings())?;
     Ok(Target {
-        kubeconfig: kubeconfig.clone(),
+        kubeconfig: std::path::absolute(kubeconfig)?,
         tools_image: tools.reference,
         kubectl: None,
         plugin,
@@ -130,7 +127,7 @@ fn build(workspace: &Path) -> Result<PathBuf> {
     Ok(directory.context("cargo built no plugin")?.to_path_buf())
 }
 
-/// Chart values: step 6 needs quota enforcement.
+/// Chart values: the demo shows an enforced quota.
 fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
@@ -142,51 +139,26 @@ async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
         lab,
         path: target.path()?,
     };
-    let progress = Progress::default();
-    let rescue = Box::pin(back_up_and_rescue(terminal, &progress, namespace, args));
-    if args.no_quota {
-        return rescue.await;
-    }
-    let ((), quota) = futures::try_join!(rescue, Box::pin(tenant::reach_quota(terminal)))?;
-    print_line(quota);
-    Ok(())
-}
-
-/// Steps 1 to 5.
-async fn back_up_and_rescue(
-    terminal: &Terminal,
-    progress: &Progress,
-    namespace: &str,
-    args: &Args,
-) -> Result<()> {
-    let lab = &terminal.lab;
-    let count = args.objects();
+    let wiki = Wiki { terminal, namespace };
     let other = incident_namespace(namespace);
-    let protect = Box::pin(async {
-        remove_namespace(lab, namespace).await?;
-        print_line(application::protect(terminal, namespace).await?);
-        anyhow::Ok(())
-    });
-    let prepare = Box::pin(async {
-        remove_namespace(lab, &other).await?;
-        Incident::prepare(lab, &other, count, progress.clone()).await
-    });
-    let ((), incident) = progress
-        .during("taking the demo's backups", async {
-            futures::try_join!(protect, prepare)
-        })
-        .await?;
-    let deletions = Box::pin(async {
-        incident.keep_backups().await?;
-        incident.hold_and_approve(terminal).await
-    });
-    let accidents = Box::pin(async {
-        let undone = application::undo_deletion(terminal, namespace).await?;
-        let restored = application::restore_file(terminal, namespace).await?;
-        anyhow::Ok(format!("{undone}\n{restored}"))
-    });
-    let ((), text) = futures::try_join!(deletions, accidents)?;
-    print_line(text);
+    let step = ProgressStep::start(format!("preparing a wiki and {} backups", args.objects()));
+    let ((), incident) = futures::try_join!(
+        wiki.prepare(),
+        Incident::prepare(&terminal.lab, &other, args.objects())
+    )?;
+    step.done("ready");
+
+    let started = Instant::now();
+    wiki.protect().await?;
+    incident.hold(terminal).await?;
+    incident.undelete(terminal).await?;
+    wiki.reach_quota().await?;
+    wiki.roll_back().await?;
+    wiki.recover().await?;
+    print_line(format!(
+        "\nAll checks passed. The six steps took {}.",
+        seconds(started.elapsed())
+    ));
     Ok(())
 }
 
@@ -194,7 +166,8 @@ fn incident_namespace(namespace: &str) -> String {
     format!("{namespace}-incident")
 }
 
-fn print_next_steps(args: &Args, target: &Target, namespace: &str) -> Result<()> {
+/// Paths under `start`, the working directory of the user's shell, are printed relative to it.
+fn print_next_steps(args: &Args, target: &Target, namespace: &str, start: &Path) -> Result<()> {
     let clean_up = if args.kubeconfig.is_some() {
         format!(
             "kubectl delete namespace {namespace} {}",
@@ -209,13 +182,15 @@ fn print_next_steps(args: &Args, target: &Target, namespace: &str) -> Result<()>
         Some(_) => ", which cannot browse files in rootless mode",
         None => "",
     };
-    print_line(format!(
-        "
-To clean up later, run `{clean_up}`. To explore these backups in the web console{limit}, run:
-  export KUBECONFIG={} PATH={}:$PATH
-  kubectl holdfast ui",
+    let export = format!(
+        "export KUBECONFIG={} PATH={}:$PATH",
         target.kubeconfig.display(),
         target.path()?.display()
+    );
+    print_line(format!(
+        "To explore these backups in the web console{limit}, run:\n  {}\n  kubectl holdfast ui\n\
+         To clean up, run `{clean_up}`.",
+        export.replace(&format!("{}/target/", start.display()), "$PWD/target/")
     ));
     Ok(())
 }

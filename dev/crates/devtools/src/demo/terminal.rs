@@ -2,13 +2,15 @@
 
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use holdfast_e2e::Lab;
 use holdfast_e2e::scenario::shell;
 
-use crate::progress::ProgressStep;
+use crate::progress::{ProgressStep, print_line};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A shell with the cluster's kubeconfig, kubectl and the plugin.
 pub struct Terminal {
@@ -23,37 +25,31 @@ impl Terminal {
         shell(&self.lab, command, Some(&self.path)).await
     }
 
-    /// Runs a command and returns it with its output, indented for printing.
-    pub async fn show(&self, command: &str) -> Result<String> {
-        let output = self.run(&format!("{command} 2>&1")).await?;
-        let mut lines = vec![format!("   $ {command}")];
-        lines.extend(output.trim_end().lines().map(|line| format!("     {line}")));
-        Ok(lines.join("\n"))
+    /// Prints a command, runs it and prints its output. Fails if the command does, or after ten minutes.
+    pub async fn show(&self, command: &str) -> Result<()> {
+        say(format!("$ {command}"));
+        let line = format!("{command} 2>&1");
+        let finished = during("running", tokio::time::timeout(COMMAND_TIMEOUT, self.run(&line))).await;
+        let output = finished.with_context(|| format!("`{command}` timed out"))??;
+        for line in output.lines().filter(|line| !line.is_empty()) {
+            say(format!("  {line}"));
+        }
+        Ok(())
     }
 }
 
-/// The current progress step, if any.
-#[derive(Clone, Default)]
-pub struct Progress(Arc<Mutex<Option<ProgressStep>>>);
+/// Prints the numbered heading of a step.
+pub fn heading(text: &str) {
+    print_line(format!("\n{text}"));
+}
 
-impl Progress {
-    /// Sets the current step's status text.
-    pub fn note(&self, note: &str) {
-        if let Some(step) = self.lock().as_ref() {
-            step.note(note);
-        }
-    }
+/// Prints a sentence of the story.
+pub fn say(text: impl AsRef<str>) {
+    print_line(format!("   {}", text.as_ref()));
+}
 
-    /// Shows `name` as progress while awaiting `work`.
-    pub async fn during<T>(&self, name: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let step = ProgressStep::start(format!("   {name}"));
-        drop(self.lock().replace(step));
-        let outcome = work.await;
-        drop(self.lock().take());
-        outcome
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<ProgressStep>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// Shows `name` next to a spinner while awaiting `work`.
+pub async fn during<T>(name: &str, work: impl Future<Output = T>) -> T {
+    let _step = ProgressStep::start(format!("   {name}"));
+    work.await
 }
