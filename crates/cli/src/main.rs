@@ -113,7 +113,10 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let style = Style::of(&std::io::stderr());
-            let message = format!("{} {error:#}", style.bad("error:"));
+            let mut message = format!("{} {error:#}", style.bad("error:"));
+            if let Some(namespace) = &cli.connection.namespace {
+                message = failure::with_namespace(&message, namespace);
+            }
             eprintln!("{}", output::wrap(&message));
             ExitCode::from(failure::code_of(&error))
         }

@@ -142,6 +142,7 @@ impl From<&Settings> for QuotaSettings {
                 .chain(own)
                 .collect(),
             debounce: Duration::from_secs(1),
+            enforcement: settings.quota.enforcement,
             import_threshold: IMPORT_THRESHOLD,
             floor: jiff::SignedDuration::from_hours(24 * i64::from(settings.quota.floor_days)),
         }

@@ -49,6 +49,8 @@ pub struct QuotaSettings {
     /// The operator's namespace.
     pub namespace: String,
     pub pod_name: String,
+    /// Whether limits are enforced, which the publisher tells tenants.
+    pub enforcement: bool,
     /// Number of workers per queue.
     pub concurrency: usize,
     /// Whether initial lists use streaming.

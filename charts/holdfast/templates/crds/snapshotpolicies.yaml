@@ -1599,12 +1599,13 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  initialScanTarget:
+                  initialScanTargets:
                     description: >-
-                      Identity and repository for which the initial scan has been requested or was
-                      not needed.
-                    nullable: true
-                    type: string
+                      Each identity and repository for which the initial scan has been requested or
+                      was not needed.
+                    items:
+                      type: string
+                    type: array
                   lastAdoptedAt:
                     description: Time a snapshot was last adopted.
                     format: date-time

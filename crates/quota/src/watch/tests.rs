@@ -112,6 +112,7 @@ async fn setup() -> (Server, Arc<QuotaContext>) {
     let settings = QuotaSettings {
         namespace: names::OPERATOR_NAMESPACE.to_owned(),
         pod_name: "test".to_owned(),
+        enforcement: true,
         concurrency: 1,
         streaming_lists: false,
         strategy_groups: BTreeSet::new(),

@@ -102,6 +102,7 @@ impl TestOperator {
                 let settings = QuotaSettings {
                     namespace: names::OPERATOR_NAMESPACE.to_owned(),
                     pod_name: "test".to_owned(),
+                    enforcement: true,
                     concurrency: 8,
                     streaming_lists: false,
                     strategy_groups: BTreeSet::from([names::STRATEGY_GROUP.to_owned()]),

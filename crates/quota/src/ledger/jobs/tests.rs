@@ -93,6 +93,7 @@ fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
     let settings = QuotaSettings {
         namespace: names::OPERATOR_NAMESPACE.to_owned(),
         pod_name: "test".to_owned(),
+        enforcement: true,
         concurrency: 1,
         streaming_lists: false,
         strategy_groups: BTreeSet::new(),
