@@ -25,11 +25,11 @@ impl Terminal {
         shell(&self.lab, command, Some(&self.path)).await
     }
 
-    /// Prints a command, runs it and prints its output. Fails if the command does, or after ten minutes.
+    /// Prints a command, runs it and prints its standard output. Fails if the command does, or after ten minutes.
     pub async fn show(&self, command: &str) -> Result<()> {
         say(format!("$ {command}"));
-        let line = format!("{command} 2>&1");
-        let finished = during("running", tokio::time::timeout(COMMAND_TIMEOUT, self.run(&line))).await;
+        // The spinner replaces the progress messages on standard error, which only a failure prints.
+        let finished = during("running", tokio::time::timeout(COMMAND_TIMEOUT, self.run(command))).await;
         let output = finished.with_context(|| format!("`{command}` timed out"))??;
         for line in output.lines().filter(|line| !line.is_empty()) {
             say(format!("  {line}"));
