@@ -7,6 +7,11 @@
 //! [`recovery`], [`diagnosis`], [`terminal`], [`commands`], [`console`].
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+// First, because its macros apply to the modules after it.
+#[cfg(test)]
+#[macro_use]
+mod testing;
+
 mod backups;
 mod client;
 mod commands;
@@ -105,12 +110,26 @@ enum Command {
     Completion(completion::Args),
 }
 
-fn main() -> ExitCode {
+fn main() -> Result<ExitCode> {
     let matches = help::with_groups(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     client::set_warning_handler(transcript::warn);
-    match run(&cli) {
-        Ok(()) => ExitCode::SUCCESS,
+    // Fails only if a provider is already installed.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")?;
+    Ok(runtime.block_on(run(&cli)).into())
+}
+
+/// Runs a command, prints its output or error, and returns the exit code.
+async fn run(cli: &Cli) -> u8 {
+    match Box::pin(dispatch(cli))
+        .await
+        .and_then(|text| output::print(&text))
+    {
+        Ok(()) => 0,
         Err(error) => {
             let style = Style::of(&std::io::stderr());
             let mut message = format!("{} {error:#}", style.bad("error:"));
@@ -118,19 +137,9 @@ fn main() -> ExitCode {
                 message = failure::with_namespace(&message, namespace);
             }
             eprintln!("{}", output::wrap(&message));
-            ExitCode::from(failure::code_of(&error))
+            failure::code_of(&error)
         }
     }
-}
-
-fn run(cli: &Cli) -> Result<()> {
-    // Fails only if a provider is already installed.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the async runtime")?;
-    output::print(&runtime.block_on(Box::pin(dispatch(cli)))?)
 }
 
 async fn dispatch(cli: &Cli) -> Result<String> {

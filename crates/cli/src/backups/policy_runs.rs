@@ -11,6 +11,7 @@ use kube::{Api, ResourceExt as _};
 use crate::backups::catalog::{catalog, imminent_request};
 use crate::backups::snapshots;
 use crate::backups::source::{SelectedBackup, Selection};
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::objects;
@@ -143,7 +144,7 @@ async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
         return false;
     };
     let repository = Kind::get(connection, &format!("{}/{}", key.kind(), key.name())).await;
-    repository.is_ok_and(|repository| imminent_request(&catalog(&repository), Timestamp::now()).is_some())
+    repository.is_ok_and(|repository| imminent_request(&catalog(&repository), clock::now()).is_some())
 }
 
 /// Applies [`check_shrinkage`], unless the user has chosen a time.

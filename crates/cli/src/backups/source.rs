@@ -22,6 +22,7 @@ use crate::backups::choice;
 use crate::backups::policy_target::PolicyTarget;
 use crate::backups::runs::Run as _;
 use crate::backups::{deletions, policy_runs, snapshots};
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{objects, target};
@@ -440,7 +441,7 @@ fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
 
 /// Parses the value of `--at`.
 pub fn parse_at(text: &str) -> Result<Timestamp> {
-    parse_time(text, Timestamp::now())
+    parse_time(text, clock::now())
 }
 
 fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {

@@ -114,6 +114,10 @@ impl Args {
 
     /// Reads the kubeconfig; nothing is sent yet.
     pub fn connect(&self) -> Result<Connection> {
+        #[cfg(test)]
+        if let Some(simulated) = crate::testing::connection(self.namespace.as_deref()) {
+            return Ok(simulated);
+        }
         let mut config = kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())?;
         // The API server derives the field manager from this header if a write names none.
         let agent = format!("{MANAGER}/{}", env!("CARGO_PKG_VERSION"));

@@ -2,6 +2,7 @@
 
 pub mod any_object;
 pub mod budget;
+pub mod clock;
 pub mod connect;
 pub mod failure;
 pub mod kinds;

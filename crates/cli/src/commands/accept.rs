@@ -4,12 +4,12 @@
 use anyhow::{Result, bail, ensure};
 use holdfast_api::{Snapshot, names};
 use holdfast_core::units;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::choice;
 use crate::backups::snapshots;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::MergePatch;
@@ -135,7 +135,7 @@ async fn retire(connection: &Connection, inventory: &Inventory, name: &str) -> R
     );
     // The newest backup decides, so an interrupted command leaves the PVC reported.
     backups.sort_by_key(|s| snapshots::started(s));
-    let patch = MergePatch::annotation(names::LOSS_ACCEPTED, format!("{:.0}", Timestamp::now()));
+    let patch = MergePatch::annotation(names::LOSS_ACCEPTED, format!("{:.0}", clock::now()));
     for backup in backups.iter().filter(|s| !snapshots::is_retired(s)) {
         objects::patch::<Snapshot>(connection, &backup.name_any(), &patch, false).await?;
     }

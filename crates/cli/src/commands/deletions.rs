@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::backups::deletions::{Deletion, Listing, State, argument};
 use crate::backups::policy_target::BackupFilter;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::terminal::output::{Output, cell, table, wrap};
 use crate::terminal::review::{dates, minute, size};
@@ -57,7 +58,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         namespace,
         each,
         args.output == Output::Wide,
-        Timestamp::now(),
+        clock::now(),
         style,
     ))
 }

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use anyhow::Result;
 use holdfast_api::{Snapshot, names};
 use holdfast_core::units;
-use jiff::Timestamp;
 use serde_json::json;
 
 use crate::backups::snapshots;
+use crate::client::clock;
 use crate::client::connect::{self, RequestInfo};
 use crate::client::failure::{Code, failure};
 use crate::client::objects::{self, Scope};
@@ -89,12 +89,12 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
         }
         Err(error) => return Err(objects::failed("get", "deployments", namespace, error)),
     };
-    let findings = checks::all_with(operator, &inventory, &args.operator_namespace, Timestamp::now());
+    let findings = checks::all_with(operator, &inventory, &args.operator_namespace, clock::now());
     inventory.notes.extend(
         inventory
             .restore_tests
             .iter()
-            .map(|test| last_pass(test, Timestamp::now())),
+            .map(|test| last_pass(test, clock::now())),
     );
     let unmanaged = inventory.iter::<Snapshot>();
     let unmanaged = unmanaged

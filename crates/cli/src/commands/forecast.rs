@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::backups::policy_target::PolicyTarget;
 use crate::backups::retention;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::terminal::output::{Output, cell, table};
@@ -79,7 +80,7 @@ pub async fn run(connection: &Connection, Command::Retention(args): &Command) ->
         bail!("the policy would be invalid and prune nothing: {violation}");
     }
     let snapshots = objects::list(connection, Some(&connection.namespace), None).await?;
-    render(&target, &snapshots, args.output, Timestamp::now())
+    render(&target, &snapshots, args.output, clock::now())
 }
 
 fn render(target: &PolicyTarget, snapshots: &[Snapshot], output: Output, now: Timestamp) -> Result<String> {

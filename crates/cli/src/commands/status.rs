@@ -22,6 +22,7 @@ use crate::backups::quota::Limit;
 use crate::backups::snapshots;
 use crate::backups::stored_size::Growth;
 use crate::client::any_object::AnyObject;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
 use crate::diagnosis::inventory::Inventory;
@@ -128,7 +129,7 @@ pub struct PolicyRow {
 }
 
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let now = Timestamp::now();
+    let now = clock::now();
     let mut inventory = Inventory::read(connection, &args.scope).await?;
     inventory.read_passwords(connection).await;
     // Tenants may not read the Deployment, and `doctor` reports other failures.

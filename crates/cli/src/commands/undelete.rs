@@ -4,7 +4,7 @@
 //! The command is idempotent. It continues after a failed patch and lists the failures at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::bin::Cause;
@@ -14,6 +14,7 @@ use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt as _;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use crate::backups::deletions::{Deletion, Listing, State};
 use crate::backups::policy_target::{BackupFilter, PolicyTarget};

@@ -1,15 +1,17 @@
 //! `kubectl holdfast verify`: checks a SnapshotPolicy's backups now and waits for the result.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::command::Command;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use crate::backups::policy_target::PolicyTarget;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
@@ -46,7 +48,7 @@ async fn check_backups(
     deadline: Option<Instant>,
 ) -> Result<()> {
     let name = target.policy.name_any();
-    let request = verification::request(Timestamp::now(), target.pvcs.as_deref());
+    let request = verification::request(clock::now(), target.pvcs.as_deref());
     let patch = MergePatch::annotation(names::RUN_REQUESTED, request);
     objects::patch::<SnapshotPolicy>(connection, &name, &patch, false).await?;
     tell!("policy/{name}: Verifying the backups.");
@@ -177,7 +179,7 @@ mod tests {
 
     #[test]
     fn report_has_the_results_of_this_request_for_each_pvc() {
-        let run = |request: &str, damage: Option<&str>| json!({ "finishedAt": Timestamp::UNIX_EPOCH, "jobUid": "j", "request": request, "damage": damage });
+        let run = |request: &str, damage: Option<&str>| json!({ "finishedAt": jiff::Timestamp::UNIX_EPOCH, "jobUid": "j", "request": request, "damage": damage });
         let sources = ["a", "b", "c"].map(|name| json!({ "pvc": { "name": name } }));
         let policy: SnapshotPolicy = serde_json::from_value(json!({
             "metadata": { "name": "wiki" },

@@ -19,6 +19,7 @@ use super::render::{Page, paged};
 use super::task::Task;
 use crate::backups::runs;
 use crate::backups::source::Selection;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::{failure, objects};
 use crate::commands::{backup, protect, quota, restore, rollback, undelete};
@@ -140,7 +141,7 @@ pub async fn launch(
             namespace,
             policy: params.get("policy").map(str::to_owned),
             pvc: params.get("pvc").map(str::to_owned),
-            started: Timestamp::now(),
+            started: clock::now(),
             task: task.clone(),
         });
         task.wait(QUICK).await;

@@ -12,6 +12,7 @@ use super::Console;
 use super::http::Params;
 use crate::backups::deletions::Listing;
 use crate::backups::snapshots;
+use crate::client::clock;
 use crate::client::objects::Scope;
 use crate::commands::{init, status};
 use crate::diagnosis::inventory::Inventory;
@@ -44,7 +45,7 @@ impl Console {
         let cached = self.cache.borrow().clone();
         if let Some(data) = cached
             && data.namespace.as_deref() == namespace
-            && Timestamp::now().duration_since(data.read_at) < MAX_AGE
+            && clock::now().duration_since(data.read_at) < MAX_AGE
         {
             return Ok(data);
         }
@@ -101,7 +102,7 @@ impl Data {
         let policies = inventory.typed();
         let schedules = inventory.typed();
         let restores = inventory.typed();
-        let status = status::Report::new(inventory, Timestamp::now());
+        let status = status::Report::new(inventory, clock::now());
         Self {
             locations,
             restores,
@@ -111,7 +112,7 @@ impl Data {
             policies,
             schedules,
             status,
-            read_at: Timestamp::now(),
+            read_at: clock::now(),
         }
     }
 }

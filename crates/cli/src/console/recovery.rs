@@ -1,10 +1,11 @@
 //! The console's page that shows what `restore --all` would do, before the user starts it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::Repository;
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::Console;
 use super::http::Params;

@@ -10,6 +10,7 @@ use minijinja::{Environment, UndefinedBehavior, escape_formatter};
 use serde_json::{Value, json};
 
 use super::http::Params;
+use crate::client::clock;
 use crate::terminal::style;
 
 /// Rows of a table on one page.
@@ -79,7 +80,7 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
     });
     environment.add_filter("ago", |text: String| {
         text.parse::<Timestamp>()
-            .map_or(text, |time| style::ago(time, Timestamp::now()))
+            .map_or(text, |time| style::ago(time, clock::now()))
     });
     environment.add_global("flags", Serde(flags));
     for &(name, source) in TEMPLATES {

@@ -1,7 +1,4 @@
-//! Sends requests to a console whose API server is a list of objects in memory.
-
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
+//! Sends requests to a console whose cluster has fixed objects.
 
 use axum::body::{Body, to_bytes};
 use axum::http::HeaderMap;
@@ -10,6 +7,7 @@ use holdfast_protocol::browse::{self, Backup, Change, File, send};
 use jiff::Timestamp;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 
 use super::*;
 use crate::backups::browse::protocol::{Client, Versions};
@@ -17,71 +15,14 @@ use crate::diagnosis::inventory::tests::condition;
 use crate::fixtures::{discovered, listing, of_pvc, policy, snapshot};
 use crate::terminal::submit;
 use crate::terminal::transcript::{SharedTranscript, recording};
+use crate::testing::TestEnv;
 
 const HOST: &str = "127.0.0.1:8080";
 const HOSTILE: &str = "\"><script>alert(1)<\u{202e}'$(reboot)&x=#.html";
 
-#[derive(Default)]
-struct Api {
-    objects: Vec<Value>,
-    /// Forbids requests outside namespace `a`.
-    tenant: bool,
-    /// The paths and bodies of writes, except access reviews.
-    writes: Vec<(String, Value)>,
-    reads: usize,
-}
-
-impl Api {
-    fn answer(&mut self, method: &Method, path: &str, mut body: Value) -> (u16, Value) {
-        let refusal = |code: u16| {
-            (
-                code,
-                json!({ "kind": "Status", "status": "Failure", "code": code, "reason": if code == 404 { "NotFound" } else { "Forbidden" } }),
-            )
-        };
-        if path.ends_with("selfsubjectaccessreviews") {
-            body["status"] = json!({ "allowed": !self.tenant });
-            return (201, body);
-        }
-        if self.tenant && !path.contains("/namespaces/a/") {
-            return refusal(403);
-        }
-        if method == Method::GET {
-            self.reads += 1;
-        } else {
-            self.writes.push((path.to_owned(), body));
-        }
-        let parts: Vec<_> = path
-            .split('/')
-            .skip(if path.starts_with("/apis") { 4 } else { 3 })
-            .collect();
-        let (plural, name) = match parts[..] {
-            ["namespaces", _, plural, name] | [plural, name] => (plural, Some(name)),
-            ["namespaces", _, plural] | [plural] => (plural, None),
-            _ => return refusal(404),
-        };
-        let kind = plural.replace("ies", "ys");
-        let mut found = self.objects.iter().filter(|object| {
-            object["kind"]
-                .as_str()
-                .unwrap()
-                .eq_ignore_ascii_case(&kind[..kind.len() - 1])
-        });
-        match name {
-            None if method == Method::GET => {
-                (200, json!({ "metadata": {}, "items": found.collect::<Vec<_>>() }))
-            }
-            None => refusal(403),
-            Some(name) => found
-                .find(|object| object["metadata"]["name"] == name)
-                .map_or(refusal(404), |one| (200, one.clone())),
-        }
-    }
-}
-
 struct Browser {
     console: Rc<Console>,
-    api: Arc<Mutex<Api>>,
+    env: TestEnv,
 }
 
 impl Browser {
@@ -101,7 +42,6 @@ impl Browser {
             repository,
             json!(policy()),
             json!(snapshot("described", |s| s["spec"]["description"] = json!(HOSTILE))),
-            object("Namespace", "a", json!({})),
             object(
                 "PersistentVolumeClaim",
                 "forgotten",
@@ -122,32 +62,20 @@ impl Browser {
         objects.push(object("Pod", "app-0", pod));
         objects.extend(listing().snapshots.iter().map(|one| json!(one)));
         objects.extend(listing().entries.iter().map(|one| json!(one)));
-        let api = Arc::new(Mutex::new(Api {
-            objects,
-            tenant,
-            ..Api::default()
-        }));
-        let shared = Arc::clone(&api);
-        let router: axum::Router = axum::Router::new().fallback(move |request: Request| {
-            let api = Arc::clone(&shared);
-            async move {
-                let (head, body) = request.into_parts();
-                let body: Value =
-                    serde_json::from_slice(&to_bytes(body, usize::MAX).await.unwrap()).unwrap_or_default();
-                let (code, answer) = api.lock().unwrap().answer(&head.method, head.uri.path(), body);
-                (StatusCode::from_u16(code).unwrap(), answer.to_string())
-            }
-        });
-        let connection = Connection {
-            client: kube::Client::new(router, "a"),
-            namespace: "a".to_owned(),
-        };
+        let env = TestEnv::without_reconcilers();
+        env.add_namespace("a");
+        objects.into_iter().for_each(|object| env.apply(object));
+        if tenant {
+            env.confine_to("a");
+            env.forbid("acknowledge", "repositories");
+        }
+        let connection = env.connection().in_namespace("a");
         let console = Console::new(connection, vec!["--context=test".to_owned()])
             .await
             .unwrap();
         Self {
             console: Rc::new(console),
-            api,
+            env,
         }
     }
 
@@ -185,7 +113,11 @@ impl Browser {
     }
 
     fn writes(&self) -> Vec<(String, Value)> {
-        self.api.lock().unwrap().writes.clone()
+        let methods = [Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+        let writes = methods
+            .iter()
+            .flat_map(|method| self.env.server.writes(method, ""));
+        writes.map(|write| (write.path, write.body)).collect()
     }
 }
 
@@ -195,10 +127,10 @@ async fn read(response: Response) -> (u16, HeaderMap, String) {
     (head.status.as_u16(), head.headers, text.replace("&#x2f;", "/"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
     let browser = Browser::new(false).await;
-    let reads = browser.api.lock().unwrap().reads;
+    let reads = browser.env.server.request_count();
     let action = "/TOKEN/backup?ns=a&source=p";
     for (method, path, host, origin) in [
         ("GET", "/", HOST, None),
@@ -221,7 +153,7 @@ async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
             "{method} {path} {headers:?}: {status} {text}"
         );
     }
-    assert_eq!(browser.api.lock().unwrap().reads, reads);
+    assert_eq!(browser.env.server.request_count(), reads);
     for path in [action, "/TOKEN/?ns=a%2F..%2Fb"] {
         assert_eq!(
             browser.send("GET", path, &[("host", HOST)], "").await.0,
@@ -243,7 +175,7 @@ async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
     assert_ne!(browser.console.token, Browser::new(false).await.console.token);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_page_renders_for_an_administrator_and_a_tenant() {
     for tenant in [false, true] {
         let browser = Browser::new(tenant).await;
@@ -295,19 +227,22 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
     let browser = Browser::new(false).await;
-    {
-        let objects = &mut browser.api.lock().unwrap().objects;
-        objects.retain(|object| object["kind"] == "Namespace" || object["kind"] == "Repository");
-        objects[0]["status"]["catalog"]["lastRefreshAt"] = json!(Timestamp::UNIX_EPOCH);
-        objects.push(json!(discovered("wiki", 1, |_| {})));
-        let safety = discovered("wiki", 2, |s| {
-            s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true")
-        });
-        objects.push(json!(safety));
-    }
+    let env = &browser.env;
+    env.server
+        .objects()
+        .by_path
+        .retain(|_, object| object["metadata"]["namespace"] != "a" || object["kind"] == "Repository");
+    env.put(
+        "repositories/a/main",
+        json!({ "status": { "catalog": { "lastRefreshAt": Timestamp::UNIX_EPOCH } } }),
+    );
+    env.apply(json!(discovered("wiki", 1, |_| {})));
+    env.apply(json!(discovered("wiki", 2, |s| s["metadata"]["annotations"]
+        [names::SAFETY_BACKUP] =
+        json!("true"))));
     let overview = browser.get("").await;
     for expected in [
         "Restore missing PVCs",
@@ -346,7 +281,7 @@ async fn approval_covers_only_what_the_page_showed() {
     assert_eq!(browser.post(page, &first).await, 400, "not confirmed");
     // This deletion is older than the newest hold, so the annotation's value stays the same.
     let unseen = of_pvc("unseen", "db", Some(("2026-01-02T01:00:00Z", "True")));
-    browser.api.lock().unwrap().objects.push(json!(unseen));
+    browser.env.apply(json!(unseen));
     assert_eq!(browser.post(page, &format!("{first}&confirm=yes")).await, 400);
     assert!(browser.writes().is_empty());
 
@@ -392,6 +327,10 @@ async fn actions_run_the_command_and_overwrite_nothing_without_confirmation() {
         json!([spec["selection"]["paths"], spec["target"]["pvc"]["name"]]),
         json!([["-x"], "copy"])
     );
+    browser.env.forbid("create", "restores");
+    browser
+        .post("restore?ns=a&source=snapshot/live", "to=other")
+        .await;
     let text = browser.get("activity").await;
     for part in [
         "kubectl holdfast restore snapshot/live --path=-x --to=copy -n a",
@@ -421,7 +360,7 @@ async fn one_action_undeletes_held_and_binned_backups_but_no_routine_prunes() {
     assert!(text.contains("kubectl holdfast undelete --all -n a"), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_backup_limit_links_to_the_quota_page() {
     for (reason, key, expected) in [
         ("QuotaExceeded", names::QUOTA_COUNT, true),
@@ -433,7 +372,7 @@ async fn only_a_backup_limit_links_to_the_quota_page() {
             s["status"] =
                 json!({ "phase": "Pending", "conditions": [condition("Ready", "False", reason, &message)] });
         });
-        browser.api.lock().unwrap().objects.push(json!(waiting));
+        browser.env.apply(json!(waiting));
         let text = browser.get("history?ns=a&policy=p&pvc=data").await;
         assert_eq!(text.contains("reached its backup quota"), expected, "{text}");
 
@@ -449,12 +388,15 @@ async fn only_a_backup_limit_links_to_the_quota_page() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
     let browser = Browser::new(false).await;
-    for (index, status, reason) in [(0_usize, "True", "Connected"), (1, "False", "IdentityChangeHeld")] {
+    for (key, status, reason) in [
+        ("repositories/a/main", "True", "Connected"),
+        ("snapshotpolicies/a/p", "False", "IdentityChangeHeld"),
+    ] {
         let value = json!({ "conditions": [condition("Ready", status, reason, "m")] });
-        browser.api.lock().unwrap().objects[index]["status"] = value;
+        browser.env.put(key, json!({ "status": value }));
     }
     let text = browser.get("?ns=a").await;
     for part in ["Secret a/x does not exist", "IdentityChangeHeld · "] {
@@ -462,7 +404,7 @@ async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pages_show_running_backups_and_the_stored_size() {
     let browser = Browser::new(true).await;
     let running = snapshot("nightly", |s| {
@@ -471,9 +413,11 @@ async fn pages_show_running_backups_and_the_stored_size() {
             "resolved": { "sources": [{ "pvc": "data", "sourcePath": "/pvc/data" }] },
         });
     });
-    browser.api.lock().unwrap().objects.push(json!(running));
-    browser.api.lock().unwrap().objects[0]["status"]["storedSize"] =
-        json!({ "bytes": 3 << 20, "measuredAt": Timestamp::now() });
+    browser.env.apply(json!(running));
+    let size = json!({ "bytes": 3 << 20, "measuredAt": browser.env.now() });
+    browser
+        .env
+        .put("repositories/a/main", json!({ "status": { "storedSize": size } }));
     for (page, expected) in [
         ("", "3.0 MiB"),
         ("", "1.0 KiB of 4.0 KiB (25%)"),
@@ -485,14 +429,14 @@ async fn pages_show_running_backups_and_the_stored_size() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restore_form_of_a_block_volume_does_not_mention_files() {
     let browser = Browser::new(false).await;
     let pvc = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": { "namespace": "a", "name": "data" }, "spec": { "volumeMode": "Block" },
     });
-    browser.api.lock().unwrap().objects.push(pvc);
+    browser.env.apply(pvc);
     let text = browser.get("restore?ns=a&source=snapshot/live").await;
     assert!(
         text.contains("overwrites the whole block volume") && !text.contains(" files"),
@@ -500,7 +444,7 @@ async fn restore_form_of_a_block_volume_does_not_mention_files() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn error_links_back_only_to_a_page_of_the_console() {
     let browser = Browser::new(false).await;
     for (host, expected) in [
@@ -514,7 +458,7 @@ async fn error_links_back_only_to_a_page_of_the_console() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hostile_names_and_contents_are_escaped() {
     let file: File = serde_json::from_value(json!({
         "path": HOSTILE, "type": "file", "size": 1, "mode": 0, "uid": 0, "gid": 0, "fingerprint": "f", "target": HOSTILE,
@@ -587,7 +531,7 @@ async fn hostile_names_and_contents_are_escaped() {
     assert_eq!(render::shell("a'$(b)".to_owned()), r"'a'\''$(b)'");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn download_is_an_attachment_and_fails_if_it_is_incomplete() {
     let file = json!({ "file": { "path": "a.html", "type": "file", "size": 3, "mode": 0, "uid": 0, "gid": 0, "fingerprint": "f" } });
     let mut answer: Vec<u8> = Vec::new();
@@ -628,7 +572,7 @@ async fn download_is_an_attachment_and_fails_if_it_is_incomplete() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pages_stay_small_with_ten_thousand_snapshots() {
     let browser = Browser::new(false).await;
     let kinds = [
@@ -641,7 +585,7 @@ async fn pages_stay_small_with_ten_thousand_snapshots() {
         object["metadata"]["uid"] = json!(format!("uid-{number}"));
         let started = Timestamp::from_second(1_700_000_000 + number * 3_600).unwrap();
         object["status"]["timing"] = json!({ "startTime": started, "durationSeconds": number % 60 });
-        browser.api.lock().unwrap().objects.push(object);
+        browser.env.apply(object);
     }
     for (page, expected) in [
         ("?ns=a", "keeps 5002 of them"),
@@ -662,20 +606,22 @@ async fn pages_stay_small_with_ten_thousand_snapshots() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn overview_shows_when_the_restore_test_passed_and_how_long_it_took() {
     let browser = Browser::new(false).await;
     let metadata = json!({ "namespace": "a", "name": "t", "labels": { names::RESTORE_TEST_LABEL: "t" } });
     let claim = json!({ "metadata": { "annotations": { names::SOURCE_PVC: "data" } } });
     let pod = json!({ "volumes": [{ "ephemeral": { "volumeClaimTemplate": claim } }] });
-    browser.api.lock().unwrap().objects.extend([
+    for object in [
         json!({
             "apiVersion": names::API_VERSION, "kind": "Restore", "metadata": metadata,
             "spec": { "source": { "fromPolicy": { "name": "p" } }, "target": { "populator": {} } },
             "status": { "test": { "lastPassed": { "jobUid": "j", "endTime": "2001-02-03T04:05:06Z", "durationSeconds": 125 } } },
         }),
         json!({ "kind": "CronJob", "metadata": metadata, "spec": { "jobTemplate": { "spec": { "template": { "spec": pod } } } } }),
-    ]);
+    ] {
+        browser.env.apply(object);
+    }
     let page = browser.get("?ns=a").await;
     assert!(
         page.contains("2001-02-03") && page.contains("took 2m5s"),

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::source::Selection;
+use crate::client::clock;
 
 /// The value of the annotation [`names::ROLLBACK`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -47,7 +48,7 @@ impl RollbackRun {
             user.argument(),
             no_safety_backup.then(|| "--no-safety-backup".to_owned()),
         ];
-        let now = Timestamp::now();
+        let now = clock::now();
         Self {
             id: format!("rollback-{}", now.strftime("%y%m%d-%H%M%S%3f")),
             started_at: now,

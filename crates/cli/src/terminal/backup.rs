@@ -1,20 +1,21 @@
 //! Takes backups and reports their progress, for the commands `backup` and `protect`.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::shared::{LocalRef, PolicyRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
-use indicatif::ProgressDrawTarget;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use crate::backups::runs::{self, Run as _};
 use crate::backups::{retention, snapshots};
 use crate::client::any_object::AnyObject;
+use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
 use crate::client::kinds::Kind;
 use crate::client::objects;
@@ -85,7 +86,7 @@ pub async fn back_up(
     let mut text = flags.report(&finished)?;
     let candidates = policies
         .iter()
-        .flat_map(|policy| displaced(policy, &earlier, &finished, Timestamp::now()));
+        .flat_map(|policy| displaced(policy, &earlier, &finished, clock::now()));
     for snapshot in pruned(connection, candidates.collect()).await {
         let name = snapshot.name_any();
         let namespace = snapshot.namespace().unwrap_or_default();
@@ -156,7 +157,7 @@ async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Inst
             {
                 // A progress bar is erased, but the progress lines that replace it without a terminal remain.
                 // The console shows the error above the progress lines.
-                let is_printed = ProgressDrawTarget::stderr().is_hidden() && !transcript::is_recording();
+                let is_printed = super::progress::draw_target().is_hidden() && !transcript::is_recording();
                 let printed = is_printed.then_some(progress.as_str());
                 return blocked_message(&title, &printable(&cause), printed);
             }

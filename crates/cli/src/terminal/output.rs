@@ -1,5 +1,7 @@
 //! The output formats of `-o`, and kubectl-style tables.
 
+#[cfg(not(test))]
+use std::io::stdout;
 use std::io::{ErrorKind, Write as _};
 
 use anyhow::{Context as _, Result};
@@ -9,6 +11,8 @@ use serde_json::{Value, json};
 
 use crate::client::text::printable;
 use crate::terminal::transcript;
+#[cfg(test)]
+use crate::testing::terminal::stdout;
 
 /// Output format. `wide` adds columns where a command has more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -64,7 +68,7 @@ pub fn cell(value: Option<impl ToString>) -> String {
 
 /// Breaks prose between words at the width of the terminal. Output to a pipe or file is unchanged.
 pub fn wrap(text: &str) -> String {
-    match Table::new().width().filter(|width| *width >= 40) {
+    match Table::new().width().filter(|width| *width >= 40 && !cfg!(test)) {
         Some(width) => text
             .split('\n')
             .map(|line| wrap_line(line, width.into()))
@@ -102,7 +106,7 @@ fn wrap_line(line: &str, width: usize) -> String {
 /// Writes to standard output and to the current transcript.
 pub fn print(text: &str) -> Result<()> {
     transcript::record(text.trim_end().to_owned());
-    match std::io::stdout().write_all(text.as_bytes()) {
+    match stdout().write_all(text.as_bytes()) {
         // A closed pipe, as with `head`, is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         other => other.context("cannot write to stdout"),

@@ -1,16 +1,26 @@
 //! Shows the state of an object that a command waits for. Standard error gets a bar if it is a terminal, and otherwise
 //! occasional lines. The web console reads the same state from the transcript.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use tokio::time::Instant;
 
 use crate::backups::progress::Progress;
 use crate::terminal::transcript;
 
 /// Minimum time between two lines of progress in a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Where bars are drawn. A test has none, even if it is run at a terminal.
+pub fn draw_target() -> ProgressDrawTarget {
+    if cfg!(test) {
+        ProgressDrawTarget::hidden()
+    } else {
+        ProgressDrawTarget::stderr()
+    }
+}
 
 /// The display of one object's state. Dropping it erases the bar.
 pub struct ProgressDisplay {
@@ -23,7 +33,8 @@ pub struct ProgressDisplay {
 impl ProgressDisplay {
     /// Creates the display of the object `title`. With `verbose`, a log gets each new message besides the progress.
     pub fn new(title: String, verbose: bool) -> Self {
-        let bar = ProgressBar::new_spinner()
+        let bar = ProgressBar::with_draw_target(None, draw_target())
+            .with_style(ProgressStyle::default_spinner())
             .with_prefix(title)
             .with_finish(ProgressFinish::AndClear);
         bar.enable_steady_tick(Duration::from_millis(120));
@@ -80,7 +91,7 @@ mod tests {
     use std::io;
     use std::sync::{Arc, Mutex};
 
-    use indicatif::{ProgressDrawTarget, TermLike};
+    use indicatif::TermLike;
 
     use super::*;
 

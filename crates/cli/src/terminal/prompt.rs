@@ -3,11 +3,14 @@
 //! Without a terminal the action is declined unless `--yes` was given. The prompt goes to stderr to keep
 //! stdout machine-readable.
 
-use std::io::{BufRead as _, IsTerminal as _, Write as _};
+#[cfg(not(test))]
+use std::io::{IsTerminal as _, stdin};
 
 use anyhow::{Context as _, Result};
 
 use crate::client::failure::{Code, failure};
+#[cfg(test)]
+use crate::testing::terminal::stdin;
 
 /// Succeeds if `yes` is set or the user types "yes"; otherwise fails with [`Code::NotConfirmed`].
 pub fn confirm(question: &str, yes: bool) -> Result<()> {
@@ -22,7 +25,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
                 .to_owned(),
         ));
     }
-    if !std::io::stdin().is_terminal() {
+    if !stdin().is_terminal() {
         return Err(failure(
             Code::NotConfirmed,
             "cannot ask for confirmation without a terminal, so nothing was changed: review the \
@@ -41,7 +44,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
 
 /// Whether a user can answer a question.
 pub fn is_possible() -> bool {
-    std::io::stdin().is_terminal() && !crate::terminal::transcript::is_recording()
+    stdin().is_terminal() && !crate::terminal::transcript::is_recording()
 }
 
 /// Asks a yes-or-no question and returns the answer. Fails with [`Code::NotConfirmed`] if the input
@@ -62,12 +65,9 @@ pub fn ask(question: &str) -> Result<bool> {
 }
 
 fn read_answer(prompt: &str) -> Result<String> {
-    let mut stderr = std::io::stderr();
-    write!(stderr, "{prompt}").context("cannot write the prompt")?;
-    stderr.flush().context("cannot write the prompt")?;
+    eprint!("{prompt}");
     let mut answer = String::new();
-    std::io::stdin()
-        .lock()
+    stdin()
         .read_line(&mut answer)
         .context("cannot read the answer from stdin")?;
     Ok(answer)

@@ -1,12 +1,13 @@
 //! Asks the operator whether restores would work, and describes what they would not bring back.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::{Restore, Snapshot};
 use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
+use tokio::time::Instant;
 
 use crate::backups::runs::{self, Run};
 use crate::backups::source::SelectedBackup;

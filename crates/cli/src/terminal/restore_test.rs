@@ -1,6 +1,6 @@
 //! Runs a policy's restore tests now, and reports their progress and results.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::restore_test::{TestResult, TestStatus};
@@ -10,6 +10,7 @@ use holdfast_core::units;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use crate::client::budget::Budget;
 use crate::client::connect::Connection;

@@ -2,17 +2,19 @@
 //!
 //! A backup has no object before the first scan, and from the deletion of its policy or schedule until the next scan.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::{Repository, names};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use crate::backups::catalog::{catalog, imminent_request};
 use crate::backups::runs;
 use crate::client::any_object::AnyObject;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
@@ -37,7 +39,7 @@ pub async fn wait_for(
 ) -> Result<bool> {
     let kind = repository.kind;
     let name = repository.name_any();
-    let requested_at = imminent_request(&catalog(&repository), Timestamp::now());
+    let requested_at = imminent_request(&catalog(&repository), clock::now());
     let mut has_waited = false;
     loop {
         let catalog = catalog(&repository);
@@ -50,7 +52,7 @@ pub async fn wait_for(
             ));
             return Ok(has_waited);
         }
-        if is_listed(&catalog, requested_at, Timestamp::now())
+        if is_listed(&catalog, requested_at, clock::now())
             || repository.is_suspended()
             || repository.decoding_error().is_some()
         {
@@ -81,7 +83,7 @@ pub async fn request(
 ) -> Result<()> {
     let kind = repository.kind;
     let name = repository.name_any();
-    let patch = MergePatch::annotation(names::SCAN_REQUESTED_AT, Timestamp::now());
+    let patch = MergePatch::annotation(names::SCAN_REQUESTED_AT, clock::now());
     let namespace = repository.namespace();
     let patched = kind
         .patch(connection, namespace.as_deref(), &name, &patch)

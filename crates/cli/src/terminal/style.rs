@@ -19,7 +19,7 @@ impl Style {
         let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
             || std::env::var_os("TERM").is_some_and(|value| value == "dumb");
         Self {
-            colour: stream.is_terminal() && !disabled,
+            colour: stream.is_terminal() && !disabled && !cfg!(test),
         }
     }
 

@@ -1,17 +1,19 @@
 //! The flags and report of the commands that create an object and wait for it.
 
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_api::conditions;
 use holdfast_core::command::Command;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use crate::backups::runs::{Run, create, message, needs_quota, title, validate};
+use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
 use crate::client::manifest::Manifest;
 use crate::client::objects;
@@ -52,7 +54,7 @@ impl Flags {
             (Some(name), _) => objects::metadata(namespace, name),
             // `kubectl apply` rejects `generateName`.
             (None, Some(_)) => {
-                let time = Timestamp::now().strftime("%Y%m%d-%H%M%S");
+                let time = clock::now().strftime("%Y%m%d-%H%M%S");
                 objects::metadata(namespace, &format!("{base}-{time}"))
             }
             (None, None) => ObjectMeta {

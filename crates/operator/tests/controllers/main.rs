@@ -5,7 +5,6 @@ mod backup;
 mod catalog;
 mod conformance;
 mod deletion;
-mod fake_api;
 mod fixture;
 mod jobs;
 mod kopiur;
@@ -22,3 +21,5 @@ mod runtime;
 mod schedule;
 mod server;
 mod sweep;
+
+use holdfast_fakecluster::api as fake_api;

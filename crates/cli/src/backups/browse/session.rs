@@ -13,7 +13,6 @@ use holdfast_api::{DeletedSnapshot, Restore, RestoreSpec};
 use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, LIFETIME_SECONDS, PORT, Wanted, digest};
 use holdfast_protocol::work::short_id;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, PostParams};
@@ -21,6 +20,7 @@ use kube::api::{DeleteParams, PostParams};
 use super::protocol::{Client, Disconnected};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::source::SelectedBackup;
+use crate::client::clock;
 use crate::client::connect::{Connection, RequestInfo, scoped};
 use crate::client::{MANAGER, objects};
 use crate::workloads::pods;
@@ -107,7 +107,7 @@ impl<'a> Sessions<'a> {
             .map(|browse| browse.token_hash.clone());
         let age = restore
             .creation_timestamp()
-            .map(|time| Timestamp::now().duration_since(time.0));
+            .map(|time| clock::now().duration_since(time.0));
         hash == Some(digest(self.token(&restore.name_any()).as_bytes()))
             && restore.outcome().is_none()
             && age.is_some_and(|age| age.as_secs() < LIFETIME_SECONDS / 2)
@@ -311,7 +311,7 @@ mod tests {
                 .contains(&mine.token(&session.name_any()))
         );
         for (age, expected) in [(1, true), (LIFETIME_SECONDS / 2, false)] {
-            let created = Timestamp::from_second(Timestamp::now().as_second() - age).unwrap();
+            let created = jiff::Timestamp::from_second(jiff::Timestamp::now().as_second() - age).unwrap();
             session.metadata.creation_timestamp = serde_json::from_value(json!(created)).unwrap();
             assert_eq!(
                 (mine.is_reusable(&session), other.is_reusable(&session)),

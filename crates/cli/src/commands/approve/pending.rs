@@ -3,10 +3,10 @@
 use anyhow::Result;
 use holdfast_api::approval::Pending;
 use holdfast_api::{RepositoryReplication, conditions};
-use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde_json::json;
 
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::patch::MergePatch;
@@ -29,7 +29,7 @@ pub async fn run(
     let last_run = object
         .get::<RepositoryReplication>()
         .and_then(|replication| replication.status.as_ref()?.last_run.as_ref());
-    let pending = Pending::of(object.conditions(), last_run, Timestamp::now());
+    let pending = Pending::of(object.conditions(), last_run, clock::now());
     let has_deletions = conditions::is_true(object.conditions(), conditions::MASS_DELETION_HELD)
         || conditions::is_true(object.conditions(), conditions::EXPIRY_HELD);
     if object.is_repository() && (has_deletions || pending.is_none()) {

@@ -29,6 +29,7 @@ use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
 use crate::backups::runs::{self, Run};
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::kinds::kubectl_argument;
 use crate::client::manifest::Manifest;
@@ -528,7 +529,7 @@ async fn retry(
         current = target.patch(connection, &name, &patch).await?;
     }
     // Any change of a Secret ends the operator's backoff.
-    let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, jiff::Timestamp::now());
+    let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, clock::now());
     let password = &current.spec.encryption.password_secret_ref.name;
     objects::patch::<Secret>(connection, password, &touch, false).await?;
     let attempt = |one: &Repository| one.status.as_ref()?.connection.as_ref()?.next_attempt_at;

@@ -3,13 +3,14 @@
 //! A ClusterRepository has all fields of a Repository, so the rest of `init` handles both as a [`Repository`]. One that
 //! stands for a ClusterRepository has no namespace.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::repository::ClusterRepositorySpec;
 use holdfast_api::{ClusterRepository, Repository};
 use kube::api::PostParams;
 use kube::{Api, ResourceExt as _};
+use tokio::time::Instant;
 
 use super::cluster::{self, Mode};
 use super::{Args, DEFAULT_NAME};

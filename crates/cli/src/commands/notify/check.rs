@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_core::reasons::Reason;
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::compact::Compactor;
 use crate::client::budget::{Budget, Cost};
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
 use crate::client::text::printable;
@@ -99,7 +99,7 @@ impl Check {
             operator,
             &inventory,
             &connection.namespace,
-            Timestamp::now(),
+            clock::now(),
         ));
         Ok(())
     }

@@ -13,12 +13,12 @@ mod tests;
 use std::time::Duration;
 
 use anyhow::Result;
-use jiff::Timestamp;
 
 use self::changes::Changes;
 use self::check::Check;
 use self::endpoints::Endpoints;
 use self::state::State;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::terminal::output::print;
 
@@ -38,7 +38,7 @@ pub struct Args {
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let endpoints = Endpoints::new(|name| std::env::var(name).ok())?;
-    let is_first_of_hour = Timestamp::now().as_second() / 60 % 60 < INTERVAL_MINUTES;
+    let is_first_of_hour = clock::now().as_second() / 60 % 60 < INTERVAL_MINUTES;
     let mut state = match State::read(connection).await {
         Ok(state) => state,
         Err(error) => {
@@ -58,7 +58,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         check = Check::run(connection).await;
         changes.confirm(&Changes::between(&state.errors, &check));
     }
-    let now = Timestamp::now();
+    let now = clock::now();
     changes.apply(&mut state.errors);
     if let Some(text) = message::compose(&state, &changes, &check, now) {
         print(&text)?;

@@ -1,7 +1,5 @@
 //! Tests which messages a series of checks produces, and how deliveries fail.
 
-use std::collections::BTreeMap;
-
 use holdfast_api::{Restore, names};
 use jiff::SignedDuration;
 use kube::api::ListParams;
@@ -17,6 +15,7 @@ use crate::client::pages::Pages;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::inventory::tests::{condition, now};
 use crate::diagnosis::{Finding, Severity, checks};
+use crate::testing::TestEnv;
 
 /// Checks PVC `db` after one backup a day with these results.
 fn after_backups(results: &[bool]) -> Check {
@@ -265,42 +264,24 @@ fn tenant_cannot_displace_or_imitate_the_errors_of_others() {
     }
 }
 
-/// An API server in which namespace `attacker` has an endless list of Restores with `padding` bytes each, followed by
-/// a failed Restore in namespace `shop`.
-fn flooded_cluster(padding: usize) -> Connection {
-    let restore = |namespace: &str, padding: usize| {
-        json!({
-            "apiVersion": names::API_VERSION,
-            "kind": "Restore",
-            "metadata": { "name": "back", "namespace": namespace, "annotations": { "padding": "x".repeat(padding) } },
-            "spec": { "source": { "snapshotRef": { "name": "old" } }, "target": { "pvcRef": { "name": "data" } } },
-            "status": { "phase": "Failed", "conditions": [condition("Ready", "False", "OperationFailed", "")] },
-        })
-    };
-    let list = async move |uri: http::Uri| {
-        let query: BTreeMap<_, _> =
-            url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect();
-        let skips_attacker = query
-            .get("fieldSelector")
-            .is_some_and(|selector| selector == "metadata.namespace!=attacker");
-        let (items, next) = match (uri.path().ends_with("/restores"), skips_attacker) {
-            (false, _) => (Vec::new(), ""),
-            (true, true) => (vec![restore("shop", 0)], ""),
-            (true, false) => (
-                vec![restore("attacker", padding); query["limit"].parse().unwrap()],
-                "more",
-            ),
-        };
-        json!({ "metadata": { "continue": next }, "items": items }).to_string()
-    };
-    Connection {
-        client: kube::Client::new(axum::Router::new().fallback(list), "ops"),
-        namespace: "ops".to_owned(),
+/// A cluster in which namespace `attacker` has two pages of failed Restores with `padding` bytes each, and namespace
+/// `shop` has one.
+fn flooded_cluster(padding: usize) -> TestEnv {
+    let env = TestEnv::without_reconcilers();
+    let restore = json!({
+        "metadata": { "annotations": { "padding": "x".repeat(padding) } },
+        "spec": { "source": { "snapshotRef": { "name": "old" } }, "target": { "pvcRef": { "name": "data" } } },
+        "status": { "phase": "Failed", "conditions": [condition("Ready", "False", "OperationFailed", "")] },
+    });
+    for number in 0..1000 {
+        env.put(&format!("restores/attacker/back-{number}"), restore.clone());
     }
+    env.put("restores/back", restore);
+    env
 }
 
 #[tokio::test]
-async fn namespace_with_endless_objects_is_skipped_and_hides_no_other() {
+async fn namespace_with_too_many_objects_is_skipped_and_hides_no_other() {
     let scope = Scope {
         all_namespaces: true,
         selector: None,
@@ -309,10 +290,15 @@ async fn namespace_with_endless_objects_is_skipped_and_hides_no_other() {
         let mut compactor = Compactor::default();
         let add = |inventory: &mut Inventory, object| compactor.add(inventory, object);
         let budget = Budget::per_namespace(Cost { bytes, time });
-        let connection = flooded_cluster(1_000);
-        let inventory = Inventory::read_with(&connection, &scope, budget, add)
+        let env = flooded_cluster(1_000);
+        let inventory = Inventory::read_with(&env.connection(), &scope, budget, add)
             .await
             .unwrap();
+        assert_eq!(
+            env.server
+                .reads(&format!("/apis/{}/restores", names::API_VERSION)),
+            2
+        );
         let first_exceeded = inventory.budget.exceeded().flatten().next();
         assert_eq!(first_exceeded.as_deref(), Some("attacker"));
         let errors = check_of(&inventory).errors;
@@ -325,7 +311,7 @@ async fn namespace_with_endless_objects_is_skipped_and_hides_no_other() {
 
 #[tokio::test]
 async fn page_of_large_objects_is_requested_again_with_fewer() {
-    let api = scoped::<Restore>(&flooded_cluster(40_000), None);
+    let api = scoped::<Restore>(&flooded_cluster(40_000).connection(), None);
     let page = Pages::new(api, ListParams::default())
         .next()
         .await

@@ -5,7 +5,6 @@ use holdfast_api::protection::Manager;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use holdfast_core::units;
-use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
@@ -13,6 +12,7 @@ use super::plan::{PlannedObject, PolicyPlan};
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create, describe_schedule};
 use crate::backups::retention;
+use crate::client::clock;
 use crate::client::objects::Object;
 use crate::client::patch::MergePatch;
 use crate::protection::new_policy;
@@ -99,7 +99,7 @@ fn suspension_notes(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
 
 /// Says what the new retention rules of `policy` do to its backups.
 fn pruning_warning(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
-    let outcomes = retention::preview(policy, state.inventory.iter(), Timestamp::now());
+    let outcomes = retention::preview(policy, state.inventory.iter(), clock::now());
     let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
     format!(
         "--keep replaces the retention rules of policy {}. Backups that the new rules do not keep are pruned: now {} of {}.",

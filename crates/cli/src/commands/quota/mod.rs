@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use clap::Subcommand;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::terminal::output::Output;
@@ -69,7 +69,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
                     &report,
                     namespace,
                     args.output == Output::Wide,
-                    Timestamp::now(),
+                    clock::now(),
                     style,
                 )),
                 Output::Json | Output::Yaml => args.output.serialize(&report),

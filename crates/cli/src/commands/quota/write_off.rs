@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use super::permissions::{self, Permission};
 use super::{render, report};
 use crate::client::MANAGER;
+use crate::client::clock;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::failure::{Code, failure};
 use crate::client::patch::MergePatch;
@@ -152,8 +153,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let objects = read(&api, &args.artifacts).await?;
     let username = permissions::username(connection).await?;
     let ledger = Ledger::of(objects.iter().map(convert::record));
-    let names = args.names(&ledger, &connection.namespace, Timestamp::now());
-    let mut plan = plan(&ledger, &names, &username, Timestamp::now());
+    let names = args.names(&ledger, &connection.namespace, clock::now());
+    let mut plan = plan(&ledger, &names, &username, clock::now());
     let without_status = objects.iter().filter(|object| {
         object.status.is_none()
             && object

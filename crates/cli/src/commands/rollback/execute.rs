@@ -1,13 +1,14 @@
 //! Carries out a confirmed rollback: one stop, all safety backups, all restores, and one start.
 
 use std::cell::OnceCell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use holdfast_api::{Restore, Snapshot, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use super::conflicts;
 use super::leftovers::Leftovers;

@@ -8,13 +8,13 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, ResourceExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
 use crate::client::{MANAGER, objects};
 use crate::rollbacks::workload::Workload;
@@ -187,7 +187,7 @@ impl<'a> Lock<'a> {
         LeaseSpec {
             holder_identity: Some(self.holder.clone()),
             lease_duration_seconds: LEASE_DURATION.as_secs().try_into().ok(),
-            renew_time: Some(MicroTime(Timestamp::now())),
+            renew_time: Some(MicroTime(clock::now())),
             ..LeaseSpec::default()
         }
     }

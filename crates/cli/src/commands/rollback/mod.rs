@@ -15,8 +15,8 @@ pub mod select;
 #[cfg(test)]
 mod tests;
 
-use std::time::Instant;
 
+use tokio::time::Instant;
 use anyhow::{Result, ensure};
 use holdfast_core::command::Command;
 use jiff::SignedDuration;

@@ -10,6 +10,7 @@ use holdfast_core::command::Command;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt as _};
+use tokio::time::Instant;
 
 use super::Options;
 use super::select::Volume;

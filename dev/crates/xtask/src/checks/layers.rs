@@ -177,7 +177,8 @@ fn plugin_violations(file: &str, source: &str) -> Vec<String> {
     let rank = |name: &str| PLUGIN_LAYERS.iter().position(|layer| *layer == name);
     forbidden_paths(file, source, |module, path| {
         match (module, resolve(module, path).as_deref()) {
-            ([.., "tests" | "fixtures" | "printed_commands"], _) | (_, Some(["cache", ..])) => false,
+            ([.., "tests" | "fixtures" | "printed_commands"] | ["testing", ..], _)
+            | (_, Some(["cache" | "testing", ..])) => false,
             ([own, ..], None) if rank(own) < rank("terminal") => {
                 path.split("::").any(|name| PRINTERS.contains(&name))
             }

@@ -8,7 +8,6 @@ mod plan;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
 
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
@@ -17,6 +16,7 @@ use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use super::restore_test::TestPlan;
 use super::state::NamespaceState;

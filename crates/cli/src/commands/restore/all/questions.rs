@@ -14,6 +14,7 @@ use super::read::Backups;
 use super::{Problems, repeat};
 use crate::backups::catalog::catalog;
 use crate::backups::choice;
+use crate::client::clock;
 use crate::client::text::printable;
 use crate::commands::restore::Args;
 use crate::recovery::protection::Setting;
@@ -47,7 +48,7 @@ fn can_ask(args: &Args) -> bool {
 pub fn last_backup(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Timestamp {
     let last = recoveries.iter().filter_map(NamespaceRecovery::last_backup).max();
     last.unwrap_or_default()
-        .min(args.backup.at.unwrap_or_else(Timestamp::now))
+        .min(args.backup.at.unwrap_or_else(clock::now))
 }
 
 /// Removes the system namespaces and those that may have been retired, unless the user includes them.

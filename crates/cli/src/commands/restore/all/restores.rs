@@ -2,13 +2,14 @@
 //!
 //! Two commands that run at once give a PVC's Restore the same name, so the second waits for that of the first.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::Restore;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use super::plan::{Action, RecoveryPlan, RecoveryStep};
 use crate::backups::choice::Choice;

@@ -8,7 +8,7 @@ pub mod error;
 pub mod lists;
 pub mod objects;
 pub mod path;
-mod update;
+pub(crate) mod update;
 
 use axum::body::{Body, to_bytes};
 use axum::http::header::CONTENT_TYPE;
@@ -16,9 +16,9 @@ use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use error::ApiError;
 use holdfast_api::decode::Decoded;
-use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::cache::{Cache, Change as CacheChange, Kind, NamespaceView, Observed};
+use holdfast_cache::keys::ObjectKey;
+use holdfast_cache::views::{JobView, RepositoryView, SnapshotView};
+use holdfast_cache::{Cache, Change as CacheChange, Kind, NamespaceView, Observed};
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
 use lists::Query;
@@ -322,7 +322,7 @@ impl Server {
         }
     }
 
-    async fn handle(&self, request: Request<Body>, query: &Query) -> Response {
+    pub(crate) async fn handle(&self, request: Request<Body>, query: &Query) -> Response {
         let (head, body) = request.into_parts();
         let path = head.uri.path().to_owned();
         if head.method == Method::GET {

@@ -10,6 +10,7 @@ use super::update::{
     changed, desired, drop_key, kind, parse_path, remove_empty_fields, restore_read_only_fields, text,
 };
 use axum::http::StatusCode;
+use holdfast_protocol::browse::digest;
 use holdfast_runtime::clock::Clock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -35,8 +36,10 @@ pub struct Event {
 pub struct Objects {
     pub by_path: BTreeMap<String, Value>,
     pub version: u64,
-    /// Number of UIDs allocated, including for dry runs.
-    uids: u64,
+    /// How many UIDs each path has had, and how many names each `generateName`.
+    generated: BTreeMap<String, u64>,
+    /// Makes the UIDs of two clusters differ.
+    pub uid_seed: i64,
     pub events: Vec<Event>,
     /// Resource versions older than this are compacted.
     pub compacted: u64,
@@ -59,7 +62,8 @@ impl Objects {
         Self {
             by_path: BTreeMap::new(),
             version: 0,
-            uids: 0,
+            generated: BTreeMap::new(),
+            uid_seed: 0,
             events: Vec::new(),
             compacted: 0,
             served: 0,
@@ -73,9 +77,16 @@ impl Objects {
         self.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
     }
 
-    fn new_uid(&mut self) -> Value {
-        self.uids += 1;
-        json!(format!("00000000-0000-4000-8000-{:012}", self.uids))
+    fn count(&mut self, key: &str) -> u64 {
+        let count = self.generated.entry(key.to_owned()).or_default();
+        *count += 1;
+        *count
+    }
+
+    /// A UID does not depend on other objects, so the names and schedules that derive from it are the same in each run.
+    fn new_uid(&mut self, path: &str) -> Value {
+        let hash = digest(format!("{path} {} {}", self.count(path), self.uid_seed).as_bytes());
+        json!(format!("{}-0000-4000-8000-{}", &hash[..8], &hash[8..20]))
     }
 
     /// Increments an object's resource version without emitting an event.
@@ -114,10 +125,9 @@ impl Objects {
             EventType::Added
         };
         let time = self.time();
-        let uid = self.new_uid();
         let meta = &mut object["metadata"];
         if meta["uid"].is_null() {
-            meta["uid"] = uid;
+            meta["uid"] = self.new_uid(path);
         }
         if meta["creationTimestamp"].is_null() {
             meta["creationTimestamp"] = json!(time);
@@ -141,12 +151,11 @@ impl Objects {
     pub fn create(&mut self, collection: &str, body: &Value, dry: bool) -> Result<Value, ApiError> {
         let api_path = parse_path(collection)?;
         let mut object = body.clone();
-        let version = self.version + 1;
         if let (None, Some(prefix)) = (
             object["metadata"]["name"].as_str(),
             object["metadata"]["generateName"].as_str(),
         ) {
-            object["metadata"]["name"] = json!(format!("{prefix}{version:05}"));
+            object["metadata"]["name"] = json!(format!("{prefix}{:05}", self.count(prefix)));
         }
         let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         if object["metadata"]["resourceVersion"]
@@ -187,7 +196,7 @@ impl Objects {
             object["status"] = json!({});
         }
         let time = self.time();
-        let uid = self.new_uid();
+        let uid = self.new_uid(&path);
         let meta = &mut object["metadata"];
         meta["uid"] = uid;
         meta["creationTimestamp"] = json!(time);

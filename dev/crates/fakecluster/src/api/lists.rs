@@ -10,7 +10,7 @@ use super::{Lag, Server};
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -82,13 +82,24 @@ fn selected(object: &Value, selector: &str) -> bool {
     })
 }
 
-/// Evaluates a field selector. Supports only equality.
+/// Evaluates a field selector.
 fn has_fields(object: &Value, selector: &str) -> bool {
     let mut terms = selector.split(',').filter_map(|term| term.split_once('='));
     terms.all(|(path, value)| match path {
         "status.successful" => value.parse() == Ok(object["status"]["succeeded"].as_u64().unwrap_or(0)),
-        _ => path.split('.').fold(object, |inner, key| &inner[key]) == value,
+        _ => {
+            let found = path
+                .trim_end_matches('!')
+                .split('.')
+                .fold(object, |inner, key| &inner[key]);
+            (found == value) != path.ends_with('!')
+        }
     })
+}
+
+/// The position of an object in a list.
+fn position(path: &str) -> Option<(Option<&str>, Option<&str>)> {
+    ApiPath::parse(path).map(|p| (p.namespace, p.name))
 }
 
 impl Objects {
@@ -98,7 +109,7 @@ impl Objects {
             ApiPath::parse(path).is_some_and(|p| api_path.contains(&p)) && selected(object, selector)
         });
         let mut found: Vec<(&str, &Value)> = found.map(|(path, object)| (path.as_str(), object)).collect();
-        found.sort_by_key(|(path, _)| ApiPath::parse(path).map(|p| (p.namespace, p.name)));
+        found.sort_by_cached_key(|(path, _)| position(path));
         found
     }
 
@@ -106,11 +117,11 @@ impl Objects {
         let mut found = self.members(api_path, query.get("labelSelector"));
         found.retain(|(_, object)| has_fields(object, query.get("fieldSelector")));
         let limit = query.get("limit").parse().unwrap_or(0);
-        // The continue token is `<resource version>.<offset>`.
+        // The continue token is `<resource version>.<path of the last object>`.
         let (version, skip) = match query.get("continue").split_once('.') {
-            Some((version, skip)) => (
+            Some((version, last)) => (
                 version.parse().unwrap_or_default(),
-                skip.parse().unwrap_or_default(),
+                found.partition_point(|(path, _)| position(path) <= position(last)),
             ),
             None => (self.version, 0),
         };
@@ -123,7 +134,7 @@ impl Objects {
         let rest = found.len().saturating_sub(skip);
         let page = if limit == 0 { rest } else { limit.min(rest) };
         if page < rest {
-            meta["continue"] = json!(format!("{version}.{}", skip + page));
+            meta["continue"] = json!(format!("{version}.{}", found[skip + page - 1].0));
             if query.get("labelSelector").is_empty() {
                 meta["remainingItemCount"] = json!(rest - page);
             }
@@ -173,6 +184,7 @@ struct Watch {
     server: Server,
     path: String,
     selector: String,
+    fields: String,
     /// The last delivered resource version.
     version: u64,
     bookmarks: bool,
@@ -183,19 +195,34 @@ struct Watch {
 impl Server {
     pub(super) fn watch(&self, path: &str, query: &Query) -> Response {
         let seconds = query.get("timeoutSeconds").parse().unwrap_or(1_800);
-        let watch = Watch {
+        let mut watch = Watch {
             server: self.clone(),
             path: path.to_owned(),
             selector: query.get("labelSelector").to_owned(),
+            fields: query.get("fieldSelector").to_owned(),
             version: query.get("resourceVersion").parse().unwrap_or_default(),
             bookmarks: query.get("allowWatchBookmarks") == "true",
             ends: tokio::time::Instant::now() + Duration::from_secs(seconds),
             finished: false,
         };
-        let lines = stream::unfold(watch, |mut watch| async move {
-            let line = watch.next().await?;
-            Some((Ok::<_, Infallible>(Bytes::from(format!("{line}\n"))), watch))
-        });
+        // A watch from version 0 starts with the current objects.
+        let mut current = Vec::new();
+        if let Some(api_path) = ApiPath::parse(path)
+            && watch.version == 0
+        {
+            let objects = self.objects();
+            watch.version = objects.version;
+            let members = objects.members(&api_path, &watch.selector).into_iter();
+            let members = members.filter(|(_, object)| has_fields(object, &watch.fields));
+            current.extend(members.map(|(_, object)| json!({ "type": "ADDED", "object": object })));
+        }
+        let changes = stream::unfold(
+            watch,
+            |mut watch| async move { Some((watch.next().await?, watch)) },
+        );
+        let lines = stream::iter(current)
+            .chain(changes)
+            .map(|line| Ok::<_, Infallible>(Bytes::from(format!("{line}\n"))));
         (StatusCode::OK, Body::from_stream(lines)).into_response()
     }
 }
@@ -246,7 +273,10 @@ impl Watch {
         let first = objects.events.partition_point(|e| e.version <= self.version);
         for event in &objects.events[first..] {
             let in_collection = ApiPath::parse(&event.path).is_some_and(|p| api_path.contains(&p));
-            if in_collection && selected(&event.object, &self.selector) {
+            if in_collection
+                && selected(&event.object, &self.selector)
+                && has_fields(&event.object, &self.fields)
+            {
                 match server.due(event, objects.served) {
                     Lag::Due => {}
                     Lag::Until(at) => return (None, at),

@@ -1,0 +1,203 @@
+//! Runs `restore` together with the operator, and tests the rules that it shares with `rollback`.
+
+use holdfast_api::names;
+use holdfast_protocol::outcome::FailureClass;
+use serde_json::json;
+
+use crate::testing::{Fault, Op, TestEnv};
+
+fn allow_root(env: &TestEnv, value: Option<&str>) {
+    env.put(
+        "namespaces/shop",
+        json!({ "metadata": { "annotations": { names::PRIVILEGED_MOVERS: value } } }),
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_wait_through_the_retries_of_a_restore_and_say_why() {
+    let env = TestEnv::protected().await;
+    for line in [
+        "rollback wiki --yes",
+        "restore wiki --to copy",
+        "restore --all --yes",
+    ] {
+        if line.contains("--all") {
+            env.delete("persistentvolumeclaims/data");
+        }
+        env.take_steps();
+        env.set_fault(
+            Op::Restore,
+            Fault::FailWhileWriting(FailureClass::BackendUnreachable),
+        );
+        let (output, ()) = tokio::join!(env.ok(line), async {
+            env.reached("restore").await;
+            env.take_steps();
+            env.reached("restore").await;
+            env.clear_faults();
+        });
+        output.assert_has("read the backup");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_recovery_waits_for_the_restores_of_the_first() {
+    let env = TestEnv::protected().await;
+    for _ in 0..2 {
+        env.delete("persistentvolumeclaims/data");
+        tokio::join!(env.ok("restore --all --yes"), env.ok("restore --all --yes"));
+        assert_eq!(env.take_steps().matches("restore").count(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
+    let env = TestEnv::protected().await;
+    env.stop_operator().await;
+    let due = json!({ "since": env.now(), "at": env.now() });
+    for (flags, origin, scan_due, field) in [
+        ("--to copy", "manual", None, "snapshotRef"),
+        ("--to copy", "adopted", None, "fromPolicy"),
+        ("--to copy --at 2025-01-01", "manual", None, "fromPolicy"),
+        ("--path a", "manual", None, "fromPolicy"),
+        // Until the scan, a retained backup may lack its Snapshot.
+        ("--to copy", "manual", Some(due), "fromPolicy"),
+    ] {
+        env.put(
+            &format!("snapshots/{}", env.names("snapshots")[0]),
+            json!({ "status": { "origin": origin } }),
+        );
+        env.put(
+            "repositories/nas",
+            json!({ "status": { "catalog": { "scanDue": scan_due } } }),
+        );
+        env.run(&format!("restore wiki {flags} --name r --timeout 1s --yes"))
+            .await;
+        let restore = env.get("restores/r");
+        env.delete("restores/r");
+        assert!(restore["spec"]["source"][field].is_object(), "{flags}: {restore}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_newest_backup_is_restored_only_on_request() {
+    let env = TestEnv::protected().await;
+    env.set_files("data", &[]);
+    env.ok("backup wiki").await;
+    for line in ["rollback wiki --yes", "restore wiki --to copy"] {
+        env.take_steps();
+        env.run(line).await.assert_has("add --at 2026-01-01T12:00:");
+        assert_eq!(env.take_steps(), "");
+        env.ok(&format!("{line} --at 0s")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn whole_backup_is_merged_only_on_request_and_never_under_a_pod() {
+    let env = TestEnv::protected().await;
+    let rollback = "\n    kubectl holdfast rollback wiki -n shop";
+    env.set_files("data", &[("v1", 1), ("v2", 2)]);
+    env.run("restore wiki --overwrite --yes")
+        .await
+        .assert_has(rollback);
+    env.put("deployments/wiki", json!({ "spec": { "replicas": 0 } }));
+    env.settle().await;
+    env.run("restore wiki --yes").await.assert_has(rollback);
+    assert_eq!(env.files("data")["v1"], 1);
+    for flags in ["--overwrite", "--path v1"] {
+        env.set_files("data", &[("v1", 1), ("v2", 2)]);
+        env.ok(&format!("restore wiki {flags} --yes")).await;
+        assert!(env.files("data").into_values().eq([1 << 30, 2]), "{flags}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_that_mounts_a_restored_path_with_sub_path_is_named() {
+    let env = TestEnv::protected().await;
+    let mount = json!({ "name": "data", "mountPath": "/app.ini", "subPath": "etc/app.ini" });
+    env.put(
+        "pods/wiki-1",
+        json!({ "spec": { "containers": [{ "name": "wiki", "volumeMounts": [mount] }] } }),
+    );
+    for (path, is_named) in [("/etc/app.ini", true), ("etc/", true), ("etc/app", false)] {
+        let output = env.ok(&format!("restore wiki --path {path} --yes")).await;
+        assert_eq!(
+            output.text.contains("pod wiki-1 mounts etc/app.ini"),
+            is_named,
+            "{output}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_flags_name_the_user() {
+    let env = TestEnv::protected().await;
+    allow_root(&env, Some("true"));
+    let mover = json!({ "privilegedMode": true, "securityContext": { "runAsUser": 0 }, "nodeSelector": { "a": "b" } });
+    env.put("snapshotpolicies/wiki", json!({ "spec": { "mover": mover } }));
+    for (line, context) in [
+        ("rollback wiki", json!({})),
+        (
+            "rollback wiki --user 7:8",
+            json!({ "runAsUser": 7, "runAsGroup": 8 }),
+        ),
+        ("restore wiki --to copy --user 7", json!({ "runAsUser": 7 })),
+    ] {
+        env.ok(&format!("{line} --yes")).await;
+        let sent = &env.list("restores").pop().unwrap()["spec"]["mover"];
+        assert_eq!(sent["securityContext"], context);
+        assert_eq!(sent["nodeSelector"], mover["nodeSelector"]);
+        assert_ne!(sent["privilegedMode"], true);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_that_waits_for_root_is_refused_and_deleted() {
+    let env = TestEnv::protected().await;
+    for line in ["restore wiki --path v1", "rollback wiki"] {
+        env.run(&format!("{line} --privileged --yes"))
+            .await
+            .assert_has("Nothing was changed");
+        assert_eq!(env.take_steps(), "");
+    }
+    allow_root(&env, Some("true"));
+    let (output, ()) = tokio::join!(env.run("rollback wiki --privileged --yes"), async {
+        env.reached("backup").await;
+        allow_root(&env, None);
+    });
+    output.assert_has("Nothing was changed");
+    assert_eq!(env.take_steps(), "check, scale 0, backup, scale 2");
+    assert!(env.names("restores").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_into_another_namespace_needs_the_repository_there() {
+    let env = TestEnv::protected().await;
+    let line = "restore wiki --to test/copy";
+    env.add_namespace("test");
+    env.run(line)
+        .await
+        .assert_has("--existing --password-file FILE -n test");
+    env.set_fault(Op::Connect, Fault::Stall);
+    tokio::join!(env.init("--existing -n test"), async {
+        env.settle().await;
+        env.run(line)
+            .await
+            .assert_has("kubectl wait kopiarepo/nas -n test");
+        env.clear_faults();
+    });
+    env.put(
+        "namespaces/shop",
+        json!({ "metadata": { "annotations": { names::ALLOW_RESTORES_TO: "test" } } }),
+    );
+    env.ok(line).await;
+    assert_eq!(env.files("test/copy"), env.files("data"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_password_is_reported_before_a_restore_needs_it() {
+    let env = TestEnv::protected().await;
+    env.delete("secrets/nas-password");
+    let output = env.run("doctor").await;
+    output.assert_has("kubectl create secret generic nas-password -n shop --from-file=KOPIA_PASSWORD=FILE");
+    assert_eq!(output.code, 6);
+}

@@ -1,0 +1,63 @@
+//! The common use of the commands, as shell sessions in `snapshots/` that a reviewer can read as a user would.
+
+use insta::assert_snapshot;
+
+use super::TestEnv;
+
+/// Runs commands that must succeed, and returns what the user saw.
+async fn session(env: &TestEnv, lines: &[&str]) -> String {
+    let mut outputs = Vec::new();
+    for line in lines {
+        outputs.push(env.ok(line).await.to_string());
+        env.settle().await;
+    }
+    outputs.join("\n")
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_day() {
+    let env = TestEnv::new().await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    assert_snapshot!("init", env.init("").await);
+    assert_snapshot!(
+        "protect",
+        session(
+            &env,
+            &[
+                "protect deployment/wiki",
+                "protect deployment/wiki --test 'test -s /data/v1'"
+            ]
+        )
+        .await
+    );
+    env.advance("3h").await;
+    assert_snapshot!("backup", session(&env, &["backup wiki", "verify wiki"]).await);
+    env.advance("3h").await;
+    assert_snapshot!(
+        "snapshots",
+        session(&env, &["snapshots", "forecast retention wiki"]).await
+    );
+    assert_snapshot!("status", session(&env, &["status", "doctor"]).await);
+    assert_snapshot!(
+        "restore",
+        session(&env, &["restore wiki --to copy", "restore wiki --path v1 --yes"]).await
+    );
+    assert_eq!(env.files("copy"), env.files("data"));
+    assert_snapshot!("suspend", session(&env, &["suspend wiki", "resume wiki"]).await);
+    assert!(env.metrics().contains("wiki"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn whole_cluster() {
+    let env = TestEnv::new().await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env.add_application("blog", "ghost", &["posts", "images"]).await;
+    assert_snapshot!("init_cluster", env.init_shared().await);
+    assert_snapshot!("protect_all", env.answer("protect --all -A", &["yes"]).await);
+    let files = env.files("blog/posts");
+
+    let env = env.replace_cluster().await;
+    env.init("--cluster --existing").await;
+    env.run("restore --all -A --yes").await;
+    assert_eq!(env.files("blog/posts"), files);
+}

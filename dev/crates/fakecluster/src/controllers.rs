@@ -1,0 +1,222 @@
+//! Simulates Kubernetes' controllers for garbage, namespaces, volumes and workloads.
+//!
+//! The cluster has one node. Volumes bind at once, pods end at once, and a PVC can be deleted while a pod uses it.
+
+use crate::api::objects::Objects;
+use crate::api::update::text;
+use crate::keys::{self, beside, items, name};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+pub const NODE: &str = "node-1";
+pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+
+/// Deletes the objects whose owners are gone, and terminating namespaces with their contents.
+pub fn collect_garbage(objects: &mut Objects) {
+    let uids: BTreeSet<_> = objects
+        .by_path
+        .values()
+        .map(|one| text(&one["metadata"]["uid"]))
+        .collect();
+    let mut garbage = Vec::new();
+    let mut emptied = Vec::new();
+    for (path, object) in &objects.by_path {
+        let owners = items(&object["metadata"]["ownerReferences"]);
+        if !owners.is_empty() && owners.iter().all(|owner| !uids.contains(text(&owner["uid"]))) {
+            garbage.push(path.clone());
+        }
+        if object["kind"] == "Namespace" && object["status"]["phase"] == "Terminating" {
+            let part = format!("/namespaces/{}/", name(object));
+            let contents: Vec<_> = objects
+                .by_path
+                .keys()
+                .filter(|path| path.contains(&part))
+                .collect();
+            emptied.extend(contents.is_empty().then(|| path.clone()));
+            garbage.extend(contents.into_iter().cloned());
+        }
+    }
+    for path in garbage {
+        // An object can be garbage for both reasons.
+        let _ = objects.delete(&path, &Value::Null, false);
+    }
+    for path in emptied {
+        objects.remove(&path);
+    }
+}
+
+/// Provisions and binds volumes, and deletes those whose PVC is gone.
+pub fn bind_volumes(objects: &mut Objects) {
+    let claims = objects.all("persistentvolumeclaims");
+    let volumes = objects.all("persistentvolumes");
+    let is_pair =
+        |volume: &Value, claim: &Value| volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"];
+    for claim in claims.iter().filter(|claim| claim["status"]["phase"] != "Bound") {
+        let Some(volume) = volumes.iter().find(|volume| is_pair(volume, claim)) else {
+            provision(objects, claim);
+            continue;
+        };
+        let bound = json!({
+            "spec": { "volumeName": name(volume) },
+            "status": { "phase": "Bound", "capacity": volume["spec"]["capacity"], "accessModes": claim["spec"]["accessModes"] },
+        });
+        objects.merge(&keys::of(claim), &bound);
+    }
+    for volume in &volumes {
+        if volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+            && !claims.iter().any(|claim| is_pair(volume, claim))
+        {
+            objects.delete_key(&keys::of(volume));
+        }
+    }
+}
+
+fn provision(objects: &mut Objects, claim: &Value) {
+    let (metadata, spec) = (&claim["metadata"], &claim["spec"]);
+    let classes = objects.all("storageclasses");
+    let class = classes
+        .iter()
+        .find(|class| match spec["storageClassName"].as_str() {
+            Some(wanted) => name(class) == wanted,
+            None => class["metadata"]["annotations"][DEFAULT_CLASS] == "true",
+        });
+    let Some(class) = class else {
+        return objects.merge(&keys::of(claim), &json!({ "status": { "phase": "Pending" } }));
+    };
+    let pending = json!({
+        "metadata": { "annotations": { holdfast_api::names::STORAGE_PROVISIONER: class["provisioner"] } },
+        "spec": { "storageClassName": name(class) },
+        "status": { "phase": "Pending" },
+    });
+    objects.merge(&keys::of(claim), &pending);
+    // A volume populator provides the volume of a PVC with a data source.
+    if spec["dataSourceRef"].is_null() && spec["volumeName"].is_null() {
+        let volume = json!({
+            "metadata": { "annotations": { "pv.kubernetes.io/provisioned-by": class["provisioner"] } },
+            "spec": {
+                "capacity": spec["resources"]["requests"],
+                "storageClassName": name(class),
+                "persistentVolumeReclaimPolicy": "Delete",
+                "claimRef": { "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"] },
+            },
+        });
+        objects.merge(
+            &format!("persistentvolumes/pvc-{}", text(&metadata["uid"])),
+            &volume,
+        );
+    }
+}
+
+/// Gives each Deployment and StatefulSet its pods. Returns the new replica counts of those that were scaled.
+pub fn scale_workloads(objects: &mut Objects) -> Vec<u64> {
+    let mut scaled = Vec::new();
+    for workload in [objects.all("deployments"), objects.all("statefulsets")].concat() {
+        let wanted = workload["spec"]["replicas"].as_u64().unwrap_or(1);
+        let before = workload["status"]["replicas"].as_u64();
+        if workload["spec"]["template"].is_null() {
+            continue;
+        }
+        scaled.extend(before.is_some_and(|count| count != wanted).then_some(wanted));
+        let mut ready = 0;
+        for index in 0..wanted.max(before.unwrap_or(0)) {
+            let pod = format!("{}-{index}", name(&workload));
+            if index < wanted {
+                ready += u64::from(run_pod(objects, &workload, &pod));
+            } else {
+                objects.remove(&keys::resolve(&beside(&workload, "pods", &pod)).0);
+            }
+        }
+        let status = json!({ "replicas": wanted, "readyReplicas": ready, "availableReplicas": ready });
+        objects.merge(&keys::of(&workload), &json!({ "status": status }));
+    }
+    scaled
+}
+
+/// Creates the pod `name` of a workload or Job, and starts it once its PVCs are bound. Returns whether it has started.
+pub fn run_pod(objects: &mut Objects, owner: &Value, name: &str) -> bool {
+    let key = beside(owner, "pods", name);
+    if objects.find(&key).is_null() {
+        create_pod(objects, owner, name);
+    }
+    let pod = objects.find(&key);
+    if pod["status"]["phase"] != "Pending" {
+        return true;
+    }
+    let mut claims = items(&pod["spec"]["volumes"])
+        .iter()
+        .filter_map(|volume| claim_of(pod, volume));
+    let can_start = claims.all(|claim| objects.find(&claim)["status"]["phase"] == "Bound");
+    if can_start {
+        let status = pod_status(
+            pod,
+            "Running",
+            &json!({ "running": { "startedAt": objects.time() } }),
+        );
+        objects.merge(&key, &json!({ "spec": { "nodeName": NODE }, "status": status }));
+    }
+    can_start
+}
+
+fn create_pod(objects: &mut Objects, owner: &Value, pod_name: &str) {
+    let mut pod = owner["spec"]["template"].clone();
+    pod["metadata"]["ownerReferences"] = owned_by(owner);
+    if owner["kind"] == "Job" {
+        pod["metadata"]["labels"]["batch.kubernetes.io/job-name"] = json!(name(owner));
+        pod["metadata"]["labels"]["batch.kubernetes.io/controller-uid"] = owner["metadata"]["uid"].clone();
+    }
+    let unschedulable = json!({
+        "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
+        "message": "pod has unbound immediate PersistentVolumeClaims",
+    });
+    pod["status"] = json!({ "phase": "Pending", "conditions": [unschedulable] });
+    let mut volumes = items(&pod["spec"]["volumes"]).to_vec();
+    for template in items(&owner["spec"]["volumeClaimTemplates"]) {
+        let claim = format!("{}-{pod_name}", name(template));
+        let key = beside(owner, "persistentvolumeclaims", &claim);
+        if objects.find(&key).is_null() {
+            let labels = &owner["spec"]["selector"]["matchLabels"];
+            objects.merge(
+                &key,
+                &json!({ "metadata": { "labels": labels }, "spec": template["spec"] }),
+            );
+        }
+        volumes.push(json!({ "name": name(template), "persistentVolumeClaim": { "claimName": claim } }));
+    }
+    pod["spec"]["volumes"] = json!(volumes);
+    let key = beside(owner, "pods", pod_name);
+    objects.merge(&key, &pod);
+    let pod = objects.find(&key).clone();
+    for volume in volumes.iter().filter(|volume| volume["ephemeral"].is_object()) {
+        let mut claim = volume["ephemeral"]["volumeClaimTemplate"].clone();
+        claim["metadata"]["ownerReferences"] = owned_by(&pod);
+        objects.merge(&claim_of(&pod, volume).unwrap(), &claim);
+    }
+}
+
+fn owned_by(owner: &Value) -> Value {
+    json!([{
+        "apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": name(owner),
+        "uid": owner["metadata"]["uid"], "controller": true,
+    }])
+}
+
+/// The key of the PVC behind one of a pod's volumes.
+pub fn claim_of(pod: &Value, volume: &Value) -> Option<String> {
+    let claim = match volume.get("ephemeral") {
+        Some(_) => &format!("{}-{}", name(pod), text(&volume["name"])),
+        None => volume["persistentVolumeClaim"]["claimName"].as_str()?,
+    };
+    Some(beside(pod, "persistentvolumeclaims", claim))
+}
+
+/// The status of a scheduled pod whose containers are all in `state`.
+pub fn pod_status(pod: &Value, phase: &str, state: &Value) -> Value {
+    let is_ready = phase == "Running";
+    let containers = items(&pod["spec"]["containers"]).iter();
+    let containers = containers.map(|one| json!({ "name": one["name"], "ready": is_ready, "state": state }));
+    json!({
+        "phase": phase,
+        "conditions": [{ "type": "Ready", "status": if is_ready { "True" } else { "False" } }],
+        "containerStatuses": containers.collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,147 @@
+//! Simulates the Job controller and the kubelet. A Job has one pod, which runs for a second and is never retried.
+
+use crate::api::objects::Objects;
+use crate::api::update::text;
+use crate::controllers::{claim_of, pod_status, run_pod};
+use crate::keys::{self, beside, items, name};
+use crate::mover::{Fault, Files, Mover, Op, Storage};
+use holdfast_protocol::work::MoverJobSpec;
+use holdfast_protocol::{JOB_SPEC_ANNOTATION, RESTORE_DIR, SOURCE_DIR};
+use holdfast_runtime::results::Results;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const RUN_TIME: SignedDuration = SignedDuration::from_secs(1);
+
+/// What Jobs read and write outside the API server.
+#[derive(Default)]
+pub struct Jobs {
+    pub storage: Storage,
+    /// The contents of each PersistentVolume, by name.
+    pub volumes: BTreeMap<String, Files>,
+    /// Each applies to an operation in one namespace or in all. The last match wins.
+    pub faults: Vec<(Option<String>, Op, Fault)>,
+    /// Where the running operator receives listings.
+    pub results: Option<Results>,
+    /// See [`crate::Cluster::take_steps`].
+    pub steps: Vec<String>,
+    /// When the pod of each Job started, by the Job's UID.
+    started: BTreeMap<String, Timestamp>,
+}
+
+impl Jobs {
+    /// Advances all Jobs, and returns when the next one ends or expires.
+    pub fn run(&mut self, objects: &mut Objects) -> Option<Timestamp> {
+        objects
+            .all("jobs")
+            .iter()
+            .filter_map(|job| self.advance(objects, job))
+            .min()
+    }
+
+    fn advance(&mut self, objects: &mut Objects, job: &Value) -> Option<Timestamp> {
+        let now = objects.clock.now();
+        if let Some(end) = items(&job["status"]["conditions"]).first() {
+            let ttl = SignedDuration::from_secs(job["spec"]["ttlSecondsAfterFinished"].as_i64()?);
+            let expiry = text(&end["lastTransitionTime"]).parse::<Timestamp>().ok()? + ttl;
+            if now >= expiry {
+                objects.delete_key(&keys::of(job));
+            }
+            return (now < expiry).then_some(expiry);
+        }
+        let pod_name = format!("{}-0", name(job));
+        let pod_key = beside(job, "pods", &pod_name);
+        if job["spec"]["suspend"] == true {
+            objects.remove(&keys::resolve(&pod_key).0);
+            objects.merge(
+                &keys::of(job),
+                &json!({ "status": { "active": null, "ready": 0 } }),
+            );
+            return None;
+        }
+        let is_running = run_pod(objects, job, &pod_name);
+        let status = json!({ "active": 1, "ready": u8::from(is_running), "startTime": job["metadata"]["creationTimestamp"] });
+        objects.merge(&keys::of(job), &json!({ "status": status }));
+        if !is_running {
+            return None;
+        }
+        let pod = objects.find(&pod_key).clone();
+        let spec = pod["metadata"]["annotations"][JOB_SPEC_ANNOTATION].as_str();
+        let spec = spec.map(|text| MoverJobSpec::parse(text).unwrap());
+        let op = spec.as_ref().map_or(Op::Test, |spec| Op::of(&spec.operation));
+        let started = *self
+            .started
+            .entry(job["metadata"]["uid"].to_string())
+            .or_insert_with(|| {
+                if [Op::Check, Op::Backup, Op::Restore].contains(&op) {
+                    self.steps.push(format!("{op:?}").to_lowercase());
+                }
+                now
+            });
+        if now < started + RUN_TIME {
+            return Some(started + RUN_TIME);
+        }
+        let namespace = text(&job["metadata"]["namespace"]);
+        let applies = |(only, of, _): &&(Option<String>, Op, Fault)| {
+            *of == op && only.iter().all(|only| only == namespace)
+        };
+        let fault = self.faults.iter().rfind(applies).map(|(_, _, fault)| fault);
+        if op == Op::Serve || matches!(fault, Some(Fault::Stall)) {
+            return None;
+        }
+        let Some(spec) = spec else {
+            finish(objects, job, &pod, fault.is_none(), "");
+            return None;
+        };
+        let mover = Mover {
+            spec: &spec,
+            namespace,
+            files: self
+                .volumes
+                .entry(data_volume(objects, &pod).unwrap_or_default())
+                .or_default(),
+            results: self.results.as_ref(),
+            fault,
+            started,
+            now,
+        };
+        let outcome = mover.run(&mut self.storage);
+        finish(objects, job, &pod, outcome.error.is_none(), &outcome.encode());
+        None
+    }
+}
+
+/// The PersistentVolume that a mover backs up or restores.
+fn data_volume(objects: &Objects, pod: &Value) -> Option<String> {
+    let container = &pod["spec"]["containers"][0];
+    let is_data = |mount: &&Value| {
+        [SOURCE_DIR, RESTORE_DIR]
+            .iter()
+            .any(|path| text(&mount["mountPath"]).starts_with(path))
+    };
+    let mount = container["volumeDevices"]
+        .get(0)
+        .or(items(&container["volumeMounts"]).iter().find(is_data))?;
+    let volume = items(&pod["spec"]["volumes"])
+        .iter()
+        .find(|volume| volume["name"] == mount["name"])?;
+    Some(text(&objects.find(&claim_of(pod, volume)?)["spec"]["volumeName"]).to_owned())
+}
+
+fn finish(objects: &mut Objects, job: &Value, pod: &Value, succeeded: bool, message: &str) {
+    let now = objects.time();
+    let (phase, condition, reason) = match succeeded {
+        true => ("Succeeded", "Complete", "CompletionsReached"),
+        false => ("Failed", "Failed", "BackoffLimitExceeded"),
+    };
+    let started = &pod["status"]["containerStatuses"][0]["state"]["running"]["startedAt"];
+    let exit = json!({ "exitCode": u8::from(!succeeded), "message": message, "startedAt": started, "finishedAt": now });
+    let status = pod_status(pod, phase, &json!({ "terminated": exit }));
+    objects.merge(&keys::of(pod), &json!({ "status": status }));
+    let status = json!({
+        "active": null, "ready": 0, phase.to_lowercase(): 1, "completionTime": succeeded.then_some(&now),
+        "conditions": [{ "type": condition, "status": "True", "reason": reason, "lastTransitionTime": now }],
+    });
+    objects.merge(&keys::of(job), &json!({ "status": status }));
+}

@@ -1,0 +1,423 @@
+//! Simulates a mover: runs a job spec against repositories and volumes in memory, and returns its termination message.
+//!
+//! Files have only a name and a size, and credentials are not checked. The mover's own tests cover the real one.
+
+use axum::body::Body;
+use axum::http::Request;
+use futures::FutureExt as _;
+use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
+use holdfast_core::restore::{Candidate, Choice, Wanted, search};
+use holdfast_protocol::chunks::{self, ListedMetadata};
+use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
+use holdfast_protocol::outcome::{FailureClass, Outcome};
+use holdfast_protocol::restore::{Existing, RestoreItem, SnapshotQuery};
+use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation, SourceId, short_id};
+use holdfast_runtime::results::Results;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tower::ServiceExt as _;
+
+/// The size of each file in bytes, by path.
+pub type Files = BTreeMap<String, u64>;
+/// The backups of each repository, oldest first, by the repository's unique ID.
+pub type Storage = BTreeMap<String, Vec<StoredBackup>>;
+
+/// Followed by a restore's UID, names the file that marks that restore as unfinished.
+const MARKER: &str = ".holdfast-restore-";
+
+/// What a Job does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Op {
+    /// A bootstrap or a health probe.
+    Connect,
+    List,
+    Backup,
+    Lookup,
+    /// The dry run of a restore.
+    Check,
+    Restore,
+    Verify,
+    Delete,
+    Pin,
+    Maintain,
+    /// An operation that is not simulated, and never ends.
+    Serve,
+    /// A Job without a mover, such as a restore test.
+    Test,
+}
+
+impl Op {
+    pub(crate) fn of(operation: &Operation) -> Self {
+        match operation {
+            Operation::Bootstrap { .. } | Operation::Probe => Self::Connect,
+            Operation::List { .. } => Self::List,
+            Operation::Backup { .. } => Self::Backup,
+            Operation::Resolve { .. } => Self::Lookup,
+            Operation::Restore { item } if item.dry_run => Self::Check,
+            Operation::Restore { .. } => Self::Restore,
+            Operation::Verify { .. } => Self::Verify,
+            Operation::DeleteBatch { .. } => Self::Delete,
+            Operation::Pin { .. } => Self::Pin,
+            Operation::Maintain { .. } => Self::Maintain,
+            Operation::Browse { .. } | Operation::Replicate(_) | Operation::Serve { .. } => Self::Serve,
+        }
+    }
+}
+
+/// How a Job departs from its usual course.
+#[derive(Debug, Clone)]
+pub enum Fault {
+    /// The pod runs without doing anything, until the fault is cleared.
+    Stall,
+    /// The mover fails with this message before it changes anything.
+    Fail(FailureClass, &'static str),
+    /// A restore fails, and leaves the volume half restored.
+    FailWhileWriting(FailureClass),
+    /// The mover does its work, and this merge patch changes its [`Outcome`].
+    Report(Value),
+}
+
+/// A backup in a repository.
+#[derive(Debug, Clone)]
+pub struct StoredBackup {
+    pub id: String,
+    pub source: SourceId,
+    pub start: Timestamp,
+    /// The ID of the cluster that took it, and the UID of its Snapshot. Absent if another tool took it.
+    pub cluster: Option<String>,
+    pub snapshot_uid: Option<String>,
+    pub tags: BTreeMap<String, String>,
+    pub files: Files,
+    pub pinned: bool,
+    /// Whether data is missing, which verifications, restores and their dry runs notice.
+    pub damaged: bool,
+}
+
+impl StoredBackup {
+    fn size(&self) -> u64 {
+        self.files.values().sum()
+    }
+
+    fn metadata(&self) -> Option<BackupMetadata> {
+        BackupMetadata::from_tags(&self.tags)
+    }
+
+    /// As a [`holdfast_protocol::restore::ResolvedSnapshot`].
+    fn resolved(&self) -> Value {
+        let tag = json!(self.metadata());
+        json!({
+            "snapshotId": self.id, "source": self.source, "startTime": self.start, "sizeBytes": self.size(),
+            "backupUser": self.metadata().map(|tag| tag.user), "applicationUser": tag["application"],
+            "applicationAccess": tag["access"], "volume": tag["volume"], "owners": crate::keys::items(&tag["owners"]),
+        })
+    }
+
+    /// As a [`chunks::ListedSnapshot`].
+    fn listed(&self) -> Value {
+        let metadata = ListedMetadata {
+            protection: self.tags.get(PROTECTION_TAG).cloned(),
+            ..self.metadata().map(Into::into).unwrap_or_default()
+        };
+        json!({
+            "snapshotId": self.id, "source": self.source, "startTime": self.start, "sizeBytes": self.size(),
+            "cluster": self.cluster, "snapshotUid": self.snapshot_uid, "pinned": self.pinned, "pinIsOurs": self.pinned,
+            "metadata": metadata,
+        })
+    }
+}
+
+/// One run of a mover. Its operations return the fields `result` and `error` of an [`Outcome`].
+pub struct Mover<'a> {
+    pub spec: &'a MoverJobSpec,
+    pub namespace: &'a str,
+    /// The source or target volume.
+    pub files: &'a mut Files,
+    pub results: Option<&'a Results>,
+    pub fault: Option<&'a Fault>,
+    pub started: Timestamp,
+    pub now: Timestamp,
+}
+
+fn success(kind: &str, result: Value) -> Value {
+    json!({ "result": { kind: result } })
+}
+
+fn failure(class: FailureClass, message: &str, result: Value) -> Value {
+    json!({ "error": { "class": class, "message": message }, "result": result })
+}
+
+fn rejection(class: FailureClass, why: &str, message: &str) -> Value {
+    failure(
+        class,
+        message,
+        json!({ "restore": { "rejected": { "why": why } } }),
+    )
+}
+
+fn id_of(value: &Value) -> String {
+    chunks::digest([value.to_string().as_bytes()])[..32].to_owned()
+}
+
+impl Mover<'_> {
+    pub fn run(mut self, storage: &mut Storage) -> Outcome {
+        let id = id_of(&json!(self.spec.repository.backend));
+        let is_new = !storage.contains_key(&id);
+        let mut outcome = if let Some(Fault::Fail(class, message)) = self.fault {
+            self.before_writing(*class, message)
+        } else if is_new && self.spec.operation != (Operation::Bootstrap { create: true }) {
+            failure(
+                FailureClass::RepositoryNotInitialized,
+                "the storage has no repository",
+                json!("none"),
+            )
+        } else {
+            self.dispatch(storage.entry(id.clone()).or_default(), is_new)
+        };
+        outcome["version"] = json!(holdfast_protocol::VERSION);
+        outcome["uniqueId"] = json!(storage.contains_key(&id).then_some(id));
+        if let Some(Fault::Report(patch)) = self.fault {
+            json_patch::merge(&mut outcome, patch);
+        }
+        Outcome::decode(&outcome.to_string()).unwrap()
+    }
+
+    /// A restore reports a permanent failure before its first write as a rejection.
+    fn before_writing(&self, class: FailureClass, message: &str) -> Value {
+        let is_permanent = [FailureClass::OperationFailed, FailureClass::SnapshotsDamaged].contains(&class);
+        if is_permanent && matches!(self.spec.operation, Operation::Restore { .. }) {
+            return rejection(class, "SourceUnusable", message);
+        }
+        failure(class, message, json!("none"))
+    }
+
+    fn dispatch(&mut self, backups: &mut Vec<StoredBackup>, is_new: bool) -> Value {
+        match &self.spec.operation {
+            Operation::Bootstrap { .. } => success(
+                "bootstrapped",
+                json!({ "created": is_new, "snapshots": backups.len(), "fingerprint": "f" }),
+            ),
+            Operation::Probe => success("probed", json!({ "fingerprint": "f" })),
+            Operation::List { .. } => self.list(backups),
+            Operation::Backup { items } => self.back_up(backups, &items[0]),
+            Operation::Resolve { wanted } => self.look_up(backups, wanted),
+            Operation::Restore { item } => self.restore(backups, item),
+            Operation::Verify { source, .. } => verify(backups, source),
+            Operation::DeleteBatch { members, .. } => {
+                backups.retain(|backup| members.iter().all(|member| member.snapshot_id != backup.id));
+                success("batch", json!({ "resultCodes": "D".repeat(members.len()) }))
+            }
+            Operation::Pin { item } => {
+                for backup in backups.iter_mut().filter(|backup| backup.id == item.snapshot_id) {
+                    backup.pinned = item.on;
+                }
+                success(
+                    "pinned",
+                    json!({ "uid": item.uid, "snapshotId": item.snapshot_id, "pinned": item.on, "setByOperator": item.on }),
+                )
+            }
+            Operation::Maintain { .. } => success("maintained", json!({ "freedBytes": 0, "markedBytes": 0 })),
+            Operation::Browse { .. } | Operation::Replicate(_) | Operation::Serve { .. } => {
+                unreachable!("the Job never ends")
+            }
+        }
+    }
+
+    fn list(&self, backups: &[StoredBackup]) -> Value {
+        let body = backups
+            .iter()
+            .map(StoredBackup::listed)
+            .collect::<Value>()
+            .to_string();
+        let digest = chunks::digest([body.as_bytes()]);
+        if let Some((results, endpoint)) = self.results.zip(self.spec.results.as_ref()) {
+            let token = format!(
+                "Bearer system:serviceaccount:{}:{MOVER_SERVICE_ACCOUNT}",
+                self.namespace
+            );
+            let request = Request::post(chunks::path(&endpoint.scan, 0)).header("authorization", token);
+            let upload = results.router().oneshot(request.body(Body::from(body)).unwrap());
+            // The operator notices a rejected upload by the digest.
+            let _ = tokio::task::unconstrained(upload)
+                .now_or_never()
+                .expect("an upload in memory does not wait");
+        }
+        let stored: u64 = backups.iter().map(StoredBackup::size).sum();
+        success(
+            "listed",
+            json!({ "snapshots": backups.len(), "chunks": 1, "digest": digest, "storedBytes": stored }),
+        )
+    }
+
+    fn back_up(&self, backups: &mut Vec<StoredBackup>, item: &BackupItem) -> Value {
+        let mut tag = BackupMetadata::from_tags(&item.tags).unwrap();
+        tag.incomplete = self.files.keys().any(|name| name.starts_with(MARKER));
+        if tag.incomplete && !tag.safety {
+            return self.before_writing(
+                FailureClass::OperationFailed,
+                "a restore into the source volume is unfinished",
+            );
+        }
+        let backup = StoredBackup {
+            id: id_of(&json!([self.spec.cluster, item.uid])),
+            source: item.source.clone(),
+            start: self.started,
+            cluster: Some(self.spec.cluster.clone()),
+            snapshot_uid: Some(item.uid.clone()),
+            tags: item.tags.clone().into_iter().chain([tag.tag()]).collect(),
+            files: self.files.clone(),
+            pinned: false,
+            damaged: false,
+        };
+        backups.retain(|earlier_attempt| earlier_attempt.id != backup.id);
+        let taken = json!({
+            "uid": item.uid, "snapshotId": backup.id, "startTime": backup.start, "endTime": self.now,
+            "sizeBytes": backup.size(), "bytesNew": backup.size(),
+            "filesNew": backup.files.len(), "filesModified": 0, "filesUnchanged": 0,
+            "firstOfSource": backups.iter().all(|other| other.source != backup.source),
+            "incomplete": tag.incomplete, "resolved": backup.resolved(),
+        });
+        backups.push(backup);
+        success("backedUp", json!({ "taken": 1, "first": taken }))
+    }
+
+    fn look_up(&self, backups: &[StoredBackup], query: &SnapshotQuery) -> Value {
+        let found = |id: &str, larger: Option<Timestamp>| {
+            let found = backups.iter().find(|backup| backup.id == id).map(|backup| {
+                let mut found = backup.resolved();
+                found["otherCluster"] = json!(backup.cluster.as_ref().filter(|id| **id != self.spec.cluster));
+                if query.as_of.is_none() && query.offset == 0 {
+                    found["largerSnapshotTime"] = json!(larger);
+                }
+                found
+            });
+            json!({ "resolved": { "found": found, "of_identity": 1 } })
+        };
+        if let Some(id) = &query.snapshot_id {
+            return success("restore", found(id, None));
+        }
+        let is_eligible = |backup: &&StoredBackup| {
+            backup
+                .metadata()
+                .is_none_or(|tag| !tag.safety && !tag.inconsistent)
+                && query
+                    .binned
+                    .iter()
+                    .chain(&query.failed)
+                    .all(|id| id != short_id(&backup.id))
+        };
+        let candidates = backups.iter().filter(is_eligible).map(|backup| Candidate {
+            id: backup.id.clone(),
+            username: backup.source.username.clone(),
+            hostname: backup.source.hostname.clone(),
+            path: backup.source.path.clone(),
+            start: backup.start,
+            size_bytes: Some(backup.size()),
+            pvc: backup.metadata().and_then(|tag| tag.pvc),
+            cluster: backup.cluster.clone(),
+        });
+        let wanted = Wanted {
+            username: query.username.clone(),
+            hostname: query.hostname.clone(),
+            path: query.path.clone(),
+            offset: query.offset,
+            as_of: query.as_of,
+            cluster: self.spec.cluster.clone(),
+        };
+        let result = match search(&candidates.collect::<Vec<_>>(), &wanted) {
+            Choice::Found { snapshot, larger } => found(&snapshot.id, larger),
+            Choice::Nothing { of_identity: 0, .. } if !query.binned.is_empty() => json!("onlyBinned"),
+            Choice::Nothing { of_identity, oldest } => {
+                json!({ "resolved": { "of_identity": of_identity, "oldest": oldest } })
+            }
+            Choice::Ambiguous(paths) => json!({ "resolved": { "of_identity": paths.len(), "paths": paths } }),
+        };
+        success("restore", result)
+    }
+
+    fn restore(&mut self, backups: &[StoredBackup], item: &RestoreItem) -> Value {
+        let options = &item.options;
+        let marker = format!("{MARKER}{}", item.uid);
+        let Some(backup) = backups.iter().find(|backup| backup.id == item.snapshot_id) else {
+            return rejection(
+                FailureClass::OperationFailed,
+                "SnapshotNotFound",
+                "the repository lacks the snapshot",
+            );
+        };
+        if backup.damaged && !options.ignore_errors {
+            return self.before_writing(FailureClass::SnapshotsDamaged, "data of the snapshot is missing");
+        }
+        let must_be_empty =
+            options.existing == Existing::Reject && !options.delete_extra && item.paths.is_empty();
+        if must_be_empty && !self.files.is_empty() && !self.files.contains_key(&marker) {
+            return rejection(
+                FailureClass::OperationFailed,
+                "TargetNotEmpty",
+                "the target volume is not empty",
+            );
+        }
+        if item.dry_run {
+            return success("restore", json!("checked"));
+        }
+        if let Some(Fault::FailWhileWriting(class)) = self.fault {
+            self.files.insert(marker, 0);
+            let result = if item.exclusive {
+                json!("none")
+            } else {
+                json!({ "restore": "incomplete" })
+            };
+            return failure(
+                *class,
+                "cannot read the backup. The target is partly restored",
+                result,
+            );
+        }
+        let is_selected = |name: &str| {
+            item.paths.is_empty()
+                || item
+                    .paths
+                    .iter()
+                    .any(|path| name.starts_with(path.trim_matches('/')))
+        };
+        self.files.remove(&marker);
+        self.files
+            .retain(|name, _| !is_selected(name) || !(options.delete_extra || name.starts_with(MARKER)));
+        for (name, size) in backup.files.iter().filter(|(name, _)| is_selected(name)) {
+            if options.existing != Existing::Keep || !self.files.contains_key(name) {
+                self.files.insert(name.clone(), *size);
+            }
+        }
+        let not_set = holdfast_protocol::restore::Unrestored::default();
+        let restored = json!({ "snapshot_id": backup.id, "files": backup.files.len(), "bytes": backup.size(), "not_set": not_set });
+        success("restore", json!({ "restored": restored }))
+    }
+}
+
+fn verify(backups: &[StoredBackup], source: &SourceId) -> Value {
+    let own: Vec<_> = backups
+        .iter()
+        .rev()
+        .filter(|backup| backup.source == *source)
+        .collect();
+    let damaged: Vec<_> = own
+        .iter()
+        .filter(|backup| backup.damaged)
+        .map(|backup| &backup.id)
+        .collect();
+    let mut result = json!({ "snapshots": own.len(), "damaged": damaged.len(), "damagedIds": damaged });
+    if !damaged.is_empty() {
+        let message = format!("{} of {} snapshots are damaged", damaged.len(), own.len());
+        return failure(
+            FailureClass::SnapshotsDamaged,
+            &message,
+            json!({ "verified": result }),
+        );
+    }
+    if let Some(newest) = own.first() {
+        result["newestId"] = json!(newest.id);
+        result["newestFiles"] = json!(newest.files.len());
+        result["newestBytes"] = json!(newest.size());
+    }
+    success("verified", result)
+}
