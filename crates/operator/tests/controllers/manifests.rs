@@ -284,6 +284,7 @@ async fn backup_from_volume_snapshot_with_persistent_cache() {
     let fixture = csi::csi(load(name).remove(0)["spec"].take());
     let mut lake = shared(10).server.get(SHARED).unwrap();
     lake["spec"]["engine"] = json!("Kopia");
+    lake["metadata"]["uid"] = json!("repository-uid");
     fixture.server.remove(&repository_path());
     csi::put(&fixture, &format!("{GROUP}/clusterrepositories"), "lake", lake);
     csi::put(
