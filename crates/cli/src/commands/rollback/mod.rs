@@ -15,12 +15,11 @@ pub mod select;
 #[cfg(test)]
 mod tests;
 
-
-use tokio::time::Instant;
 use anyhow::{Result, ensure};
 use holdfast_core::command::Command;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
 use self::execute::Rollback;
 use self::leftovers::Leftovers;

@@ -238,7 +238,7 @@ async fn doctor_names_the_command_that_finishes_a_rollback_which_then_offers_bot
         .run("doctor")
         .await
         .assert_has("RollbackUnfinished")
-        .command("rollback wiki");
+        .command("rollback snapshot/");
     let output = expect(&env, &finish, DONE, WHILE_STOPPED).await;
     let own = newest(&env, "snapshots");
     output
@@ -339,7 +339,13 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
     }
     env.take_steps();
 
-    let undo = expect(&env, &failed.command("rollback snapshot/"), DONE, WHILE_STOPPED).await;
+    let undo = expect(
+        &env,
+        &failed.command(&format!("rollback snapshot/{safety}")),
+        DONE,
+        WHILE_STOPPED,
+    )
+    .await;
     assert_eq!(contents(&env), "v2");
     assert!(!undo.stdout.contains(&safety), "the undo offers itself: {undo}");
 }
@@ -408,7 +414,7 @@ async fn all_pvcs_return_to_one_run_or_the_rollback_is_refused() {
     env.delete(&of_logs);
     env.settle().await;
     env.take_steps();
-    expect(&env, ROLLBACK, "--pvc data", "").await;
+    expect(&env, ROLLBACK, "rollback snapshot/", "").await;
 }
 
 #[tokio::test(start_paused = true)]

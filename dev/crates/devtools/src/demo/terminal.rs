@@ -29,7 +29,11 @@ impl Terminal {
     pub async fn show(&self, command: &str) -> Result<()> {
         say(format!("$ {command}"));
         // The spinner replaces the progress messages on standard error, which only a failure prints.
-        let finished = during("running", tokio::time::timeout(COMMAND_TIMEOUT, self.run(command))).await;
+        let finished = during(
+            "running",
+            tokio::time::timeout(COMMAND_TIMEOUT, self.run(command)),
+        )
+        .await;
         let output = finished.with_context(|| format!("`{command}` timed out"))??;
         for line in output.lines().filter(|line| !line.is_empty()) {
             say(format!("  {line}"));
