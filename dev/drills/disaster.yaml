@@ -1,4 +1,5 @@
-# The applications of the disaster drill. The new cluster gets all but the SnapshotPolicy, after the recovery.
+# The applications of the disaster drill. The new cluster gets all but the SnapshotPolicy: namespace files before the
+# recovery, and the others after it.
 apiVersion: v1
 kind: Namespace
 metadata: {name: bank}

@@ -181,8 +181,8 @@ pub struct UnplacedPvc {
     /// The backup ran as root, or only root can restore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_root: bool,
-    /// Settings of the policy that took the backup, as JSON, without the commands of hooks and tests.
-    pub protection: Option<String>,
+    /// Size, StorageClass and modes of the PVC.
+    pub volume: Option<Box<crate::restore::RecordedVolume>>,
 }
 
 fn is_zero(n: &u32) -> bool {

@@ -167,16 +167,6 @@ impl RecordedProtection {
         is_valid.then_some(record)
     }
 
-    /// The record with empty hooks and an empty test, because their commands can contain secrets.
-    #[must_use]
-    pub fn redacted(self) -> Self {
-        Self {
-            hooks: self.hooks.as_ref().map(|_| Hooks::default()),
-            test: self.test.as_ref().map(|_| RecordedTest::default()),
-            ..self
-        }
-    }
-
     /// Whether the backups ran as root or with the group 0.
     #[must_use]
     pub fn needs_root(&self) -> bool {

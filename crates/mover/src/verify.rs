@@ -108,7 +108,7 @@ fn report(mut result: Verification, damage: &[Damage]) -> Failed {
             class: FailureClass::SnapshotsDamaged,
             details: damage
                 .first()
-                .map(|newest| format!("{message}. In the newest: {}", newest.reason)),
+                .map(|newest| format!("In the newest: {}", newest.reason)),
             message,
         },
         result: Box::new(OperationResult::Verified(result)),

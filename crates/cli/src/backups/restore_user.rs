@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use holdfast_api::{RestoreSpec, names};
+use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
 
@@ -69,6 +70,16 @@ impl RestoreUser {
             container.run_as_user = Some(uid.into());
             container.run_as_group = gid.map(i64::from);
         }
+    }
+
+    /// Adds the flag that was given to a command.
+    pub fn add_to(&self, command: Command) -> Command {
+        let ids = self
+            .user
+            .map(|Ids { uid, gid }| gid.map_or(uid.to_string(), |gid| format!("{uid}:{gid}")));
+        command
+            .options("--user", ids)
+            .flag_if("--privileged", self.privileged)
     }
 
     /// The flag that was given, as one argument.

@@ -2,7 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use holdfast_api::reference::is_name;
-use holdfast_api::shared::Identity;
+use holdfast_api::restore::RecordedVolume;
+use holdfast_api::shared::{Identity, RepositoryRef};
 use holdfast_api::snapshot::{Discovered, SnapshotPhase};
 use holdfast_api::{Snapshot, conditions, names};
 use holdfast_cache::views::SnapshotView;
@@ -60,18 +61,22 @@ pub fn discovered(snapshot: &Snapshot) -> Option<&Discovered> {
     snapshot.status.as_ref()?.discovered.as_ref()
 }
 
+/// The settings of the PVC that was backed up, as the backup or a scan recorded them.
+pub fn volume(snapshot: &Snapshot) -> Option<&RecordedVolume> {
+    let source = snapshot.status.as_ref()?.source.as_ref();
+    source
+        .and_then(|own| own.volume.as_ref())
+        .or_else(|| discovered(snapshot)?.volume.as_deref())
+}
+
 /// The name of the repository, once the backup has started.
 pub fn repository(snapshot: &Snapshot) -> Option<&str> {
-    Some(
-        &snapshot
-            .status
-            .as_ref()?
-            .resolved
-            .as_ref()?
-            .repository
-            .as_ref()?
-            .name,
-    )
+    Some(&repository_ref(snapshot)?.name)
+}
+
+/// The repository, once the backup has started.
+pub fn repository_ref(snapshot: &Snapshot) -> Option<&RepositoryRef> {
+    snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()
 }
 
 /// The start of the backup, or else the creation of the object.

@@ -10,9 +10,12 @@ use tokio::time::Instant;
 use super::Console;
 use super::http::Params;
 use super::render::Page;
-use crate::backups::restore_user::allows_root;
+use crate::client::clock;
 use crate::client::objects;
-use crate::commands::restore::all::plan::{Action, RecoveryPlan};
+use crate::commands::restore::all::describe::{self, Layout, Row};
+use crate::recovery::namespace::NamespaceObjects;
+use crate::recovery::plan::{Action, Plan};
+use crate::recovery::storage::{Storage, StorageFlags};
 use crate::terminal::scan;
 use crate::terminal::transcript::{SharedTranscript, recording};
 
@@ -29,16 +32,27 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
         recording(transcript.clone(), scan::wait(&connection, repository, deadline)).await?;
     }
     let snapshots = objects::list(&connection, Some(namespace), None).await?;
-    let pvcs = objects::list(&connection, Some(namespace), None).await?;
-    let restores = objects::list(&connection, Some(namespace), None).await?;
-    let plan = RecoveryPlan::new(&snapshots, None, &pvcs, &restores);
-    let remarks = plan.remarks(namespace, allows_root(&connection).await);
+    let objects = NamespaceObjects::read(&connection, snapshots).await?;
+    let plan = Plan::new(&objects, None, clock::now());
+    let rows = describe::rows(&plan, &Storage::read(&connection, StorageFlags::default()).await?);
+    let remarks = describe::remarks(
+        &rows,
+        Layout {
+            has_namespaces: false,
+            is_wide: true,
+        },
+    );
+    let has_questions = plan
+        .steps
+        .iter()
+        .any(|step| matches!(step.action, Action::AskToRestore | Action::AskToOverwrite))
+        || (plan.has_files_of_root() && !objects.allows_root);
     Ok(Page::new(
         "recovery.html",
         json!({
-            "steps": plan.steps.iter().map(|step| step.row(None)).collect::<Vec<_>>(),
+            "steps": rows.iter().map(Row::cells).collect::<Vec<_>>(),
             "count": plan.steps.iter().filter(|step| step.action == Action::Restore).count(),
-            "remarks": remarks, "left_out": plan.left_out(namespace),
+            "remarks": remarks, "has_questions": has_questions,
             "warnings": transcript.take().warnings,
         }),
     ))

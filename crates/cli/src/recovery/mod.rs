@@ -2,5 +2,8 @@
 
 pub mod elsewhere;
 pub mod missing;
+pub mod namespace;
+pub mod plan;
 pub mod protection;
 pub mod review;
+pub mod storage;

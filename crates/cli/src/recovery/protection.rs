@@ -5,20 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::mover::MoverSpec;
-use holdfast_api::policy::{PolicyIdentity, Retention};
+use holdfast_api::policy::{CopyMethod, PolicyIdentity, Retention};
 use holdfast_api::protection::{RecordedProtection, RecordedSchedule};
-use holdfast_api::shared::RepositoryRef;
-use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
-use holdfast_cache::retention::keep;
+use holdfast_api::shared::{DeletionPolicy, RepositoryRef};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
+use holdfast_cache::retention::{SAFETY_BACKUP_RETENTION, keep};
 use holdfast_core::retention::{Completed, retain};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use super::namespace::NamespaceObjects;
 use super::review;
 use crate::backups::choice::{Choice, cluster, has_own_hostname, owner, started};
 use crate::backups::{retention, snapshots};
-use crate::client::objects;
 use crate::client::text::printable;
+use crate::client::{clock, objects};
 use crate::protection::restore_test::manifests::{self, PlannedTest};
 use crate::protection::restore_test::pod;
 use crate::protection::restore_test::subject::Subject;
@@ -40,37 +41,9 @@ pub enum Setting {
     Root,
 }
 
-/// The objects of one namespace from which its recovery is planned.
-#[derive(Debug, Default)]
-pub struct NamespaceObjects {
-    pub namespace: String,
-    pub snapshots: Vec<Snapshot>,
-    pub pvcs: Vec<PersistentVolumeClaim>,
-    pub restores: Vec<Restore>,
-    pub policies: Vec<SnapshotPolicy>,
-    pub schedules: Vec<SnapshotSchedule>,
-    pub allows_root: bool,
-}
-
-impl NamespaceObjects {
-    /// The policies that name or select the PVC. Their status may not list a PVC that was just restored.
-    fn policies_of(&self, pvc: &str) -> impl Iterator<Item = &SnapshotPolicy> {
-        let labels = self
-            .pvcs
-            .iter()
-            .find(|own| own.name_any() == pvc)
-            .map(|own| own.labels());
-        self.policies.iter().filter(move |policy| {
-            policy.reported_pvcs().contains(&pvc)
-                || labels.is_some_and(|labels| policy.spec.selector_of(labels).is_some())
-        })
-    }
-
-    /// Whether a policy names or selects the PVC.
-    pub fn is_protected(&self, pvc: &str) -> bool {
-        self.policies_of(pvc).next().is_some()
-    }
-}
+/// Explains why a policy has the copy method `Direct` instead of the recorded one.
+pub const LIVE_VOLUME: &str = "Backups read the live volume, because the storage does not support the recorded copy \
+    method. A database needs a VolumeSnapshotClass or a dump. To override this, set spec.copyMethod.";
 
 /// A recorded policy of which something is missing.
 #[derive(Debug)]
@@ -127,7 +100,10 @@ pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<
 
 /// The number of `backups` that the rules do not keep.
 pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item = &'a Snapshot>) -> usize {
-    let usable = backups.filter(|s| snapshots::is_restore_point(s) && has_own_hostname(s));
+    let is_exempt = |s| {
+        snapshots::is_safety_backup(s) && clock::now().duration_since(started(s)) < SAFETY_BACKUP_RETENTION
+    };
+    let usable = backups.filter(|&s| snapshots::is_restore_point(s) && has_own_hostname(s) && !is_exempt(s));
     let completed = usable.map(|snapshot| Completed {
         uid: snapshot.name_any(),
         id: snapshot.name_any(),
@@ -166,7 +142,12 @@ impl<'a> LostPolicy<'a> {
         // All PVCs of the policy count, because a repeated command or a selector can add the others.
         let owners: BTreeSet<_> = backups.values().map(|backup| owner(backup)).collect();
         let history = objects.snapshots.iter().filter(|s| owners.contains(&owner(s)));
-        let pruned = count_pruned(record.retention.as_ref(), history);
+        let pruned = match record.deletion_policy {
+            Some(DeletionPolicy::Retain | DeletionPolicy::Orphan) => 0,
+            Some(DeletionPolicy::Delete | DeletionPolicy::Unknown) | None => {
+                count_pruned(record.retention.as_ref(), history)
+            }
+        };
         let spec = existing.map(|own| own.spec.clone()).unwrap_or_default();
         let has_test = objects.restores.iter().any(|restore| {
             let source = restore.spec.source.from_policy.as_ref();
@@ -264,6 +245,8 @@ impl<'a> LostPolicy<'a> {
         let mut spec = SnapshotPolicySpec {
             repository: self.repository(),
             copy_method: record.copy_method,
+            default_deletion_policy: record.deletion_policy.unwrap_or_default(),
+            adoption: record.adoption,
             files: record.files.clone(),
             ..new_policy::fixed_settings()
         };
@@ -384,54 +367,54 @@ fn missing_schedules(
     schedules.filter(|new| !exists(new)).collect()
 }
 
-/// A paragraph with the recorded settings. `title` names the policy.
-pub fn describe(title: &str, pvcs: &[&str], record: &RecordedProtection) -> String {
+/// Formats a policy's recorded settings for the plan, as indented lines and without defaults. `method` is the copy method
+/// that the policy gets.
+pub fn describe(record: &RecordedProtection, method: CopyMethod) -> String {
     let mut lines: Vec<_> = record.schedules.iter().map(describe_schedule).collect();
     if lines.is_empty() {
         lines.push("Schedule: none".to_owned());
     }
-    lines.push(describe_retention(record));
-    let rules = record
-        .files
-        .as_ref()
-        .and_then(|files| files.ignore_rules.as_ref());
-    lines.extend(rules.map(|rules| format!("Excludes: {}", rules.join(", "))));
-    lines.push(format!("Copy method: {:?}", record.copy_method));
-    lines.push(describe_user(record));
-    lines.extend(
-        record
-            .hooks
+    if let Some(tool) = record.managed_by {
+        lines.push(format!("The policy is left to {}.", tool.name()));
+    } else {
+        lines.push(describe_retention(record));
+        let rules = record
+            .files
             .as_ref()
-            .map(|_| "Hooks: only if you confirm them".to_owned()),
-    );
+            .and_then(|files| files.ignore_rules.as_ref());
+        let mut reset = record.unrecorded.clone();
+        reset.extend(
+            record
+                .truncated
+                .then(|| "a large restore test, hooks or exclusions".to_owned()),
+        );
+        let optional = [
+            record
+                .deletion_policy
+                .map(|own| format!("Deletion policy: {own:?}")),
+            record.adoption.map(|own| format!("Adoption: {own:?}")),
+            rules.map(|rules| format!("Excludes: {}", rules.join(", "))),
+            (method != CopyMethod::default()).then(|| format!("Copy method: {method:?}")),
+            (method != record.copy_method).then(|| LIVE_VOLUME.to_owned()),
+            describe_user(record),
+            record
+                .hooks
+                .as_ref()
+                .map(|_| "Hooks: only if you confirm them".to_owned()),
+            (!reset.is_empty()).then(|| format!("Not recorded, so set these again: {}", reset.join(", "))),
+        ];
+        lines.extend(optional.into_iter().flatten());
+    }
     lines.extend(
         record
             .test
             .as_ref()
             .map(|_| "Restore test: only if you confirm it".to_owned()),
     );
-    if record.truncated {
-        lines.push(
-            "The restore test, exclusions or hooks were too large to record. Set them again.".to_owned(),
-        );
-    }
-    let manager = record
-        .managed_by
-        .map(|tool| format!(", which is left to {}", tool.name()));
-    paragraph(
-        &format!(
-            "Policy {title} of PVC {}{}:",
-            pvcs.join(", "),
-            manager.unwrap_or_default()
-        ),
-        &lines,
-    )
-}
-
-/// The heading, followed by the indented lines, which may come from a repository.
-pub fn paragraph(heading: &str, lines: &[String]) -> String {
-    let lines = lines.iter().map(|line| format!("  {}\n", printable(line)));
-    format!("{heading}\n{}", lines.collect::<String>())
+    lines
+        .iter()
+        .map(|line| format!("  {}\n", printable(line)))
+        .collect()
 }
 
 fn describe_schedule(schedule: &RecordedSchedule) -> String {
@@ -446,10 +429,9 @@ fn describe_retention(record: &RecordedProtection) -> String {
     format!("Keeps: {}", rules.as_deref().unwrap_or("every backup"))
 }
 
-fn describe_user(record: &RecordedProtection) -> String {
-    match record.user.as_ref().and_then(|user| user.own.user()) {
-        _ if record.needs_root() => "User: root".to_owned(),
-        Some(uid) => format!("User: {uid}"),
-        None => "User: the application's user".to_owned(),
+fn describe_user(record: &RecordedProtection) -> Option<String> {
+    if record.needs_root() {
+        return Some("User: root, only if you allow it".to_owned());
     }
+    Some(format!("User: {}", record.user.as_ref()?.own.user()?))
 }

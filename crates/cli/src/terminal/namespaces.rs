@@ -67,7 +67,7 @@ impl NamespaceFlags {
         let is_included = match self.system_namespaces {
             _ if system.is_empty() => true,
             Some(answer) => answer,
-            None if can_ask(yes, flags) => {
+            None if flags.can_ask(yes) => {
                 prompt::ask(&format!("{verb} the system namespaces too ({})?", list(&system)))?
             }
             None => {
@@ -99,7 +99,7 @@ impl NamespaceFlags {
             allowed,
             ..RootConsent::default()
         };
-        if open.is_empty() || !can_ask(yes, flags) {
+        if open.is_empty() || !flags.can_ask(yes) {
             consent.undecided = open;
             return Ok(consent);
         }
@@ -114,10 +114,6 @@ impl NamespaceFlags {
         }
         Ok(consent)
     }
-}
-
-fn can_ask(yes: bool, flags: &Flags) -> bool {
-    !yes && flags.dry_run.is_none() && prompt::is_possible()
 }
 
 /// The names, separated by commas.

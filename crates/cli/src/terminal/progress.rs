@@ -1,6 +1,10 @@
 //! Shows the state of an object that a command waits for. Standard error gets a bar if it is a terminal, and otherwise
 //! occasional lines. The web console reads the same state from the transcript.
 
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -13,9 +17,56 @@ use crate::terminal::transcript;
 /// Minimum time between two lines of progress in a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
+tokio::task_local! {
+    /// Within [`overall`], the latest message of any [`ProgressDisplay`].
+    static LATEST: Rc<RefCell<String>>;
+}
+
+/// Runs `work` on `total` PVCs with one bar, which replaces the displays of single objects. `state` returns the number of
+/// finished PVCs, and a message that may be empty.
+pub async fn overall<T>(
+    verb: &str,
+    total: usize,
+    state: impl Fn() -> (usize, String),
+    work: impl Future<Output = T>,
+) -> Result<T> {
+    if total == 0 {
+        return Ok(work.await);
+    }
+    let template =
+        format!("{{spinner}} {verb} {{bar:24}} {{pos}} of {{len}} PVCs, {{elapsed}}\n  {{wide_msg}}");
+    let bar = ProgressBar::with_draw_target(Some(total as u64), draw_target())
+        .with_style(ProgressStyle::with_template(&template)?)
+        .with_finish(ProgressFinish::AndClear);
+    let latest = Rc::<RefCell<String>>::default();
+    let mut work = pin!(LATEST.scope(Rc::clone(&latest), work));
+    let (mut logged, mut logged_at) = (String::new(), Instant::now());
+    loop {
+        // The bar is erased while the work runs, so that the work can print.
+        let step = poll_fn(|context| bar.suspend(|| work.as_mut().poll(context)));
+        if let Ok(result) = tokio::time::timeout(Duration::from_millis(250), step).await {
+            return Ok(result);
+        }
+        let (done, mut message) = state();
+        if message.is_empty() {
+            message.clone_from(&latest.borrow());
+        }
+        let line = format!("{verb}: {done} of {total} PVCs. {message}");
+        if line != logged && logged_at.elapsed() >= LOG_INTERVAL {
+            if bar.is_hidden() {
+                eprintln!("{line}");
+            }
+            transcript::record(line.clone());
+            (logged, logged_at) = (line, Instant::now());
+        }
+        bar.set_position(done as u64);
+        bar.set_message(message);
+    }
+}
+
 /// Where bars are drawn. A test has none, even if it is run at a terminal.
 pub fn draw_target() -> ProgressDrawTarget {
-    if cfg!(test) {
+    if cfg!(test) || LATEST.try_with(|_| ()).is_ok() {
         ProgressDrawTarget::hidden()
     } else {
         ProgressDrawTarget::stderr()
@@ -48,6 +99,12 @@ impl ProgressDisplay {
     /// Shows the object's current status message and progress.
     pub fn show(&mut self, message: String, progress: Option<Progress>) -> Result<()> {
         let title = self.bar.prefix();
+        if LATEST
+            .try_with(|latest| latest.replace(format!("{title}: {message}")))
+            .is_ok()
+        {
+            return Ok(());
+        }
         transcript::record(format!("{title}: {message}"));
         transcript::update(|transcript| transcript.progress = progress);
         if self.bar.is_hidden() {

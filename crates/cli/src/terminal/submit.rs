@@ -148,6 +148,11 @@ impl Flags {
         print(&format!("{text}\n"))
     }
 
+    /// Whether the command may ask a question that `yes` does not answer.
+    pub fn can_ask(&self, yes: bool) -> bool {
+        !yes && self.dry_run.is_none() && super::prompt::is_possible()
+    }
+
     /// The end of `--timeout`, counted from now.
     pub fn deadline(&self) -> Option<Instant> {
         deadline(self.timeout?)

@@ -9,7 +9,7 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-// With the longest names, both lists together take half of the 1.5 MiB that etcd allows for an object.
+// With the longest names, both lists together take two thirds of the 1.5 MiB that etcd allows for an object.
 const MAX_NAMESPACES: usize = 2_000;
 const MAX_PVCS: usize = 500;
 
@@ -116,7 +116,7 @@ fn describe(unplaced: &Unplaced<'_>) -> UnplacedPvc {
         previous_start_time: unplaced.previous.map(|listed| listed.start_time),
         size_bytes: newest.size_bytes.and_then(|bytes| bytes.try_into().ok()),
         needs_root: newest.metadata.restore_needs_root || record.is_some_and(|record| record.needs_root()),
-        protection: None,
+        volume: crate::jobs::volumes::recorded::listed(&newest.metadata),
     }
 }
 

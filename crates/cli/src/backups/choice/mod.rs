@@ -52,17 +52,23 @@ impl Choice<'_> {
     }
 
     /// The commands that restore the PVC from the backups that the doubts name, or from the chosen one. Each starts
-    /// a new, indented line.
-    pub fn commands(&self, namespace: &str) -> String {
+    /// a new, indented line. A PVC that `exists` is rolled back.
+    pub fn commands(&self, namespace: &str, exists: bool) -> String {
         let others = self.doubts.iter().filter_map(|doubt| match doubt {
             Doubt::Shrank(larger) => Some((*larger, "the earlier, larger backup")),
+            Doubt::NewerShrank(newer) => Some((*newer, "the newer, smaller backup")),
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
             Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
         });
         others
             .chain([(self.snapshot, "the backup in the plan")])
             .map(|(snapshot, label)| {
-                let restore = Command::new("restore").arg(format!("snapshot/{}", snapshot.name_any()));
+                let name = format!("snapshot/{}", snapshot.name_any());
+                let restore = if exists {
+                    Command::new("rollback").arg(name)
+                } else {
+                    Command::new("restore").arg(name)
+                };
                 format!("\n    {}", restore.namespace(namespace).comment(label))
             })
             .collect()
@@ -74,6 +80,8 @@ impl Choice<'_> {
 pub enum Doubt<'a> {
     /// This earlier backup is much larger.
     Shrank(&'a Snapshot),
+    /// This later backup was passed over, because it shows a loss.
+    NewerShrank(&'a Snapshot),
     /// A user has accepted that the PVC is gone.
     Retired,
     /// The backups of other PVCs continued until this time.
@@ -91,6 +99,11 @@ impl fmt::Display for Doubt<'_> {
                 f,
                 "The volume may have been emptied: {} is more than ten times as large.",
                 describe(larger)
+            ),
+            Self::NewerShrank(newer) => write!(
+                f,
+                "The newer {} is much smaller, so the volume may have lost data.",
+                describe(newer)
             ),
             Self::Retired => f.write_str("The PVC was retired: a user has accepted that it is gone."),
             Self::Ended(others) => write!(

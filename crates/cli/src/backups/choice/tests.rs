@@ -29,6 +29,7 @@ fn chosen(all: &[Snapshot], at: Option<&str>) -> Vec<String> {
             let doubts = choice.doubts.iter().map(|doubt| match doubt {
                 Doubt::Retired => " retired".to_owned(),
                 Doubt::Shrank(larger) => format!(" smaller than {}", larger.name_any()),
+                Doubt::NewerShrank(newer) => format!(" larger than {}", newer.name_any()),
                 Doubt::Ended(_) => " ended".to_owned(),
                 Doubt::OtherIdentity(other) => format!(" or {}", other.name_any()),
                 Doubt::OtherHostname(_) => " foreign".to_owned(),

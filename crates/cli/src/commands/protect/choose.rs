@@ -1,76 +1,16 @@
-//! Chooses a new policy's copy method, user, schedule and retention. Performs no I/O.
+//! Chooses a new policy's user, schedule and retention. Performs no I/O.
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_api::names::STORAGE_PROVISIONER;
-use holdfast_api::policy::{CopyMethod, Retention};
+use holdfast_api::policy::Retention;
 use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::workload::file_access;
 use holdfast_core::restore::FileAccess;
 use holdfast_core::schedule::cron;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, PodStatus};
-use kube::ResourceExt as _;
-use kube::api::DynamicObject;
+use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 
 pub use crate::backups::retention::describe as describe_retention;
 use crate::protection::schedule::is_more_than_daily;
 use crate::workloads::application::Application;
-
-const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
-
-/// `Snapshot` if the operator will find a VolumeSnapshotClass for every PVC, and else `Direct`, with an explanation.
-/// `classes` is `None` if the user may not list them.
-///
-/// # Errors
-/// If the choice depends on classes that the user may not list.
-pub fn copy_method(
-    pvcs: &[&PersistentVolumeClaim],
-    classes: Option<&[DynamicObject]>,
-) -> Result<(CopyMethod, String)> {
-    let direct = |why: String| Ok((CopyMethod::Direct, format!("the live volume, because {why}")));
-    ensure!(
-        classes.is_some() || !pvcs.iter().all(|pvc| may_be_csi(pvc)),
-        "cannot choose how to read the volume, because you may not list VolumeSnapshotClasses. Add `--copy-method \
-         snapshot` for point-in-time backups. If the storage has no snapshots, add `--copy-method direct`, with which \
-         files that change during a backup can be inconsistent"
-    );
-    let Some(classes) = classes else {
-        return direct("not every PVC was provisioned by a CSI driver".to_owned());
-    };
-    for pvc in pvcs {
-        let driver = pvc
-            .annotations()
-            .get(STORAGE_PROVISIONER)
-            .map_or("", String::as_str);
-        let own: Vec<_> = classes
-            .iter()
-            .filter(|class| class.data["driver"] == driver)
-            .collect();
-        let defaults = own.iter().filter(|class| {
-            class
-                .annotations()
-                .get(DEFAULT_CLASS)
-                .is_some_and(|v| v == "true")
-        });
-        if own.is_empty() {
-            return direct(format!(
-                "the storage of PVC {} has no VolumeSnapshotClass",
-                pvc.name_any()
-            ));
-        }
-        if own.len() > 1 && defaults.count() != 1 {
-            return direct(format!(
-                "no single VolumeSnapshotClass is the default of {driver}"
-            ));
-        }
-    }
-    Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
-}
-
-/// Whether a CSI driver may have provisioned the PVC. Its name has no slash, unlike that of most other provisioners.
-pub fn may_be_csi(pvc: &PersistentVolumeClaim) -> bool {
-    let provisioner = pvc.annotations().get(STORAGE_PROVISIONER);
-    provisioner.is_some_and(|name| !name.contains('/'))
-}
 
 /// Whether the containers that write to the PVC may run as root, or run as several users. `None` if neither a pod nor a
 /// workload's template has such a container.
@@ -184,37 +124,6 @@ fn count_of<'a>(retention: &'a mut Retention, period: &str) -> Option<&'a mut Op
 mod tests {
     use super::*;
     use serde_json::{from_value, json};
-
-    #[test]
-    fn snapshots_are_chosen_only_if_the_operator_finds_a_class() {
-        let pvc: PersistentVolumeClaim =
-            from_value(json!({ "metadata": { "name": "a", "annotations": { STORAGE_PROVISIONER: "csi" } } }))
-                .unwrap();
-        let class = |driver: &str, default: &str| -> DynamicObject {
-            from_value(json!({ "driver": driver, "metadata": { "annotations": { DEFAULT_CLASS: default } } }))
-                .unwrap()
-        };
-        for (classes, expected) in [
-            (vec![], CopyMethod::Direct),
-            (vec![class("other", "true")], CopyMethod::Direct),
-            (vec![class("csi", "")], CopyMethod::Snapshot),
-            (vec![class("csi", ""), class("csi", "")], CopyMethod::Direct),
-            (vec![class("csi", ""), class("csi", "true")], CopyMethod::Snapshot),
-        ] {
-            assert_eq!(
-                copy_method(&[&pvc], Some(classes.as_slice())).unwrap().0,
-                expected,
-                "{classes:?}"
-            );
-        }
-        let error = copy_method(&[&pvc], None).unwrap_err().to_string();
-        assert!(error.contains("--copy-method snapshot"), "{error}");
-        let without_driver = PersistentVolumeClaim::default();
-        assert_eq!(
-            copy_method(&[&without_driver], None).unwrap().0,
-            CopyMethod::Direct
-        );
-    }
 
     #[test]
     fn root_may_be_needed_unless_all_writers_share_another_user() {

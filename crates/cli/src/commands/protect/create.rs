@@ -13,6 +13,7 @@ use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule};
 use crate::client::any_object::AnyObject;
 use crate::client::objects;
+use crate::protection::copy_method;
 use crate::protection::new_policy::{credential_projection, fixed_settings, sources};
 use crate::protection::{persistent_cache, schedule};
 use crate::workloads::pvc_group::Group;
@@ -37,7 +38,7 @@ pub fn plan(
     let gap = choose::gap_note(&retention, cron);
     let (method, reads) = match args.copy_method() {
         Some((method, reads)) => (method, reads.to_owned()),
-        None => choose::copy_method(pvcs, state.classes.as_deref())?,
+        None => copy_method::choose(pvcs, state.classes.as_deref())?,
     };
     let (reference, repository) = state.repository(args.repository.as_deref())?;
     ensure!(

@@ -5,12 +5,12 @@ use holdfast_api::{names, workload};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use super::choose;
 use super::plan::PolicyPlan;
 use super::restore_test::TestPlan;
 use super::state::NamespaceState;
 use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
+use crate::protection::copy_method;
 use crate::protection::new_policy::populator;
 use crate::terminal::output::Output;
 use crate::terminal::submit::Flags;
@@ -78,7 +78,7 @@ pub async fn render(
 /// `dataSourceRef` and bind an empty volume, but they refuse a PVC that has a selector.
 fn awaits_populator(pvc: &PersistentVolumeClaim) -> bool {
     let has_selector = pvc.spec.iter().any(|spec| spec.selector.is_some());
-    workload::populator(pvc).is_some() && (has_selector || choose::may_be_csi(pvc))
+    workload::populator(pvc).is_some() && (has_selector || copy_method::may_be_csi(pvc))
 }
 
 /// The edit that connects the PVCs to the populator; `None` if they all await one. The PVCs themselves are not printed,

@@ -8,17 +8,18 @@ use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::{Api, Resource, ResourceExt as _};
+use kube::api::DynamicObject;
+use kube::{Resource, ResourceExt as _};
 
 use super::choose;
 use crate::backups::restore_user::allows_root;
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
-use crate::client::connect::{self, Connection, RequestInfo};
+use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::diagnosis::inventory::Inventory;
+use crate::protection::copy_method;
 use crate::workloads::pods::has_volume;
 
 /// The objects that `protect` reads to choose a policy's settings.
@@ -45,15 +46,7 @@ impl NamespaceState {
             // The inventory only notes that PVCs may not be listed. Listing them again turns that into an error.
             inventory.pvcs = objects::list(connection, Some(namespace), None).await?;
         }
-        let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotClass");
-        let resource = ApiResource::from_gvk_with_plural(&kind, "volumesnapshotclasses");
-        let api = Api::<DynamicObject>::all_with(connection.client.clone(), &resource);
-        let classes = match connect::list(&api).await {
-            Ok(classes) => Some(classes),
-            Err(kube::Error::Api(status)) if status.code == 404 => Some(Vec::new()),
-            Err(error) if RequestInfo::forbidden(&error) => None,
-            Err(error) => return Err(objects::failed("list", &resource.plural, None, error)),
-        };
+        let classes = copy_method::snapshot_classes(connection).await?;
         let applications = format!("!{},!{}", names::OP_LABEL, names::RESTORE_TEST_LABEL);
         Ok(Self {
             namespace: namespace.to_owned(),
@@ -142,7 +135,7 @@ impl NamespaceState {
             else {
                 continue;
             };
-            let remedy = match choose::copy_method(&[pvc], self.classes.as_deref()) {
+            let remedy = match copy_method::choose(&[pvc], self.classes.as_deref()) {
                 Ok((CopyMethod::Snapshot, _)) | Err(_) => "Use --copy-method snapshot",
                 Ok(_) => {
                     "Create a default VolumeSnapshotClass for its CSI driver and use --copy-method snapshot, or use \

@@ -90,7 +90,7 @@ impl ExistingPvc<'_> {
             "PVC {name} is being deleted: wait until it is gone, or choose another name with --to"
         );
         ensure!(
-            args.size.is_none() && args.storage_class.is_none(),
+            args.size.is_none() && args.storage.storage_class.is_none(),
             "--size and --storage-class apply to a new PVC, but {name} exists: choose another name with --to"
         );
         let pods = self.pods().await;

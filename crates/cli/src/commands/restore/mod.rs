@@ -22,6 +22,7 @@ use crate::backups::source::{SelectedBackup, Selection};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::recovery::protection::Setting;
+use crate::recovery::storage::StorageFlags;
 use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::submit::{self, Deleted, Flags};
 use crate::terminal::{interrupt, restore_check};
@@ -39,7 +40,7 @@ const EXAMPLES: &str = "Examples:
 pub struct Args {
     #[command(flatten)]
     backup: Selection,
-    /// Restore every PVC that has backups but does not exist, and protect it as before. Shows a plan first.
+    /// Restore every PVC that has backups but is missing or was re-created, and protect it as before. Shows a plan first.
     #[arg(long, conflicts_with_all = ["source", "pvc", "to", "path", "overwrite", "skip_existing", "delete_extra", "size", "name"])]
     all: bool,
     #[command(flatten)]
@@ -57,6 +58,16 @@ pub struct Args {
         conflicts_with = "source"
     )]
     confirm: Vec<Setting>,
+    /// With --all, roll back these PVCs if they were re-created without their data. This stops their applications, takes
+    /// a safety backup and replaces all files. By default, the command asks.
+    #[arg(
+        long,
+        value_name = "[NAMESPACE/]PVC",
+        value_delimiter = ',',
+        requires = "all",
+        conflicts_with = "source"
+    )]
+    overwrite_pvc: Vec<String>,
     /// The PVC to write to, which is created if it does not exist. Defaults to the PVC that was backed up.
     /// Another namespace needs the consent of the backup's namespace, and its own access to the repository.
     #[arg(long, value_name = "[NAMESPACE/]PVC")]
@@ -78,9 +89,8 @@ pub struct Args {
     /// Size of a new PVC, such as 10Gi. Defaults to the size of the original PVC.
     #[arg(long)]
     size: Option<String>,
-    /// StorageClass of a new PVC. Defaults to the class of the original PVC.
-    #[arg(long, value_name = "NAME")]
-    storage_class: Option<String>,
+    #[command(flatten)]
+    storage: StorageFlags,
     #[command(flatten)]
     user: RestoreUser,
     /// Do not ask for confirmation. With --all, whatever needs a separate question is left out.
@@ -322,7 +332,7 @@ async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Opt
         .filter(|class| !class.is_empty());
     Ok(NewPvc {
         name: name.to_owned(),
-        storage_class_name: args.storage_class.clone().or(inherited),
+        storage_class_name: args.storage.storage_class.clone().or(inherited),
         capacity: args.size.clone(),
         ..NewPvc::default()
     })

@@ -1,20 +1,21 @@
 //! Builds the Snapshots and Restores of a rollback, and has the operator check the Restores.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::reference::is_name;
 use holdfast_api::repository::Mode;
 use holdfast_api::restore::PvcRef;
 use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
-use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, names};
+use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt as _};
-use tokio::time::Instant;
 
 use super::Options;
 use super::select::Volume;
 use crate::backups::policy_runs;
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::terminal::restore_check;
@@ -139,33 +140,63 @@ fn metadata(connection: &Connection, name: &str, run: &str) -> ObjectMeta {
     }
 }
 
-async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run: &str) -> Result<Snapshot> {
+/// The name of the policy and the repository of a safety backup. If no policy backs up the PVC, they are those of the
+/// backup to restore, and the operator uses default settings.
+async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Result<(String, RepositoryRef)> {
     let Volume { pvc, source, .. } = volume;
-    let policy = source
+    let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
+    if let Some(policy) = source
         .policy
+        .iter()
+        .chain(&policies)
+        .find(|own| own.reported_pvcs().contains(&pvc.as_str()))
+    {
+        ensure!(
+            !policy.spec.suspend,
+            "a suspended SnapshotPolicy takes no safety backup. Nothing was changed. Use --no-safety-backup, or run:\n    {}",
+            Command::new("resume")
+                .arg(policy.name_any())
+                .namespace(&connection.namespace)
+        );
+        let repository = policy
+            .spec
+            .repository_refs()
+            .next()
+            .context("the SnapshotPolicy has no repository")?;
+        return Ok((policy.name_any(), repository.clone()));
+    }
+    let snapshot = match &source.spec.source.snapshot_ref {
+        Some(named) => Some(objects::get::<Snapshot>(connection, &named.name).await?),
+        None => None,
+    };
+    let repository = snapshot
         .as_ref()
-        .filter(|policy| policy.reported_pvcs().contains(&pvc.as_str()));
-    let policy = policy.with_context(|| {
-        format!(
-            "the safety backup needs the backup's SnapshotPolicy, which is gone or no longer has PVC {pvc}. Nothing \
-             was changed: add --no-safety-backup"
-        )
+        .and_then(snapshots::repository_ref)
+        .or(source.spec.repository.as_ref());
+    let repository = repository.with_context(|| {
+        format!("no policy backs up PVC {pvc}, so the safety backup has no repository. Nothing was changed: name the backup as pvc/{pvc}")
     })?;
-    ensure!(
-        !policy.spec.suspend,
-        "a suspended SnapshotPolicy takes no safety backup. Nothing was changed. Use --no-safety-backup, or run:\n    {}",
-        Command::new("resume")
-            .arg(policy.name_any())
-            .namespace(&connection.namespace)
-    );
-    let mut repositories = policy.spec.repository_refs();
-    let repository = repositories
-        .next()
-        .context("the SnapshotPolicy has no repository")?;
-    check_writable(connection, repository).await?;
+    // The username is the name of the lost policy, which prunes the safety backup once it exists again.
+    let lost = snapshot
+        .as_ref()
+        .and_then(snapshots::identity)
+        .map(|identity| identity.username.as_str());
+    let lost = lost.filter(|name| is_name(name) && policies.iter().all(|own| own.name_any() != *name));
+    Ok((
+        lost.unwrap_or(run).to_owned(),
+        RepositoryRef {
+            namespace: None,
+            ..repository.clone()
+        },
+    ))
+}
+
+async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run: &str) -> Result<Snapshot> {
+    let (policy, repository) = destination(connection, volume, run).await?;
+    check_writable(connection, &repository).await?;
     let spec = SnapshotSpec {
         policy_ref: Some(PolicyRef {
-            name: policy.name_any(),
+            name: policy,
             namespace: None,
         }),
         description: Some("Safety backup before a rollback".to_owned()),
@@ -175,11 +206,10 @@ async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run
             ..FailurePolicy::default()
         }),
         // Without these, the operator adds a Snapshot for each other source and repository.
-        pvc: policy
-            .spec
-            .has_several_sources()
-            .then(|| LocalRef { name: pvc.clone() }),
-        repository: repositories.next().is_some().then(|| repository.clone()),
+        pvc: Some(LocalRef {
+            name: volume.pvc.clone(),
+        }),
+        repository: Some(repository),
         ..SnapshotSpec::default()
     };
     let mut snapshot = Snapshot {

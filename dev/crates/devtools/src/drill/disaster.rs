@@ -1,5 +1,6 @@
 //! Rehearses `docs/disaster-recovery.md`: destroys a cluster that runs PostgreSQL, SQLite and a file share in three
 //! namespaces, and recovers their data and protection in a new cluster with only the bucket, the password and two commands.
+//! The new cluster has another StorageClass, and the file share is deployed there before the recovery.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,6 +22,8 @@ const FILES: &str = "files";
 const POSTGRES: &str = "deployment/postgres";
 const SQLITE: &str = "deployment/sqlite";
 const SHARE: &str = "share-0";
+const OLD_CLASS: &str = "holdfast-csi";
+const NEW_CLASS: &str = "replacement";
 
 const RESTORE_TEST: &str = r#"chmod 700 "$PGDATA"; rm -f "$PGDATA/postmaster.pid"
 pg_ctl start --timeout=600 -o "-k /tmp -c jit=off"
@@ -47,9 +50,7 @@ pub fn run(context: &Context) -> Result<()> {
         storage.expose(&site)?;
         Ok(site)
     };
-    let mut objects = parse(&fs::read_to_string(
-        context.workspace.join("dev/drills/disaster.yaml"),
-    )?)?;
+    let manifests = fs::read_to_string(context.workspace.join("dev/drills/disaster.yaml"))?;
     let init = format!(
         "init s3://backups/all --cluster --endpoint http://{}",
         storage.endpoint()
@@ -58,7 +59,7 @@ pub fn run(context: &Context) -> Result<()> {
 
     let original = start("drill-original")?;
     holdfast(&plugin, &original, &init, &[])?;
-    original.apply(&objects)?;
+    original.apply(&parse(&manifests)?)?;
     let template = "-o=go-template={{.data.KOPIA_PASSWORD | base64decode}}";
     let secret = original.kubectl(deploy::NAMESPACE, &["get", "secret/shared-password", template])?;
     fs::write(&password, secret)?;
@@ -66,25 +67,31 @@ pub fn run(context: &Context) -> Result<()> {
     eventually("the share has files", || original.exec(FILES, SHARE, WRITE_FILES))?;
     let files = original.exec(FILES, SHARE, LIST_FILES)?;
     protect(&plugin, &original)?;
-    let settings = read_settings(&original)?;
+    let settings = read_settings(&original)?.to_string();
     drop(original);
 
     let rebuilt = start("drill-rebuilt")?;
+    replace_storage_class(&rebuilt)?;
+    let mut objects = parse(&manifests.replace(OLD_CLASS, NEW_CLASS))?;
+    objects.retain(|object| object["kind"] != "SnapshotPolicy");
+    let (early, late): (Vec<_>, Vec<_>) = objects
+        .into_iter()
+        .partition(|object| name(object) == FILES || object["metadata"]["namespace"] == FILES);
+    rebuilt.apply(&early)?;
+    eventually("the empty share runs", || {
+        rebuilt.exec(FILES, SHARE, "echo newer > /data/1003")
+    })?;
     let connect = format!("{init} --existing --password-file {}", password.display());
     holdfast(&plugin, &rebuilt, &connect, &[])?;
-    let confirmations = "--yes --original-gone --confirm hooks,tests,pruning --allow-root files";
-    holdfast(
-        &plugin,
-        &rebuilt,
-        &format!("restore --all -A {confirmations}"),
-        &[],
-    )?;
-    objects.retain(|object| object["kind"] != "SnapshotPolicy");
-    rebuilt.apply(&objects)?;
+    let offers = recover(&plugin, &rebuilt)?;
+    // This fails unless the restored PVCs have the sizes and the class of the manifests.
+    rebuilt.apply(&late)?;
 
     check_databases(&rebuilt, &committed)?;
     let restored = eventually("the share runs", || rebuilt.exec(FILES, SHARE, LIST_FILES))?;
     ensure!(restored == files, "the files were {files}, and are {restored}");
+    paste(&plugin, &rebuilt, &offers)?;
+    let settings: Value = serde_json::from_str(&settings.replace(OLD_CLASS, NEW_CLASS))?;
     let recovered = read_settings(&rebuilt)?;
     ensure!(
         recovered == settings,
@@ -93,17 +100,80 @@ pub fn run(context: &Context) -> Result<()> {
     check_protection(&plugin, &rebuilt)
 }
 
+/// Gives the CSI driver's StorageClass another name.
+fn replace_storage_class(site: &Site<'_>) -> Result<()> {
+    let old = format!("storageclass/{OLD_CLASS}");
+    let mut class = site.get("default", &old)?;
+    class["metadata"] = json!({ "name": NEW_CLASS });
+    site.apply(&[class])?;
+    site.kubectl("default", &["delete", &old]).map(drop)
+}
+
+/// Recovers all PVCs, and returns the printed commands that add the hook and the restore test.
+fn recover(plugin: &Path, site: &Site<'_>) -> Result<String> {
+    let line = format!(
+        "restore --all -A --yes --original-gone --confirm pruning --allow-root {FILES} --storage-class {NEW_CLASS}"
+    );
+    let output = expect(plugin, site, &line, &[], 5)?;
+    for expected in [
+        &format!("from {OLD_CLASS} to {NEW_CLASS}"),
+        "2 restored, 0 already present, 1 left out",
+    ] {
+        ensure!(output.contains(expected), "the output lacks {expected:?}");
+    }
+    site.exec(FILES, SHARE, "test -e /data/1003")
+        .context("--yes alone has overwritten the share")?;
+
+    let output = expect(
+        plugin,
+        site,
+        &format!("{line} --overwrite-pvc {FILES}/data-{SHARE}"),
+        &[],
+        0,
+    )?;
+    let offers = output.split_once("run these commands:\n").map(|(_, rest)| rest);
+    let offers =
+        offers.and_then(|rest| rest.split_once("\n3 PVCs: 1 restored, 2 already present, 0 left out"));
+    Ok(offers
+        .context("the output lacks the commands or the count")?
+        .0
+        .to_owned())
+}
+
+/// Runs printed commands in a shell, in which `kubectl holdfast` is the plugin.
+fn paste(plugin: &Path, site: &Site<'_>, commands: &str) -> Result<()> {
+    let kubectl = r#"kubectl() { if [ "$1" = holdfast ]; then shift; "$PLUGIN" "$@" --timeout=10m; else command "$KUBECTL" "$@"; fi; }"#;
+    let mut shell = sh::cmd("sh", ["-ec", &format!("{kubectl}\n{commands}")]);
+    shell
+        .env("PLUGIN", plugin)
+        .env("KUBECTL", site.running.kubectl(["version"]).get_program())
+        .env("KUBECONFIG", site.running.kubeconfig());
+    print_line(sh::run("run the printed commands", &mut shell)?);
+    Ok(())
+}
+
 /// Runs a command of the plugin, and prints its output. `more` are arguments that may contain spaces.
 fn holdfast(plugin: &Path, site: &Site<'_>, line: &str, more: &[&str]) -> Result<()> {
-    let mut command = sh::cmd(plugin, line.split(' '));
-    command
+    expect(plugin, site, line, more, 0).map(drop)
+}
+
+/// Like [`holdfast`], for any exit code. Returns standard output, followed by standard error.
+fn expect(plugin: &Path, site: &Site<'_>, line: &str, more: &[&str], code: i32) -> Result<String> {
+    let result = sh::cmd(plugin, line.split(' '))
         .args(more)
         .args((!line.starts_with("doctor")).then_some("--timeout=10m"))
         .env("KUBECONFIG", site.running.kubeconfig())
-        .envs(CREDENTIALS);
-    let output = sh::run("run the plugin", &mut command)?;
+        .envs(CREDENTIALS)
+        .output()
+        .context("cannot run the plugin")?;
+    let output = String::from_utf8([result.stdout, result.stderr].concat())?;
     print_line(format!("$ kubectl holdfast {line}\n{output}"));
-    Ok(())
+    ensure!(
+        result.status.code() == Some(code),
+        "`{line}` ended with {} instead of {code}",
+        result.status
+    );
+    Ok(output)
 }
 
 /// Protects each application with other settings than the default ones.
@@ -215,8 +285,8 @@ fn check_protection(plugin: &Path, site: &Site<'_>) -> Result<()> {
         Ok(object["metadata"]["labels"]["pod-security.kubernetes.io/enforce"].take())
     };
     ensure!(
-        level(FILES)? == "baseline" && level(BANK)?.is_null(),
-        "only the namespace that allows root must enforce the baseline level"
+        level(FILES)?.is_null() && level(BANK)?.is_null(),
+        "only a namespace that the recovery creates with root may get a Pod Security label"
     );
     eventually("the policies have adopted the old backups", || {
         let phases = site.kubectl(

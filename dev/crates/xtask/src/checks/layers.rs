@@ -5,7 +5,7 @@
 //! - The backup code uses only `snapshot_quota` from `holdfast-quota`, which does not depend on the backup cache.
 //! - Only `holdfast-runtime` builds write requests, so that every write passes its leadership check.
 //! - The kubectl plugin does not depend on the operator crate. Its imports go one way, as [`PLUGIN_LAYERS`] lists.
-//!   No command imports another, and the layers below `terminal` print nothing.
+//!   Only a recovery uses another command, and the layers below `terminal` print nothing.
 
 use std::fs;
 use std::path::Path;
@@ -182,6 +182,8 @@ fn plugin_violations(file: &str, source: &str) -> Vec<String> {
             ([own, ..], None) if rank(own) < rank("terminal") => {
                 path.split("::").any(|name| PRINTERS.contains(&name))
             }
+            // A recovery overwrites an existing PVC with a rollback.
+            (["commands", "restore", "all", "overwrite"], Some(["commands", "rollback", ..])) => false,
             (["commands", own, ..], Some(["commands", target @ ..])) => target.first() != Some(own),
             ([own, ..], Some([target, ..])) => rank(target).is_none() || rank(target) > rank(own),
             _ => false,

@@ -1,354 +1,197 @@
-//! `kubectl holdfast restore --all`: brings back the missing PVCs and their protection in one namespace or, with `-A`, in
+//! `kubectl holdfast restore --all`: brings back the lost PVCs and their protection in one namespace or, with `-A`, in
 //! the cluster (`docs/design/plugin.md#recovery`).
 //!
-//! The command keeps no state. It only creates what is missing, and a Restore that fails leaves no PVC, so it can be
-//! repeated. A failure affects only its own namespace.
+//! The command creates the missing namespaces, shows the plan, asks all questions, and then works on all namespaces at
+//! once. It keeps no state, so it can be repeated. A failure affects only its own namespace.
 
-mod namespace;
-pub mod plan;
+pub mod describe;
+mod execute;
+mod namespaces;
+mod overwrite;
 mod protect;
 mod questions;
 mod read;
 mod restores;
 mod takeover;
+mod tally;
 #[cfg(test)]
 mod tests;
+mod wait;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use anyhow::{Result, bail};
-use holdfast_api::{Restore, Snapshot};
+use anyhow::{Result, ensure};
+use futures::{StreamExt as _, stream};
 use holdfast_core::command::Command;
 
-use self::namespace::NamespaceRecovery;
-use self::plan::Action;
+use self::describe::Layout;
 use self::questions::Consent;
 use self::read::Backups;
+use self::tally::{Subject, Tally};
 use super::Args;
-use crate::backups::restore_user::{allow_root, allow_root_command};
+use crate::backups::snapshots;
+use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::client::failure::{Code, failure};
-use crate::client::objects;
-use crate::recovery::protection::NamespaceObjects;
-use crate::terminal::{namespaces, output};
+use crate::recovery::namespace::NamespaceObjects;
+use crate::recovery::plan::{Action, Plan};
+use crate::recovery::storage::Storage;
+use crate::terminal::output::Output;
 
-/// Shows the plan, asks, creates the namespaces, restores the PVCs and protects them.
+/// How many namespaces send requests to the API server at once.
+const PARALLEL_NAMESPACES: usize = 8;
+
+/// The state that the stages of one command share.
+struct Recovery<'a> {
+    connection: &'a Connection,
+    args: &'a Args,
+    layout: Layout,
+    backups: Backups,
+    storage: Storage,
+    consent: Consent,
+    tally: Tally,
+}
+
+/// Restores and protects the PVCs, and ends with their count.
 ///
 /// # Errors
-/// Creates nothing if there is no backup or the user declines. Fails with [`Code::Partial`] if a PVC stays missing,
-/// unless the user chose to leave it out, or if a confirmed policy cannot be created.
+/// Restores nothing if there is no backup or the user declines. Exits with the code for a partial failure if a PVC
+/// lacks its data, unless the user chose to leave it out, or if a confirmed policy cannot be created.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let is_cluster = args.namespaces.all_namespaces;
-    let mut problems = Problems::new(args);
-    let mut backups = Backups::read(connection, args).await?;
-    let mut snapshots = std::mem::take(&mut backups.snapshots);
-    for name in backups.unplaced.keys() {
-        snapshots.entry(name.clone()).or_default();
-    }
-    let existing = read_namespaces(connection, snapshots, &mut problems).await?;
-    let recoveries = existing.iter().map(|objects| {
-        let unplaced = backups.unplaced.get(&objects.namespace);
-        NamespaceRecovery::new(objects, unplaced.map_or(&[], Vec::as_slice), args.backup.at)
-    });
-    let mut recoveries: Vec<_> = recoveries.collect();
-    let last = questions::last_backup(&recoveries, args);
-    if is_cluster {
-        recoveries.retain(|recovery| recovery.has_work() || recovery.plan.has_no_choice());
-    }
-    if recoveries.is_empty() {
-        args.flags.say("Every PVC that has backups exists.")?;
-        return problems.into_result();
-    }
-    args.flags.say(&namespace::describe(&recoveries, args))?;
+    let mut recovery = Recovery {
+        connection,
+        args,
+        layout: Layout {
+            has_namespaces: args.namespaces.all_namespaces,
+            is_wide: args.flags.output == Output::Wide,
+        },
+        backups: Backups::read(connection, args).await?,
+        storage: Storage::read(connection, args.storage.clone()).await?,
+        consent: Consent::new(args),
+        tally: Tally::default(),
+    };
+    // Backups get their Snapshots only in a namespace that exists, and the plan needs the Snapshots.
+    Box::pin(namespaces::create_missing(&mut recovery)).await?;
+    let objects = recovery.read_namespaces().await?;
+    let plans = objects
+        .iter()
+        .map(|own| Plan::new(own, args.backup.at, clock::now()));
+    let mut plans: Vec<_> = plans.collect();
+    recovery.check_named_pvcs(&plans)?;
+    recovery.say(&describe::plans(&plans, &recovery.storage, recovery.layout))?;
     if args.flags.dry_run.is_some() {
-        return preview(connection, args, &recoveries).await;
+        questions::confirm_settings(&mut recovery, &plans)?;
+        return restores::preview(&recovery, &plans).await;
     }
-    if is_cluster {
-        questions::choose_namespaces(&mut recoveries, last, &backups, args, &mut problems)?;
-    }
-    let mut consent = ask(connection, args, &backups, &mut recoveries, &mut problems).await?;
+    Box::pin(questions::ask_all(&mut recovery, &mut plans)).await?;
 
-    let created = create_namespaces(connection, args, &backups, &recoveries, &consent, &mut problems).await?;
-    recoveries.retain(|recovery| recovery.unplaced.is_empty());
-    recoveries.extend(plan_created(&created, args, &mut problems)?);
-    questions::confirm_settings(&recoveries, args, &mut consent)?;
-    let report = Box::pin(restore(connection, args, &recoveries, &consent, &mut problems)).await?;
+    let report = Box::pin(execute::run(&recovery, &plans)).await?;
+    takeover::run(&recovery, &plans, &report).await?;
+    report.print(&recovery).await?;
+    recovery.backups.report_gaps(&recovery.tally);
+    recovery.say(&recovery.tally.finish(recovery.layout)?)?;
+    Ok(String::new())
+}
 
-    let mut paragraphs = report.describe(connection, args).await;
-    let mut commands = String::new();
-    for takeover in takeover::plan(&recoveries, &backups.repositories) {
-        let is_confirmed = consent.is_original_gone && takeover.follows_from_answer(is_cluster, &existing);
-        if !(is_confirmed && takeover.apply(connection).await) {
-            commands.push_str(&format!("\n    {}", takeover.command()));
+impl Recovery<'_> {
+    /// Prints a paragraph, unless it is empty.
+    fn say(&self, text: &str) -> Result<()> {
+        match text.trim_end() {
+            "" => Ok(()),
+            text => self.args.flags.say(text),
         }
     }
-    if !commands.is_empty() && (consent.is_original_gone || !report.is_waiting()) {
-        paragraphs.push(format!(
-            "Another cluster took these backups. If it is permanently gone, let this cluster prune them and maintain \
-             the repository:{commands}"
-        ));
-    }
-    for paragraph in paragraphs {
-        args.flags.say(&format!("\n{paragraph}"))?;
-    }
-    report.offer_commands(args)?;
-    problems.into_result()
-}
 
-/// The command with the flags that choose the backups and the restored volumes, but without its namespace.
-fn repeat(args: &Args) -> Command {
-    Command::new("restore --all")
-        .options("--at", args.backup.at)
-        .options("--repository", args.backup.repository.as_ref())
-        .options("--storage-class", args.storage_class.as_ref())
-}
-
-async fn read_namespaces(
-    connection: &Connection,
-    snapshots: BTreeMap<String, Vec<Snapshot>>,
-    problems: &mut Problems,
-) -> Result<Vec<NamespaceObjects>> {
-    let mut all = Vec::new();
-    for (name, snapshots) in snapshots {
-        let objects = read::objects(&connection.in_namespace(&name), snapshots).await;
-        all.extend(problems.tolerate(&name, objects)?);
+    fn can_ask(&self) -> bool {
+        self.args.flags.can_ask(self.args.yes)
     }
-    Ok(all)
-}
 
-/// The Restores of `--dry-run`. A namespace that does not exist has none yet.
-async fn preview(
-    connection: &Connection,
-    args: &Args,
-    recoveries: &[NamespaceRecovery<'_>],
-) -> Result<String> {
-    let mut manifests = Vec::new();
-    for recovery in recoveries {
-        let connection = connection.in_namespace(recovery.name());
-        for step in recovery
-            .plan
-            .steps
-            .iter()
-            .filter(|step| step.action == Action::Restore)
-        {
-            manifests.push(restores::manifest(&connection, args, &step.choice).await?);
-        }
+    /// The command that continues this one in `namespace`, or else in the same scope. It chooses the same backups even if
+    /// newer ones appear. It has the user's flags, and none that a backup asks for.
+    fn repeat(&self, namespace: Option<&str>, is_original_gone: bool) -> Command {
+        let Args {
+            backup,
+            namespaces,
+            storage,
+            ..
+        } = self.args;
+        let scope = namespace.or((!namespaces.all_namespaces).then_some(&self.connection.namespace));
+        let system = if scope.is_none() {
+            namespaces.system_namespaces
+        } else {
+            None
+        };
+        let command = Command::new("restore --all")
+            .flag_if("--yes", self.args.yes)
+            .flag_if("--original-gone", is_original_gone)
+            .option("--at", format!("{:.0}", backup.at.unwrap_or(self.backups.newest)))
+            .options("--repository", &backup.repository)
+            .options("--storage-class", &storage.storage_class)
+            .flag_if("--keep-access-modes", storage.keep_access_modes)
+            .options("--allow-root", &namespaces.allow_root)
+            .flag_if("--confirm=pruning", !self.args.confirm.is_empty())
+            .flag_if("--system-namespaces", system == Some(true))
+            .flag_if("--system-namespaces=false", system == Some(false))
+            .scope(scope);
+        self.args.user.add_to(command)
     }
-    args.flags.preview(connection, &manifests).await
-}
 
-/// Asks the questions that come before the first change.
-async fn ask(
-    connection: &Connection,
-    args: &Args,
-    backups: &Backups,
-    recoveries: &mut Vec<NamespaceRecovery<'_>>,
-    problems: &mut Problems,
-) -> Result<Consent> {
-    let is_original_gone = questions::is_original_gone(recoveries, backups, args)?;
-    let root = questions::allow_root(recoveries, is_original_gone, args, problems)?;
-    for recovery in recoveries.iter() {
-        let name = recovery.name();
-        // A check would still run without the root access that the user has just allowed.
-        if !args.yes && (recovery.objects.allows_root || !root.contains(name)) {
-            let checked = restores::check(&connection.in_namespace(name), args, &recovery.plan).await;
-            problems.tolerate(name, checked)?;
-        }
-    }
-    questions::resolve_doubts(recoveries, args)?;
-    questions::confirm_plan(recoveries, args)?;
-    Ok(Consent {
-        is_original_gone,
-        settings: BTreeMap::new(),
-        root,
-    })
-}
-
-/// Creates the missing namespaces, and reads them once their backups have Snapshots.
-async fn create_namespaces(
-    connection: &Connection,
-    args: &Args,
-    backups: &Backups,
-    recoveries: &[NamespaceRecovery<'_>],
-    consent: &Consent,
-    problems: &mut Problems,
-) -> Result<Vec<NamespaceObjects>> {
-    let mut names = BTreeSet::new();
-    for recovery in recoveries.iter().filter(|recovery| !recovery.unplaced.is_empty()) {
-        let name = recovery.name();
-        let allows_root = consent.root.contains(name);
-        let created = read::create_namespace(&connection.in_namespace(name), allows_root).await;
-        if let Some(is_new) = problems.tolerate(name, created)? {
-            if is_new {
-                args.flags.say(&format!("namespace/{name} created"))?;
+    /// Reads the namespaces that have Snapshots. With `-A`, one that cannot be read is left out.
+    async fn read_namespaces(&mut self) -> Result<Vec<NamespaceObjects>> {
+        let connection = self.connection;
+        let reads = stream::iter(std::mem::take(&mut self.backups.snapshots)).map(|(name, own)| async move {
+            let pvcs = own
+                .iter()
+                .filter_map(snapshots::pvc)
+                .collect::<BTreeSet<_>>()
+                .len();
+            (
+                NamespaceObjects::read(&connection.in_namespace(&name), own).await,
+                name,
+                pvcs,
+            )
+        });
+        let mut all = Vec::new();
+        for (result, name, pvcs) in reads.buffered(PARALLEL_NAMESPACES).collect::<Vec<_>>().await {
+            match result {
+                Err(error) if self.args.namespaces.all_namespaces => {
+                    self.tally
+                        .fail(Subject::Namespace(&name, pvcs), format!("{error:#}"));
+                }
+                result => all.push(result?),
             }
-            names.insert(name.to_owned());
         }
+        Ok(all)
     }
-    backups.place(connection, args, &names).await?;
-    let mut snapshots = BTreeMap::new();
-    for name in names {
-        let listed = objects::list::<Snapshot>(connection, Some(&name), None).await;
-        if let Some(mut listed) = problems.tolerate(&name, listed)? {
-            listed.retain(|snapshot| args.backup.matches(snapshot));
-            snapshots.insert(name, listed);
-        }
-    }
-    read_namespaces(connection, snapshots, problems).await
-}
 
-/// Plans the new namespaces. The plan showed only their newest backups, so the history can raise new doubts.
-fn plan_created<'a>(
-    created: &'a [NamespaceObjects],
-    args: &Args,
-    problems: &mut Problems,
-) -> Result<Vec<NamespaceRecovery<'a>>> {
-    let mut recoveries = Vec::new();
-    for objects in created {
-        let recovery = NamespaceRecovery::new(objects, &[], args.backup.at);
-        let remarks = recovery.plan.remarks(recovery.name(), true);
-        if objects.snapshots.is_empty() {
-            let doctor = Command::new("doctor").all_namespaces();
-            let message =
-                format!("The repository has not listed the backups. To find out why:\n    {doctor}");
-            problems.add(recovery.name(), message);
-        } else if !remarks.is_empty() {
-            args.flags
-                .say(&format!("Namespace {}: {}", recovery.name(), remarks.trim_end()))?;
-        }
-        recoveries.push(recovery);
+    /// Whether `--overwrite-pvc` names the PVC. With `-A`, a name without a namespace names none.
+    fn names_pvc(&self, value: &str, namespace: &str, pvc: &str) -> bool {
+        value == self.layout.title(namespace, pvc) || value.split_once('/') == Some((namespace, pvc))
     }
-    questions::resolve_doubts(&mut recoveries, args)?;
-    Ok(recoveries)
-}
 
-/// Starts the Restores of all namespaces before it waits for any, and protects each namespace once its Restores end.
-async fn restore(
-    connection: &Connection,
-    args: &Args,
-    recoveries: &[NamespaceRecovery<'_>],
-    consent: &Consent,
-    problems: &mut Problems,
-) -> Result<protect::Report> {
-    let mut started = Vec::new();
-    for recovery in recoveries {
-        let name = recovery.name();
-        for problem in recovery.plan.left_out(name) {
-            problems.add(name, problem);
+    /// Fails if a value of `--overwrite-pvc` is mistyped.
+    fn check_named_pvcs(&self, plans: &[Plan<'_>]) -> Result<()> {
+        for value in &self.args.overwrite_pvc {
+            let has_pvc = |plan: &Plan<'_>| {
+                plan.steps
+                    .iter()
+                    .any(|own| self.names_pvc(value, plan.name(), own.choice.pvc))
+            };
+            ensure!(
+                plans.iter().any(has_pvc),
+                "--overwrite-pvc {value} names no PVC that has backups. No PVC was changed. With -A, write NAMESPACE/PVC"
+            );
         }
-        let created = start(&connection.in_namespace(name), args, recovery, consent).await;
-        started.extend(
-            problems
-                .tolerate(name, created)?
-                .map(|created| (recovery, created)),
-        );
+        Ok(())
     }
-    let deadline = args.flags.deadline();
-    let mut report = protect::Report::default();
-    let mut all = Vec::new();
-    for (recovery, created) in started {
-        let name = recovery.name();
-        let connection = connection.in_namespace(name);
-        let mut failed = Vec::new();
-        let finished = restores::finish(&connection, args, created, deadline, &mut failed).await;
-        let finished = problems.tolerate(name, finished)?.unwrap_or_default();
-        for problem in failed {
-            problems.add(name, problem);
-        }
-        if !args.flags.output.is_structured() && !finished.is_empty() {
-            output::print(&args.flags.report(&finished)?)?;
-        }
-        all.extend(finished);
-        let declined = recovery
-            .plan
-            .steps
+
+    /// The names of the PVCs with this action.
+    fn titles(&self, plans: &[Plan<'_>], action: Action<'_>) -> Vec<String> {
+        let steps = plans
             .iter()
-            .filter(|step| step.action == Action::Declined);
-        for choice in declined.map(|step| &step.choice) {
-            let commands = choice.commands(name);
-            args.flags.say(&format!(
-                "\nPVC {} was left out. To restore it:{commands}",
-                choice.pvc
-            ))?;
-        }
-        let protected = protect::run(&connection, args, recovery, consent, &mut report, problems);
-        let protected = Box::pin(protected).await;
-        problems.tolerate(name, protected)?;
-    }
-    if args.flags.output.is_structured() {
-        output::print(&args.flags.report(&all)?)?;
-    }
-    Ok(report)
-}
-
-/// Allows root if the user has agreed, and creates the namespace's Restores. Creates none if root cannot be allowed,
-/// because a repeated command could not correct the owners of the files.
-async fn start<'a>(
-    connection: &Connection,
-    args: &Args,
-    recovery: &NamespaceRecovery<'a>,
-    consent: &Consent,
-) -> Result<Vec<(&'a str, Restore)>> {
-    let name = recovery.name();
-    if consent.root.contains(name)
-        && !recovery.objects.allows_root
-        && let Err(error) = allow_root(connection, false).await
-    {
-        let command = allow_root_command(name);
-        bail!("cannot allow root: {error:#}. Have an administrator run:\n    {command}");
-    }
-    restores::start(connection, args, &recovery.plan.steps, &recovery.objects.restores).await
-}
-
-/// What the command could not recover.
-struct Problems {
-    /// Whether the command covers all namespaces.
-    is_cluster: bool,
-    /// The namespaces that have each message.
-    messages: BTreeMap<String, BTreeSet<String>>,
-}
-
-impl Problems {
-    fn new(args: &Args) -> Self {
-        Self {
-            is_cluster: args.namespaces.all_namespaces,
-            messages: BTreeMap::new(),
-        }
-    }
-
-    fn add(&mut self, namespace: &str, message: String) {
-        self.messages
-            .entry(message)
-            .or_default()
-            .insert(namespace.to_owned());
-    }
-
-    /// Records the error of one namespace, so that the others continue. Without `-A`, returns the error.
-    fn tolerate<T>(&mut self, namespace: &str, result: Result<T>) -> Result<Option<T>> {
-        match result {
-            Err(error) if self.is_cluster => {
-                self.add(namespace, format!("{error:#}"));
-                Ok(None)
-            }
-            result => result.map(Some),
-        }
-    }
-
-    fn into_result(self) -> Result<String> {
-        if self.messages.is_empty() {
-            return Ok(String::new());
-        }
-        let lines = self
-            .messages
-            .iter()
-            .map(|(message, names)| match self.is_cluster {
-                true => format!("\nNamespace {}: {message}", namespaces::list(names)),
-                false => format!("\n{message}"),
-            });
-        let message = format!(
-            "the recovery is incomplete. No existing PVC was changed, and you can repeat the command.{}",
-            lines.collect::<String>()
-        );
-        Err(failure(Code::Partial, message))
+            .flat_map(|plan| plan.steps.iter().map(|step| (plan.name(), step)));
+        let steps = steps.filter(|(_, step)| step.action == action);
+        steps
+            .map(|(namespace, step)| self.layout.title(namespace, step.choice.pvc))
+            .collect()
     }
 }

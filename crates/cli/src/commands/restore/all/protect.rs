@@ -1,134 +1,206 @@
 //! Protects the restored PVCs with the settings that their backups record, and says what was left out.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use kube::ResourceExt as _;
 
-use super::namespace::{NamespaceRecovery, is_restored, title};
-use super::questions::{Consent, how_to_allow_root};
-use super::{Problems, read, repeat};
+use super::Recovery;
+use super::questions::how_to_allow_root;
+use super::tally::Subject;
 use crate::backups::choice::{self, Choice};
 use crate::backups::runs;
 use crate::client::connect::Connection;
-use crate::client::objects::{self, Scope};
-use crate::client::operator;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
-use crate::commands::restore::Args;
-use crate::diagnosis::inventory::Inventory;
+use crate::client::{objects, operator};
 use crate::protection::{new_policy, persistent_cache, restore_test};
-use crate::recovery::protection::{LostPolicy, Setting};
+use crate::recovery::namespace::NamespaceObjects;
+use crate::recovery::plan::Plan;
+use crate::recovery::protection::{self, LostPolicy, Setting};
 use crate::recovery::review;
+
+/// The state of a policy after the command.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    Scheduled,
+    /// Has the command that resumes the schedules.
+    Suspended(String),
+    Unscheduled,
+    /// Has the name of the deployment tool that creates the policy or its schedule.
+    LeftTo(&'static str),
+    ReadsLiveVolume,
+    Lacks(Setting),
+    /// The original is not confirmed gone, or the PVCs are still being restored.
+    Waiting,
+}
+
+impl State {
+    fn describe(&self, recovery: &Recovery<'_>) -> String {
+        match self {
+            Self::Scheduled => "Backups are scheduled again.".to_owned(),
+            Self::Suspended(command) => format!(
+                "The schedule is suspended, as before, so no backups run. To resume it:\n    {command}"
+            ),
+            Self::Unscheduled => {
+                "There is no schedule, as before, so backups run only on request.".to_owned()
+            }
+            Self::LeftTo(tool) => format!("Backups start once {tool} has applied its manifests."),
+            Self::ReadsLiveVolume => protection::LIVE_VOLUME.to_owned(),
+            Self::Lacks(Setting::Hooks) => {
+                "The hooks were not applied, so backups can be inconsistent or lack a dump.".to_owned()
+            }
+            Self::Lacks(Setting::Tests) => "The restore test was not applied.".to_owned(),
+            Self::Lacks(Setting::Pruning) => {
+                "Every backup is kept. To apply the retention, which deletes backups, repeat \
+                the command with --confirm pruning."
+                    .to_owned()
+            }
+            Self::Lacks(Setting::Root) => format!(
+                "Backups do not run as root, and can fail. {}",
+                how_to_allow_root()
+            ),
+            Self::Waiting => format!(
+                "No backup is scheduled. Once the PVCs are restored and the original is permanently gone, run:\n    {}",
+                recovery.repeat(None, true)
+            ),
+        }
+    }
+}
 
 /// What the user has to know or do after the command.
 #[derive(Default)]
 pub struct Report {
-    /// The policies that wait for the confirmation that the original is gone.
-    waiting: Vec<String>,
-    /// The policies that lack each unconfirmed setting.
-    left_out: BTreeMap<Setting, Vec<String>>,
-    /// The namespaces that got hooks.
+    /// A policy can have several states.
+    policies: BTreeMap<State, Vec<String>>,
+    has_written: bool,
+    /// The namespaces whose backups record hooks.
     with_hooks: BTreeSet<String>,
     /// The commands for what the backups do not record.
     unrecorded: Vec<Command>,
     /// The commands that add the hooks and restore tests that were not confirmed.
-    offers: Vec<String>,
+    offers: BTreeSet<String>,
 }
 
-/// Writes the lost policies of the namespace's restored PVCs. A policy that fails is added to `problems`.
+/// Writes the lost policies of the restored PVCs that are `ready`, which means that they have their data.
 pub async fn run(
-    connection: &Connection,
-    args: &Args,
-    recovery: &NamespaceRecovery<'_>,
-    consent: &Consent,
-    report: &mut Report,
-    problems: &mut Problems,
+    recovery: &Recovery<'_>,
+    plan: &Plan<'_>,
+    ready: &[&str],
+    report: &RefCell<Report>,
 ) -> Result<()> {
-    let namespace = recovery.name();
-    let current = read::objects(connection, Vec::new()).await?;
-    let restored = |name: &str| {
-        let mut pvcs = current.pvcs.iter();
-        pvcs.find(|pvc| pvc.name_any() == name && is_restored(pvc, &current))
-    };
-    let policies = recovery.lost_policies();
-    let mut others = recovery.restored();
+    let namespace = plan.name();
+    let mut others = plan.restored();
+    if others.is_empty() {
+        return Ok(());
+    }
+    let connection = &recovery.connection.in_namespace(namespace);
+    let current = NamespaceObjects::read(connection, Vec::new()).await?;
+    let quotas = objects::list(connection, Some(namespace), None)
+        .await
+        .unwrap_or_default();
+    // The records are those that the user has seen, even if a scan has found others since.
+    let policies = plan.lost_policies();
     others.retain(|choice| {
-        restored(choice.pvc).is_some()
+        ready.contains(&choice.pvc)
             && !current.is_protected(choice.pvc)
             && policies.iter().all(|lost| !lost.backups.contains_key(choice.pvc))
     });
     report
+        .borrow_mut()
         .unrecorded
         .extend(protect_commands(&others, &current.policies, namespace));
     for lost in &policies {
-        let confirmed = consent.settings_of(namespace, &lost.record.policy);
-        let pvcs: Vec<_> = lost.backups.keys().filter_map(|name| restored(name)).collect();
-        let name = title(args, namespace, &lost.record.policy);
-        if let Some(tool) = lost.record.managed_by
-            && lost.existing.is_none()
-        {
-            args.flags
-                .say(&format!("Policy {name} is left to {}.", tool.name()))?;
-        }
-        // Without --wait, a repeated command protects the PVCs that are still being restored.
-        if !lost.has_work() || (pvcs.is_empty() && args.flags.wait) {
+        let name = &lost.record.policy;
+        let note = |state| {
+            report
+                .borrow_mut()
+                .policies
+                .entry(state)
+                .or_default()
+                .push(recovery.layout.title(namespace, name))
+        };
+        let pvcs = lost.backups.keys().filter(|pvc| ready.contains(pvc));
+        let pvcs: Vec<_> = pvcs.filter_map(|pvc| current.pvc(pvc)).collect();
+        if pvcs.is_empty() && recovery.args.flags.wait {
+            continue;
+        } else if !lost.has_work() {
+            note(schedule_state(lost, namespace));
+            continue;
+        } else if pvcs.is_empty() || !recovery.consent.is_original_gone {
+            note(State::Waiting);
             continue;
         }
-        if consent.is_original_gone && !pvcs.is_empty() {
-            let written = write(connection, lost, &pvcs, &current.pvcs, &confirmed, report).await;
-            if let Err(error) = written {
-                let names = pvcs.iter().map(|pvc| pvc.name_any());
-                let default = Command::new("protect").args(names).namespace(namespace);
-                let message = format!(
-                    "Policy {} was not recovered: {error:#}\nTo use the default settings instead:\n    {default}",
-                    lost.record.policy
-                );
-                problems.add(namespace, message);
-                continue;
-            }
-            let names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
-            if lost.record.managed_by.is_none() {
-                args.flags
-                    .say(&format!("Policy {name} backs up PVC {} again.", names.join(", ")))?;
-            }
-            for &setting in lost.needs.difference(&confirmed) {
-                report.left_out.entry(setting).or_default().push(name.clone());
-                report.offers.extend(match setting {
-                    Setting::Hooks => Some(review::hooks_command(&lost.record, namespace)),
-                    Setting::Tests => review::test_command(&lost.record, namespace, &names),
-                    Setting::Pruning | Setting::Root => None,
-                });
-            }
-        } else {
-            report.waiting.push(name);
+        let names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
+        let confirmed = recovery.consent.settings_of(namespace, name);
+        let mut policy = lost.policy(namespace, &pvcs, &current.pvcs, &confirmed);
+        if lost.existing.is_none() {
+            add_local_settings(recovery, lost, &pvcs, &quotas, &mut policy);
         }
+        if let Err(error) = write(connection, lost, &policy, &pvcs, &confirmed).await {
+            let default = Command::new("protect").args(names).namespace(namespace);
+            let reason = format!(
+                "Policy {name} was not recovered: {error:#}\nTo use the default settings instead:\n    {default}"
+            );
+            recovery.tally.fail(Subject::Namespace(namespace, 0), reason);
+            continue;
+        }
+        if lost.existing.is_none() || !lost.schedules.is_empty() {
+            note(schedule_state(lost, namespace));
+        }
+        if lost.existing.is_none()
+            && lost.record.managed_by.is_none()
+            && policy.spec.copy_method != lost.record.copy_method
+        {
+            note(State::ReadsLiveVolume);
+        }
+        lost.needs
+            .difference(&confirmed)
+            .for_each(|setting| note(State::Lacks(*setting)));
+        report
+            .borrow_mut()
+            .add_written(lost, namespace, &names, &confirmed);
     }
     Ok(())
+}
+
+fn schedule_state(lost: &LostPolicy<'_>, namespace: &str) -> State {
+    let record = &lost.record;
+    let tool = if lost.existing.is_none() {
+        record.managed_by
+    } else {
+        None
+    };
+    match tool.or(record.schedules.iter().find_map(|own| own.managed_by)) {
+        Some(tool) => State::LeftTo(tool.name()),
+        None if record.schedules.is_empty() => State::Unscheduled,
+        None if record.schedules.iter().all(|own| own.suspend) => State::Suspended(
+            Command::new("resume")
+                .arg(format!("schedule/{}", record.policy))
+                .namespace(namespace)
+                .into(),
+        ),
+        None => State::Scheduled,
+    }
 }
 
 /// Writes the schedules first, so that an interruption never leaves a policy that does not run.
 async fn write(
     connection: &Connection,
     lost: &LostPolicy<'_>,
+    policy: &SnapshotPolicy,
     pvcs: &[&PersistentVolumeClaim],
-    all: &[PersistentVolumeClaim],
     confirmed: &BTreeSet<Setting>,
-    report: &mut Report,
 ) -> Result<()> {
-    let namespace = &connection.namespace;
-    let mut policy = lost.policy(namespace, pvcs, all, confirmed);
     let is_ours = lost.record.managed_by.is_none();
-    if lost.existing.is_none() {
-        add_local_settings(connection, lost, &mut policy).await?;
-    }
     if is_ours {
-        runs::validate(&policy)?;
-        write_policy(connection, lost, &policy, true).await?;
+        runs::validate(policy)?;
+        write_policy(connection, lost, policy, true).await?;
     }
     for schedule in &lost.schedules {
         runs::validate(schedule)?;
@@ -137,57 +209,43 @@ async fn write(
         runs::create(connection, schedule, false).await?;
     }
     let stored = match is_ours {
-        true => Some(write_policy(connection, lost, &policy, false).await?),
+        true => Some(write_policy(connection, lost, policy, false).await?),
         false => lost.existing.cloned(),
     };
-    let is_added = |setting| lost.needs.contains(&setting) && confirmed.contains(&setting);
-    if is_added(Setting::Hooks) {
-        report.with_hooks.insert(namespace.clone());
-    }
-    let Some(recorded) = &lost.record.test else {
-        return Ok(());
-    };
-    if !is_added(Setting::Tests) {
+    if !confirmed.contains(&Setting::Tests) {
         return Ok(());
     }
-    let tests = lost.tests(&policy, pvcs)?;
     // The note comes first, because an existing test ends the attempts to recover it.
     if let Some(stored) = &stored {
-        restore_test::note(connection, stored, Some(recorded)).await?;
+        restore_test::note(connection, stored, lost.record.test.as_ref()).await?;
     }
-    for test in &tests {
+    for test in lost.tests(policy, pvcs)? {
         test.write(connection, stored.as_ref(), true).await?;
         test.write(connection, stored.as_ref(), false).await?;
     }
     Ok(())
 }
 
-/// Adds the settings that `protect` derives from the repository and the namespace.
-async fn add_local_settings(
-    connection: &Connection,
+/// Adds the settings that `protect` derives from the repository, the storage and the namespace.
+fn add_local_settings(
+    recovery: &Recovery<'_>,
     lost: &LostPolicy<'_>,
+    pvcs: &[&PersistentVolumeClaim],
+    quotas: &[ResourceQuota],
     policy: &mut SnapshotPolicy,
-) -> Result<()> {
-    let scope = Scope {
-        all_namespaces: false,
-        selector: None,
-    };
-    let inventory = Inventory::read(connection, &scope).await?;
-    let reference = lost.repository().context("its Snapshots name no repository")?;
-    let mut all = inventory.objects.iter().chain(&inventory.unused_repositories);
-    let repository =
-        all.find(|own| own.kind.name == reference.kind.as_str() && own.name_any() == reference.name);
-    policy.spec.credential_projection = new_policy::credential_projection(repository);
+) {
+    let repository = lost
+        .backups
+        .values()
+        .next()
+        .and_then(|backup| recovery.backups.repository_of(backup));
+    let spec = &mut policy.spec;
+    spec.credential_projection = new_policy::credential_projection(repository);
+    spec.copy_method = recovery.storage.copy_method(spec.copy_method, pvcs);
+    let pvcs: Vec<_> = pvcs.iter().copied().cloned().collect();
     for schedule in &lost.record.schedules {
-        persistent_cache::choose(
-            &mut policy.spec,
-            &schedule.cron,
-            &inventory.all_objects(),
-            &inventory.quotas,
-            &inventory.pvcs,
-        );
+        persistent_cache::choose(spec, &schedule.cron, repository.as_slice(), quotas, &pvcs);
     }
-    Ok(())
 }
 
 async fn write_policy(
@@ -235,71 +293,71 @@ fn protect(policy: &str, pvcs: &[&str]) -> Command {
 }
 
 impl Report {
-    /// Prints the commands that add the hooks and tests that were not confirmed.
-    pub fn offer_commands(&self, args: &Args) -> Result<()> {
-        if self.offers.is_empty() {
+    fn add_written(
+        &mut self,
+        lost: &LostPolicy<'_>,
+        namespace: &str,
+        pvcs: &[String],
+        confirmed: &BTreeSet<Setting>,
+    ) {
+        self.has_written = true;
+        if lost.needs.contains(&Setting::Hooks) {
+            self.with_hooks.insert(namespace.to_owned());
+        }
+        self.offers.extend(
+            lost.needs
+                .difference(confirmed)
+                .filter_map(|setting| match setting {
+                    Setting::Hooks => Some(review::hooks_command(&lost.record, namespace)),
+                    Setting::Tests => review::test_command(&lost.record, namespace, pvcs),
+                    Setting::Pruning | Setting::Root => None,
+                }),
+        );
+    }
+
+    /// Whether a policy waits for a repeated command.
+    pub fn is_waiting(&self) -> bool {
+        self.policies.contains_key(&State::Waiting)
+    }
+
+    /// Whether the command has created or changed a policy.
+    pub fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    /// Prints the state of the policies, and the commands that add what they lack.
+    pub async fn print(&self, recovery: &Recovery<'_>) -> Result<()> {
+        for (state, policies) in &self.policies {
+            recovery.say(&format!(
+                "Policy {}: {}",
+                recovery.layout.names(policies),
+                state.describe(recovery)
+            ))?;
+        }
+        if !self.offers.is_empty() {
+            recovery.say(&format!(
+                "\n{} To add them, deploy the applications, and then read and run these commands:",
+                review::FORGERY_WARNING
+            ))?;
+        }
+        for command in &self.offers {
+            recovery.args.flags.say_verbatim(&format!("    {command}"))?;
+        }
+        recovery.say(
+            &self
+                .describe_disabled_hooks(recovery.connection)
+                .await
+                .unwrap_or_default(),
+        )?;
+        if self.unrecorded.is_empty() {
             return Ok(());
         }
-        args.flags.say(&format!(
-            "\n{} To add them, deploy the applications, and then read and run these commands:",
-            review::FORGERY_WARNING
-        ))?;
-        args.flags
-            .say_verbatim(&format!("    {}", self.offers.join("\n    ")))
-    }
-
-    /// Whether a policy waits for the confirmation that the original is gone.
-    pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    /// The paragraphs that end the command's output.
-    pub async fn describe(&self, connection: &Connection, args: &Args) -> Vec<String> {
-        let mut paragraphs = self.describe_left_out(connection, args);
-        paragraphs.extend(self.describe_disabled_hooks(connection).await);
-        if !self.unrecorded.is_empty() {
-            let commands = self.unrecorded.iter().map(|command| format!("\n    {command}"));
-            paragraphs.push(format!(
-                "The backups of some PVCs record no settings. Start your applications and check their data. Then apply \
-                 your policies, or create new ones. These have the default schedule, and their retention (--keep) can \
-                 prune the earlier backups:{}",
-                commands.collect::<String>()
-            ));
-        }
-        paragraphs
-    }
-
-    fn describe_left_out(&self, connection: &Connection, args: &Args) -> Vec<String> {
-        let lines = self.left_out.iter().map(|(setting, policies)| {
-            let effect = match setting {
-                Setting::Hooks => "lacks its hooks, so its backups can be inconsistent.",
-                Setting::Tests => "lacks its restore test.",
-                Setting::Pruning => {
-                    "keeps every backup. To apply its retention, which deletes backups, repeat the command with \
-                     --confirm pruning."
-                }
-                Setting::Root => &format!("does not run as root, so its backups can fail. {}", how_to_allow_root()),
-            };
-            format!("Policy {} {effect}", policies.join(", "))
-        });
-        let mut paragraphs: Vec<_> = lines.collect();
-        if !self.waiting.is_empty() {
-            let command = repeat(args)
-                .flag_if("--yes", args.yes)
-                .flag("--original-gone")
-                .flag_if(
-                    "--system-namespaces",
-                    args.namespaces.system_namespaces == Some(true),
-                )
-                .options("--allow-root", &args.namespaces.allow_root)
-                .scope((!args.namespaces.all_namespaces).then_some(&connection.namespace));
-            paragraphs.push(format!(
-                "No backup is scheduled for policy {}. Once the PVCs are restored and the original is permanently \
-                 gone, run:\n    {command}",
-                self.waiting.join(", ")
-            ));
-        }
-        paragraphs
+        recovery.say(&format!(
+            "\nThe backups of some PVCs record no settings. Start your applications and check their data. Then apply your \
+             policies, or create new ones. These have the default schedule, and their retention (--keep) can prune the \
+             earlier backups:\n{}",
+            recovery.layout.paragraphs(self.unrecorded.iter().map(|command| format!("    {command}\n")))
+        ))
     }
 
     /// A warning if the operator is known not to run the recovered hooks.

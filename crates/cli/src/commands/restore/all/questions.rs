@@ -1,37 +1,47 @@
-//! The separate questions of `restore --all`. `--yes` answers none of them, so that a script never acts on a forged
-//! backup or takes over from a cluster that still runs (`docs/design/plugin.md#recorded-protection`).
+//! The questions of `restore --all`, which all come before the first Restore. `--yes` answers only the last one, so that
+//! a script never acts on a forged backup, overwrites a volume, or takes over from a cluster that still runs
+//! (`docs/design/plugin.md#recorded-protection`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use holdfast_core::command::Command;
 use holdfast_core::units;
-use jiff::Timestamp;
 
-use super::namespace::{NamespaceRecovery, title};
-use super::plan::Action;
-use super::read::Backups;
-use super::{Problems, repeat};
-use crate::backups::catalog::catalog;
+use super::{Recovery, overwrite, restores, takeover};
 use crate::backups::choice;
-use crate::client::clock;
 use crate::client::text::printable;
 use crate::commands::restore::Args;
+use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection::Setting;
 use crate::recovery::review::FORGERY_WARNING;
-use crate::terminal::{namespaces, prompt, transcript};
+use crate::terminal::{namespaces, prompt};
+
+/// The action for a PVC about which the user has answered no.
+pub const DECLINED: Action<'_> = Action::Skip("You chose to leave it out.");
 
 /// What the user has confirmed.
 #[derive(Debug, Default)]
 pub struct Consent {
     pub is_original_gone: bool,
-    /// By namespace and policy, without [`Setting::Root`].
-    pub settings: BTreeMap<(String, String), BTreeSet<Setting>>,
+    /// The namespaces that need no further question to be recovered.
+    pub namespaces: BTreeSet<String>,
     /// The namespaces whose Jobs may run as root.
     pub root: BTreeSet<String>,
+    without_root: BTreeSet<String>,
+    /// By namespace and policy, without [`Setting::Root`].
+    settings: BTreeMap<(String, String), BTreeSet<Setting>>,
 }
 
 impl Consent {
+    /// What the flags confirm.
+    pub fn new(args: &Args) -> Self {
+        Self {
+            is_original_gone: args.original_gone,
+            root: args.namespaces.allow_root.iter().cloned().collect(),
+            ..Self::default()
+        }
+    }
+
     /// The confirmed settings of a policy.
     pub fn settings_of(&self, namespace: &str, policy: &str) -> BTreeSet<Setting> {
         let root = self.root.contains(namespace).then_some(Setting::Root);
@@ -40,147 +50,75 @@ impl Consent {
     }
 }
 
-fn can_ask(args: &Args) -> bool {
-    !args.yes && prompt::is_possible()
-}
-
-/// The start of the newest backup of all namespaces. A forged time in the future must not make the others look retired.
-pub fn last_backup(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Timestamp {
-    let last = recoveries.iter().filter_map(NamespaceRecovery::last_backup).max();
-    last.unwrap_or_default()
-        .min(args.backup.at.unwrap_or_else(clock::now))
-}
-
-/// Removes the system namespaces and those that may have been retired, unless the user includes them.
-pub fn choose_namespaces(
-    recoveries: &mut Vec<NamespaceRecovery<'_>>,
-    last: Timestamp,
-    backups: &Backups,
-    args: &Args,
-    problems: &mut Problems,
-) -> Result<()> {
-    let names = recoveries.iter().map(NamespaceRecovery::name);
-    let flags = &args.namespaces;
-    let mut excluded = BTreeSet::new();
-    if can_ask(args) || flags.system_namespaces.is_some() {
-        excluded = flags.excluded_system_namespaces(names, "Restore", args.yes, &args.flags)?;
-    } else {
-        for name in names.filter(|name| namespaces::is_system(name)) {
-            problems.add(name, left_out("It is a system namespace", args, name));
-            excluded.insert(name.to_owned());
+/// Asks all questions about the plans, and records the answers in them and in the recovery's [`Consent`].
+pub async fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result<()> {
+    let last = recovery.backups.last_plausible(recovery.args);
+    for plan in std::mem::take(plans) {
+        recovery.tally.present.update(|count| count + plan.present());
+        if !plan.has_work()
+            || super::namespaces::includes(recovery, plan.name(), plan.absent(), plan.ended_at(last))?
+        {
+            plans.push(plan);
         }
     }
-    let specs = backups
-        .repositories
-        .iter()
-        .filter_map(|own| own.repository_spec());
-    let fallbacks: Vec<_> = specs
-        .filter_map(|spec| spec.catalog.as_ref()?.fallback_namespace.as_deref())
-        .collect();
-    for recovery in recoveries.iter() {
-        let name = recovery.name();
-        let doubt = match recovery.last_backup() {
-            _ if excluded.contains(name) => continue,
-            _ if fallbacks.contains(&name) => "It also shows the backups of missing namespaces".to_owned(),
-            Some(own) if recovery.has_ended(last) => {
-                format!("It may have been retired: its backups ended at {own:.0}, and others at {last:.0}")
-            }
-            Some(_) | None => continue,
-        };
-        if !can_ask(args) {
-            problems.add(name, left_out(&doubt, args, name));
-        } else if prompt::ask(&format!("Namespace {name}: {doubt}. Restore it anyway?"))? {
-            continue;
-        }
-        excluded.insert(name.to_owned());
+    resolve_doubts(recovery, plans)?;
+    let writes = |plan: &Plan<'_>| plan.lacks_protection() || !plan.choices(Action::overwrites).is_empty();
+    if !recovery.consent.is_original_gone && recovery.can_ask() && plans.iter().any(writes) {
+        recovery.say(&format!(
+            "\nBackups start only if the original is permanently gone. In a rehearsal or for a copy, answer no.{}",
+            takeover::describe(recovery, plans)
+        ))?;
+        recovery.consent.is_original_gone =
+            prompt::ask("Is the original namespace or cluster permanently gone?")?;
     }
-    recoveries.retain(|recovery| !excluded.contains(recovery.name()));
-    Ok(())
+    overwrite::ask(recovery, plans)?;
+    ask_about_root(recovery, plans)?;
+    confirm_settings(recovery, plans)?;
+    if !recovery.args.yes {
+        restores::check(recovery, plans).await?;
+    }
+    confirm_plan(recovery, plans)
 }
 
-fn left_out(reason: &str, args: &Args, namespace: &str) -> String {
-    let mut allowed = args.namespaces.allow_root.iter();
-    let command =
-        with_answers(repeat(args), args).options("--allow-root", allowed.find(|name| *name == namespace));
-    let command = command.namespace(namespace);
-    format!("{reason}, so it was left out. To restore it:\n    {command}")
-}
-
-/// Asks whether the original is gone, if that decides anything.
-pub fn is_original_gone(
-    recoveries: &[NamespaceRecovery<'_>],
-    backups: &Backups,
-    args: &Args,
-) -> Result<bool> {
-    if args.original_gone || !can_ask(args) || !recoveries.iter().any(NamespaceRecovery::lacks_protection) {
-        return Ok(args.original_gone);
-    }
-    let repositories = backups.repositories.iter();
-    let clusters: BTreeSet<_> = repositories.flat_map(|own| catalog(own).other_clusters).collect();
-    let mut text =
-        "If the original is permanently gone, the restored PVCs get these settings, and their schedules \
-                    start. In a rehearsal or for a copy, answer no."
-            .to_owned();
-    if !clusters.is_empty() {
-        text.push_str(&format!(
-            " Cluster {} took backups, which this cluster would then manage.",
-            namespaces::list(&clusters)
-        ));
-    }
-    args.flags.say(&text)?;
-    prompt::ask("Is the original namespace or cluster permanently gone?")
-}
-
-/// Asks one question about all namespaces that need root, and returns those in which it is allowed.
-///
-/// Without an answer, a namespace that does not exist is removed, because a repeated command could not correct the
-/// owners of its files.
-pub fn allow_root(
-    recoveries: &mut Vec<NamespaceRecovery<'_>>,
-    is_original_gone: bool,
-    args: &Args,
-    problems: &mut Problems,
-) -> Result<BTreeSet<String>> {
-    let needing = recoveries.iter().filter(|recovery| {
-        let mut lost = recovery.lost_policies().into_iter();
-        (!recovery.objects.allows_root && recovery.has_files_of_root())
-            || (is_original_gone && lost.any(|policy| policy.needs.contains(&Setting::Root)))
-    });
-    let needing = needing.map(NamespaceRecovery::name);
-    let consent = args.namespaces.root_consent(needing, args.yes, &args.flags)?;
-    let is_left_out =
-        |own: &NamespaceRecovery<'_>| !own.unplaced.is_empty() && consent.undecided.contains(own.name());
-    let left_out: Vec<_> = recoveries
-        .iter()
-        .filter(|own| is_left_out(own))
-        .map(|own| own.name())
-        .collect();
-    for name in left_out {
-        let message = format!(
-            "The backups ask for root, so nothing was restored. {} To restore without root, create the namespace, \
-             and repeat the command.",
-            how_to_allow_root()
-        );
-        problems.add(name, message);
-    }
-    recoveries.retain(|own| !is_left_out(own));
-    let mut without = consent.undecided.clone();
-    without.retain(|name| {
-        recoveries
+fn ask_about_root(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
+    let is_original_gone = recovery.consent.is_original_gone;
+    let to_restore = |plan: &&Plan<'_>| !plan.objects.allows_root && plan.has_files_of_root();
+    let to_back_up = |plan: &Plan<'_>| {
+        plan.lost_policies()
             .iter()
-            .any(|own| own.name() == name && !own.objects.allows_root)
-    });
-    if args.namespaces.all_namespaces && !without.is_empty() {
-        transcript::warn(&format!(
-            "namespace {} does not allow root, so the files of a PVC get one owner, or its restore is refused.",
-            namespaces::list(&without)
-        ));
+            .any(|lost| lost.needs.contains(&Setting::Root))
+    };
+    let needing = plans
+        .iter()
+        .filter(|plan| to_restore(plan) || (is_original_gone && to_back_up(plan)));
+    let undecided = allow_root(recovery, needing.map(Plan::name))?;
+    let without: Vec<_> = plans
+        .iter()
+        .filter(to_restore)
+        .map(Plan::name)
+        .filter(|name| undecided.contains(*name))
+        .collect();
+    if without.is_empty() {
+        return Ok(());
     }
-    Ok(consent
-        .allowed
-        .into_iter()
-        .chain(args.namespaces.allow_root.iter().cloned())
-        .collect())
+    recovery.say(&format!(
+        "\nThe backups of namespace {} ask for root, which is not allowed. {}",
+        recovery.layout.names(without),
+        how_to_allow_root()
+    ))
+}
+
+/// Asks one question about the namespaces that need root, unless they have an answer. Returns those that get none.
+pub fn allow_root<'a>(
+    recovery: &mut Recovery<'_>,
+    needing: impl Iterator<Item = &'a str>,
+) -> Result<BTreeSet<String>> {
+    let Recovery { args, consent, .. } = recovery;
+    let open = needing.filter(|name| !consent.root.contains(*name) && !consent.without_root.contains(*name));
+    let answer = args.namespaces.root_consent(open, args.yes, &args.flags)?;
+    consent.root.extend(answer.allowed);
+    consent.without_root.extend(answer.declined);
+    Ok(answer.undecided)
 }
 
 /// Explains `--allow-root`. No printed command adds that flag, because a forged backup can ask for root.
@@ -192,88 +130,77 @@ pub fn how_to_allow_root() -> String {
     )
 }
 
-/// Adds the flags with which the user has answered questions other than those about root and system namespaces.
-fn with_answers(command: Command, args: &Args) -> Command {
-    let settings = args.confirm.iter().map(|_| "pruning");
-    command
-        .flag_if("--yes", args.yes)
-        .flag_if("--original-gone", args.original_gone)
-        .options("--confirm", settings)
-}
-
-/// Asks about each PVC whose backup is in doubt.
-pub fn resolve_doubts(recoveries: &mut [NamespaceRecovery<'_>], args: &Args) -> Result<()> {
-    if !can_ask(args) {
+/// Asks about each missing PVC whose backup is in doubt.
+fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
+    if !recovery.can_ask() {
         return Ok(());
     }
-    for recovery in recoveries {
-        let namespace = recovery.name();
-        for step in recovery
-            .plan
+    for plan in plans {
+        let namespace = plan.name();
+        for step in plan
             .steps
             .iter_mut()
-            .filter(|step| step.action == Action::Ask)
+            .filter(|step| step.action == Action::AskToRestore)
         {
-            let pvc = title(args, namespace, step.choice.pvc);
-            let backup = choice::describe(step.choice.snapshot);
-            // Other questions have come between the plan and this one.
-            args.flags.say(&printable(&format!(
-                "PVC {pvc}: {}",
-                step.choice.remarks().join(" ")
-            )))?;
-            step.action = match prompt::ask(&format!("Restore PVC {pvc} from {backup} anyway?"))? {
-                true => Action::Restore,
-                false => Action::Declined,
-            };
+            let pvc = recovery.layout.title(namespace, step.choice.pvc);
+            // A summarised plan may have omitted the remarks.
+            recovery.say(&format!(
+                "\nPVC {pvc}: {}",
+                printable(&step.choice.remarks().join(" "))
+            ))?;
+            if prompt::ask(&format!(
+                "Restore PVC {pvc} from {}?",
+                choice::describe(step.choice.snapshot)
+            ))? {
+                step.action = Action::Restore;
+            } else {
+                step.action = DECLINED;
+                recovery.say(&format!(
+                    "To restore it later:{}",
+                    step.choice.commands(namespace, false)
+                ))?;
+            }
         }
     }
     Ok(())
 }
 
-/// Asks for the confirmation of the whole plan, which is the only question that `--yes` answers.
-pub fn confirm_plan(recoveries: &[NamespaceRecovery<'_>], args: &Args) -> Result<()> {
-    let mut new = Vec::new();
-    for recovery in recoveries {
-        let steps = recovery
-            .plan
-            .steps
-            .iter()
-            .filter(|step| step.action == Action::Restore);
-        new.extend(steps.map(|step| step.choice.pvc));
-        new.extend(recovery.unplaced.iter().map(|pvc| pvc.pvc.as_str()));
-    }
-    let question = if args.namespaces.all_namespaces {
-        let namespaces = units::count(recoveries.len(), "namespace");
-        format!("Create {} in {namespaces}?", units::count(new.len(), "PVC"))
-    } else {
-        format!("Create PVC {}?", new.join(", "))
+fn confirm_plan(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
+    let [new, existing] =
+        [Action::Restore, Action::Overwrite].map(|action| recovery.titles(plans, action).len());
+    let question = match (new, existing) {
+        (0, 0) => return Ok(()),
+        (_, 0) => format!("Create {}?", units::count(new, "PVC")),
+        (0, _) => format!("Overwrite {}?", units::count(existing, "PVC")),
+        _ => format!("Create {} and overwrite {existing}?", units::count(new, "PVC")),
     };
-    prompt::confirm(&question, args.yes || new.is_empty())
+    prompt::confirm(&question, recovery.args.yes)
 }
 
 /// Asks about each recorded hook, restore test and retention that prunes. Policies with exactly the same content share a
 /// question. No flag confirms a hook or a test, because the repository can change between two commands.
-pub fn confirm_settings(
-    recoveries: &[NamespaceRecovery<'_>],
-    args: &Args,
-    consent: &mut Consent,
-) -> Result<()> {
+pub fn confirm_settings(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
+    let args = recovery.args;
+    let applies = recovery.consent.is_original_gone && args.flags.dry_run.is_none();
     let mut contents = BTreeMap::<_, Vec<_>>::new();
-    for recovery in recoveries {
-        let allows_root = recovery.objects.allows_root || consent.root.contains(recovery.name());
-        for lost in recovery.lost_policies() {
+    for plan in plans {
+        let allows_root = plan.objects.allows_root || recovery.consent.root.contains(plan.name());
+        for lost in plan.lost_policies() {
             for &setting in &lost.needs {
-                if setting != Setting::Tests || lost.can_create_test(allows_root) {
+                if setting != Setting::Tests || !applies || lost.can_create_test(allows_root) {
                     let policies = contents
                         .entry((setting, lost.describe_setting(setting)?))
                         .or_default();
-                    policies.push((recovery.name(), lost.record.policy.clone(), lost.pruned));
+                    policies.push((plan.name(), lost.record.policy.clone(), lost.pruned));
                 }
             }
         }
     }
     for ((setting, content), policies) in contents {
         let (heading, warning, question) = match setting {
+            Setting::Root => continue,
+            // The report then has the content, in the commands that apply it.
+            Setting::Hooks | Setting::Tests if applies && !recovery.can_ask() => continue,
             Setting::Hooks => (
                 "Hooks",
                 FORGERY_WARNING.to_owned(),
@@ -287,7 +214,7 @@ pub fn confirm_settings(
             Setting::Pruning => {
                 let pruned: usize = policies.iter().map(|(_, _, pruned)| pruned).sum();
                 let warning = format!(
-                    "These rules delete {}. Anyone who has the repository's keys can forge them.",
+                    "These rules would delete {}. Anyone who has the repository's keys can forge them.",
                     units::count(pruned, "existing backup")
                 );
                 (
@@ -296,26 +223,21 @@ pub fn confirm_settings(
                     "Apply these rules? Otherwise, every backup is kept.",
                 )
             }
-            Setting::Root => continue,
         };
-        // The command's report then has the content, in the commands that apply it.
-        if consent.is_original_gone && !can_ask(args) && setting != Setting::Pruning {
-            continue;
-        }
+        // This list is never shortened, because the answer covers each policy.
         let titles = policies
             .iter()
-            .map(|(namespace, name, _)| title(args, namespace, name));
-        args.flags.say(&format!(
+            .map(|(namespace, name, _)| recovery.layout.title(namespace, name));
+        recovery.say(&format!(
             "\n{heading} of policy {}:",
             namespaces::list(&titles.collect())
         ))?;
         args.flags.say_verbatim(content.trim_end())?;
-        args.flags.say(&warning)?;
-        if args.confirm.contains(&setting)
-            || (consent.is_original_gone && can_ask(args) && prompt::ask(question)?)
-        {
+        recovery.say(&warning)?;
+        if args.confirm.contains(&setting) || (applies && recovery.can_ask() && prompt::ask(question)?) {
             for (namespace, name, _) in policies {
-                consent
+                recovery
+                    .consent
                     .settings
                     .entry((namespace.to_owned(), name))
                     .or_default()

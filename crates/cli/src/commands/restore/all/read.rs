@@ -1,35 +1,35 @@
-//! Reads the repositories and the namespaces that `restore --all` covers, and creates the namespaces that are missing.
+//! Reads the repositories and the backups that `restore --all` covers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use holdfast_api::catalog::UnplacedPvc;
-use holdfast_api::{ClusterRepository, Repository, Snapshot, names};
+use holdfast_api::catalog::{UnplacedNamespace, UnplacedOmitted};
+use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, ResourceExt as _};
 
+use super::tally::{Subject, Tally};
 use crate::backups::catalog::catalog;
-use crate::backups::restore_user::allows_root;
+use crate::backups::{runs, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::failure::is_forbidden;
-use crate::client::{MANAGER, objects};
+use crate::client::{clock, objects};
 use crate::commands::restore::Args;
 use crate::recovery::elsewhere;
-use crate::recovery::protection::NamespaceObjects;
 use crate::terminal::scan;
-
-const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// The backups that the command covers.
 pub struct Backups {
+    /// The namespace, or `None` for all.
+    scope: Option<String>,
     pub repositories: Vec<AnyObject>,
     /// The Snapshots by namespace.
     pub snapshots: BTreeMap<String, Vec<Snapshot>>,
-    /// The PVCs of each namespace that has to be created before its backups get Snapshots.
-    pub unplaced: BTreeMap<String, Vec<UnplacedPvc>>,
+    /// The start of the newest backup.
+    pub newest: Timestamp,
 }
 
 impl Backups {
@@ -41,10 +41,10 @@ impl Backups {
         let mut this = Self::list(connection, args).await?;
         // The last scan may predate a namespace, or the deletion of the namespace that had the Snapshots.
         let mut is_stale = false;
-        for namespace in this.unplaced.keys() {
-            is_stale |= exists(connection, namespace).await?;
+        for namespace in this.missing() {
+            is_stale = is_stale || exists(connection, &namespace.name).await?;
         }
-        if is_stale || (this.snapshots.is_empty() && this.unplaced.is_empty()) {
+        if is_stale || (this.snapshots.is_empty() && this.missing().is_empty()) {
             this.scan(connection, args, |repository| {
                 let catalog = catalog(repository);
                 !catalog.unplaced.is_empty() || catalog.without_namespace_count.is_some()
@@ -52,16 +52,23 @@ impl Backups {
             .await?;
             this = Self::list(connection, args).await?;
         }
-        if this.snapshots.is_empty() && this.unplaced.is_empty() {
+        if this.snapshots.is_empty() && this.missing().is_empty() {
             bail!("{}", this.explain_absence(connection, args).await);
         }
         Ok(this)
     }
 
-    async fn list(connection: &Connection, args: &Args) -> Result<Self> {
+    /// Like [`Self::read`], but requests no scan.
+    pub async fn list(connection: &Connection, args: &Args) -> Result<Self> {
         let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
         let mut repositories = Vec::new();
-        for repository in repositories_of(connection, scope).await? {
+        let mut all = repositories_of(connection, scope).await?;
+        // A namespace with its own Repository must not depend on a ClusterRepository that it does not use.
+        let has_own = scope.is_some() && all.iter().any(|own| own.kind.namespaced);
+        let mut others: Vec<_> = all
+            .extract_if(.., |own| has_own && !own.kind.namespaced)
+            .collect();
+        for repository in all {
             let name = repository.name_any();
             if args
                 .backup
@@ -88,24 +95,128 @@ impl Backups {
                     .push(snapshot);
             }
         }
-        let mut unplaced = BTreeMap::<_, Vec<_>>::new();
-        let shared = repositories
-            .iter()
-            .filter(|own| own.kind.is::<ClusterRepository>());
-        for pvc in shared.flat_map(|repository| catalog(repository).unplaced) {
-            if scope.is_none_or(|namespace| namespace == pvc.namespace) {
-                unplaced.entry(pvc.namespace.clone()).or_default().push(pvc);
-            }
-        }
-        Ok(Self {
+        others.retain(|other| snapshots.values().flatten().any(|backup| is_in(backup, other)));
+        repositories.extend(others);
+        let mut this = Self {
+            scope: scope.map(str::to_owned),
             repositories,
             snapshots,
-            unplaced,
-        })
+            newest: Timestamp::default(),
+        };
+        let listed = this
+            .snapshots
+            .values()
+            .flatten()
+            .filter(|own| snapshots::is_default_candidate(own));
+        let unlisted = this.missing().into_iter().map(|own| own.start_time);
+        this.newest = listed
+            .filter_map(snapshots::started)
+            .chain(unlisted)
+            .max()
+            .unwrap_or_default();
+        Ok(this)
+    }
+
+    /// The repository of a backup, if the user may read it.
+    pub fn repository_of(&self, backup: &Snapshot) -> Option<&AnyObject> {
+        self.repositories.iter().find(|own| is_in(backup, own))
+    }
+
+    /// The ClusterRepositories.
+    pub fn shared(&self) -> impl Iterator<Item = &AnyObject> {
+        self.repositories
+            .iter()
+            .filter(|own| own.kind.is::<ClusterRepository>())
+    }
+
+    /// The namespaces that have to be created or allowed before their backups get Snapshots.
+    pub fn missing(&self) -> Vec<UnplacedNamespace> {
+        let mut all: Vec<_> = self
+            .shared()
+            .flat_map(|own| catalog(own).unplaced_namespaces)
+            .collect();
+        all.retain(|own| self.scope.iter().all(|name| *name == own.name));
+        // Several repositories usually have backups of the same PVCs.
+        all.sort_by_key(|own| {
+            (
+                own.name.clone(),
+                own.not_allowed,
+                std::cmp::Reverse(own.start_time),
+            )
+        });
+        all.dedup_by(|a, b| a.name == b.name);
+        all
+    }
+
+    /// With `-A`, the repositories whose status has no room for all missing namespaces.
+    pub fn omitted(&self) -> Vec<(String, UnplacedOmitted)> {
+        if self.scope.is_some() {
+            return Vec::new();
+        }
+        self.shared()
+            .filter_map(|own| Some((own.name_any(), catalog(own).unplaced_omitted?)))
+            .collect()
+    }
+
+    /// The start of the newest backup. A forged time in the future must not make the other namespaces look retired.
+    pub fn last_plausible(&self, args: &Args) -> Timestamp {
+        self.newest.min(args.backup.at.unwrap_or_else(clock::now))
+    }
+
+    /// Whether a user has accepted the loss of the namespace since its newest backup.
+    pub fn is_accepted(&self, namespace: &UnplacedNamespace) -> bool {
+        let key = health::namespace_key(&namespace.name);
+        let mut times = self
+            .shared()
+            .filter_map(|own| own.annotations().get(&key)?.parse::<Timestamp>().ok());
+        times.any(|time| namespace.start_time < time)
+    }
+
+    /// Whether the namespace is a repository's `fallbackNamespace`.
+    pub fn is_fallback(&self, namespace: &str) -> bool {
+        let mut catalogs = self
+            .shared()
+            .filter_map(|own| own.repository_spec()?.catalog.as_ref());
+        catalogs.any(|own| own.fallback_namespace.as_deref() == Some(namespace))
+    }
+
+    /// Reports the repositories that may have backups of PVCs which the command has not seen.
+    pub fn report_gaps(&self, tally: &Tally) {
+        for (name, more) in self.omitted() {
+            let reason = format!(
+                "{} more namespaces are listed only once the others exist.",
+                more.namespaces
+            );
+            tally.fail(Subject::Repository(&name, more.pvcs as usize), reason);
+        }
+        for repository in &self.repositories {
+            let status = catalog(repository);
+            let limits = repository
+                .repository_spec()
+                .and_then(|spec| spec.catalog.as_ref()?.retain.as_ref());
+            let hides_pvcs =
+                limits.is_some_and(|own| own.max_age_days.is_some() || own.per_identity == Some(0));
+            let reason = if status.last_refresh_at.is_none()
+                || status.last_error.is_some()
+                || runs::obstacle(repository.conditions()).is_some()
+            {
+                format!(
+                    "Its backups could not be listed, so more PVCs may be missing. Choose another one with \
+                     --repository, or find out why:\n    {}",
+                    Command::new("doctor").scope(repository.namespace().as_deref())
+                )
+            } else if hides_pvcs && status.over_limit_count > Some(0) {
+                "spec.catalog.retain hides backups, so more PVCs may be missing. Remove that field."
+                    .to_owned()
+            } else {
+                continue;
+            };
+            tally.fail(Subject::Repository(&repository.name_any(), 0), reason);
+        }
     }
 
     /// Scans the `wanted` repositories again. Skips those that the user may not change, and all in a dry run.
-    async fn scan(
+    pub async fn scan(
         &self,
         connection: &Connection,
         args: &Args,
@@ -122,20 +233,6 @@ impl Backups {
             }
         }
         Ok(())
-    }
-
-    /// Waits until the backups of the new `namespaces` have their Snapshots.
-    pub async fn place(
-        &self,
-        connection: &Connection,
-        args: &Args,
-        namespaces: &BTreeSet<String>,
-    ) -> Result<()> {
-        let has_backups = |repository: &AnyObject| {
-            let mut unplaced = catalog(repository).unplaced.into_iter();
-            unplaced.any(|pvc| namespaces.contains(&pvc.namespace))
-        };
-        self.scan(connection, args, has_backups).await
     }
 
     async fn explain_absence(&self, connection: &Connection, args: &Args) -> String {
@@ -164,44 +261,41 @@ impl Backups {
     }
 }
 
-/// The Repositories of a namespace or, if it has none, the ClusterRepositories that the user may list. For `None`, all
-/// repositories.
+/// Whether the backup is in the repository.
+pub fn is_in(backup: &Snapshot, repository: &AnyObject) -> bool {
+    snapshots::repository_ref(backup)
+        .is_some_and(|own| own.kind.as_str() == repository.kind.name && own.name == repository.name_any())
+        && repository
+            .namespace()
+            .is_none_or(|own| Some(own) == backup.namespace())
+}
+
+/// The repositories that a namespace can use and that the user may list. For `None`, all repositories.
 async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<Vec<AnyObject>> {
     let own = objects::list::<Repository>(connection, scope, None).await?;
     let mut all = own
         .into_iter()
         .map(AnyObject::try_from)
         .collect::<Result<Vec<_>>>()?;
-    if scope.is_none() || all.is_empty() {
-        let shared = match connect::list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
-            Ok(shared) => shared,
-            Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => Vec::new(),
-            Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
-        };
-        for repository in shared {
+    let shared = match connect::list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
+        Ok(shared) => shared,
+        Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => Vec::new(),
+        Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
+    };
+    for repository in shared {
+        let list = repository.spec.allowed_namespaces.list.as_ref();
+        if scope
+            .zip(list)
+            .is_none_or(|(name, list)| list.iter().any(|own| own == name))
+        {
             all.push(repository.try_into()?);
         }
     }
     Ok(all)
 }
 
-/// Reads the other objects of the connection's namespace, which has these Snapshots.
-pub async fn objects(connection: &Connection, snapshots: Vec<Snapshot>) -> Result<NamespaceObjects> {
-    let namespace = Some(connection.namespace.as_str());
-    Ok(NamespaceObjects {
-        namespace: connection.namespace.clone(),
-        snapshots,
-        // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
-        restores: objects::list(connection, namespace, None).await?,
-        pvcs: objects::list(connection, namespace, None).await?,
-        policies: objects::list(connection, namespace, None).await?,
-        schedules: objects::list(connection, namespace, None).await?,
-        allows_root: allows_root(connection).await,
-    })
-}
-
 /// Whether the namespace exists. A user who may not read it cannot create it either, so it then counts as existing.
-async fn exists(connection: &Connection, namespace: &str) -> Result<bool> {
+pub async fn exists(connection: &Connection, namespace: &str) -> Result<bool> {
     match Api::<Namespace>::all(connection.client.clone())
         .get_opt(namespace)
         .await
@@ -210,33 +304,4 @@ async fn exists(connection: &Connection, namespace: &str) -> Result<bool> {
         Err(error) if RequestInfo::forbidden(&error) => Ok(true),
         Err(error) => Err(objects::failed("get", "namespaces", None, error)),
     }
-}
-
-/// Creates the connection's namespace, unless it exists. Returns whether it was created.
-///
-/// With `allows_root`, the namespace enforces the baseline Pod Security Standard, which root Jobs meet. Its original
-/// labels are unknown, and it must not allow more than those Jobs need.
-pub async fn create_namespace(connection: &Connection, allows_root: bool) -> Result<bool> {
-    let name = &connection.namespace;
-    if exists(connection, name).await? {
-        return Ok(false);
-    }
-    let entry = |key: &str, value: &str| allows_root.then(|| [(key.to_owned(), value.to_owned())].into());
-    let namespace = Namespace {
-        metadata: ObjectMeta {
-            name: Some(name.clone()),
-            labels: entry(POD_SECURITY_LABEL, "baseline"),
-            annotations: entry(names::PRIVILEGED_MOVERS, "true"),
-            ..ObjectMeta::default()
-        },
-        ..Namespace::default()
-    };
-    let params = PostParams {
-        dry_run: false,
-        field_manager: Some(MANAGER.to_owned()),
-    };
-    let api = Api::<Namespace>::all(connection.client.clone());
-    let created = api.create(&params, &namespace).await;
-    created.map_err(|error| objects::failed("create", "namespaces", None, error))?;
-    Ok(true)
 }

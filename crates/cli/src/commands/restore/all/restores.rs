@@ -1,48 +1,96 @@
-//! Checks, creates and waits for the Restores of one namespace.
+//! Checks and creates the Restores of the missing PVCs.
 //!
 //! Two commands that run at once give a PVC's Restore the same name, so the second waits for that of the first.
 
-use std::time::Duration;
+use std::cell::Cell;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use futures::future::join_all;
 use holdfast_api::Restore;
-use holdfast_core::reasons::Reason;
 use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
-use tokio::time::Instant;
 
-use super::plan::{Action, RecoveryPlan, RecoveryStep};
+use super::Recovery;
 use crate::backups::choice::Choice;
-use crate::backups::runs::{self, Run as _};
 use crate::backups::source::SelectedBackup;
+use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::commands::restore::{Args, new_pvc};
-use crate::terminal::restore_check::BlockedTime;
-use crate::terminal::transcript::tell;
-use crate::terminal::{restore_check, submit, transcript};
+use crate::commands::restore::Args;
+use crate::recovery::plan::{Action, Plan};
+use crate::terminal::transcript::{self, tell};
+use crate::terminal::{progress, restore_check};
 
-/// How long a volume or a pod may fail to start before `-A` continues with the next namespace.
-const MAX_STARTUP: Duration = Duration::from_mins(5);
+/// The most PVCs that are checked before the last question. The user waits for a Job for each, and every Restore repeats
+/// the check.
+const MAX_CHECKS: usize = 16;
 
 /// Runs each Restore as a dry run, and prints why it would be refused or how its files would differ from the originals.
-pub async fn check(connection: &Connection, args: &Args, plan: &RecoveryPlan<'_>) -> Result<()> {
-    let mut manifests = Vec::new();
-    for step in plan.candidates() {
-        let restore = manifest(connection, args, &step.choice).await?;
-        manifests.push(restore_check::dry_run_of(connection, &restore));
+pub async fn check(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
+    let mut wanted = Vec::new();
+    // A check would still run without the root access that the user has just allowed.
+    for plan in plans
+        .iter()
+        .filter(|plan| plan.objects.allows_root || !recovery.consent.root.contains(plan.name()))
+    {
+        wanted.extend(
+            plan.choices(|action| action == Action::Restore)
+                .into_iter()
+                .map(|choice| (plan.name(), choice)),
+        );
     }
-    let checks = restore_check::run(connection, manifests, args.flags.deadline()).await?;
-    for (step, check) in plan.candidates().zip(&checks) {
-        match restore_check::refusal(check, step.choice.pvc) {
+    if wanted.len() > MAX_CHECKS {
+        return Ok(());
+    }
+    let done = &Cell::new(0);
+    let checks = wanted.iter().map(|(namespace, choice)| async move {
+        let title = recovery.layout.title(namespace, choice.pvc);
+        let connection = recovery.connection.in_namespace(namespace);
+        if let Err(error) = Box::pin(check_one(&connection, recovery.args, choice, &title)).await {
+            transcript::warn(&format!("cannot check PVC {title}: {error:#}"));
+        }
+        done.update(|count| count + 1);
+    });
+    progress::overall(
+        "Checking",
+        wanted.len(),
+        || (done.get(), String::new()),
+        join_all(checks),
+    )
+    .await
+    .map(drop)
+}
+
+async fn check_one(connection: &Connection, args: &Args, choice: &Choice<'_>, title: &str) -> Result<()> {
+    let request = restore_check::dry_run_of(connection, &manifest(connection, args, choice).await?);
+    for check in restore_check::run(connection, vec![request], args.flags.deadline()).await? {
+        match restore_check::refusal(&check, title) {
             Some(refusal) => transcript::warn(&refusal),
-            None => warn_about_differences(check, step.choice.pvc),
+            None => warn_about_differences(&check, title),
         }
     }
     Ok(())
 }
 
-fn warn_about_differences(restore: &Restore, pvc: &str) {
+/// The output of `--dry-run`, after the plan.
+pub async fn preview(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<String> {
+    let Recovery { connection, args, .. } = recovery;
+    let mut manifests = Vec::new();
+    for plan in plans {
+        for choice in plan.choices(|action| action == Action::Restore) {
+            manifests.push(manifest(&connection.in_namespace(plan.name()), args, choice).await?);
+        }
+    }
+    let text = args.flags.preview(connection, &manifests).await?;
+    Ok(if args.flags.output.is_structured() {
+        text
+    } else {
+        "Nothing was changed (dry run).\n".to_owned()
+    })
+}
+
+/// Prints how the restored files differ from the originals.
+pub fn warn_about_differences(restore: &Restore, pvc: &str) {
     let sentences = [
         restore_check::omissions(restore),
         restore_check::owner_change(restore),
@@ -53,10 +101,13 @@ fn warn_about_differences(restore: &Restore, pvc: &str) {
 }
 
 /// The Restore that creates the PVC.
-pub async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> Result<Restore> {
+async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> Result<Restore> {
     let mut spec = SelectedBackup::read(connection, choice.snapshot).await?.spec;
     args.user.apply(&mut spec);
-    spec.target.pvc = Some(new_pvc(connection, args, choice.pvc, None).await?);
+    spec.target.pvc = Some(
+        args.storage
+            .request(choice.pvc, snapshots::volume(choice.snapshot)),
+    );
     Ok(Restore {
         metadata: args.flags.metadata(&connection.namespace, choice.pvc),
         spec,
@@ -64,51 +115,16 @@ pub async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>)
     })
 }
 
-/// Creates the Restores, and returns each with the name of its PVC. `earlier` are the namespace's other Restores.
-pub async fn start<'a>(
+/// Creates the PVC's Restore. `earlier` are the namespace's other Restores.
+pub async fn start(
     connection: &Connection,
     args: &Args,
-    steps: &[RecoveryStep<'a>],
+    choice: &Choice<'_>,
     earlier: &[Restore],
-) -> Result<Vec<(&'a str, Restore)>> {
-    let mut started = Vec::new();
-    for step in steps {
-        let restore = match step.action {
-            Action::Restore => {
-                let mut restore = manifest(connection, args, &step.choice).await?;
-                restore.metadata =
-                    objects::metadata(&connection.namespace, &restore_name(step.choice.pvc, earlier));
-                create_or_join(connection, &restore).await?
-            }
-            Action::Wait(running) => running.clone(),
-            Action::Ask | Action::Declined | Action::Exists | Action::Terminating => continue,
-        };
-        started.push((step.choice.pvc, restore));
-    }
-    Ok(started)
-}
-
-/// Waits for the Restores. Returns those that have not failed, and adds the others to `problems`.
-pub async fn finish(
-    connection: &Connection,
-    args: &Args,
-    started: Vec<(&str, Restore)>,
-    deadline: Option<Instant>,
-    problems: &mut Vec<String>,
-) -> Result<Vec<Restore>> {
-    let mut restores = Vec::new();
-    for (pvc, mut restore) in started {
-        if args.flags.wait {
-            restore = wait(connection, args, restore, deadline).await?;
-            if let Some(refusal) = restore_check::refusal(&restore, pvc) {
-                problems.push(refusal);
-                continue;
-            }
-            warn_about_differences(&restore, pvc);
-        }
-        restores.push(restore);
-    }
-    Ok(restores)
+) -> Result<Restore> {
+    let mut restore = manifest(connection, args, choice).await?;
+    restore.metadata = objects::metadata(&connection.namespace, &restore_name(choice.pvc, earlier));
+    create_or_join(connection, &restore).await
 }
 
 /// The first of a fixed sequence of names for the PVC's Restore that none of the `earlier` Restores has.
@@ -142,30 +158,4 @@ async fn create_or_join(connection: &Connection, restore: &Restore) -> Result<Re
         }
         Ok(_) | Err(_) => Err(error),
     }
-}
-
-/// Waits until the Restore ends. Deletes one that needs another user, so that a repeated command can name one.
-///
-/// With `-A`, a Restore that stays blocked is left to continue later, so that it holds up no other namespace.
-async fn wait(
-    connection: &Connection,
-    args: &Args,
-    restore: Restore,
-    deadline: Option<Instant>,
-) -> Result<Restore> {
-    let mut blocked = BlockedTime::default();
-    let mut progressed = Instant::now();
-    let gives_up = |restore: &Restore| {
-        if !runs::has_reason(restore, &[Reason::WaitingForVolume, Reason::PodNotStarted]) {
-            progressed = Instant::now();
-        }
-        let is_stuck = blocked.needs_fix(restore) || progressed.elapsed() > MAX_STARTUP;
-        restore_check::needs_user(restore) || (args.namespaces.all_namespaces && is_stuck)
-    };
-    let waited = submit::wait_unless(connection, restore, deadline, true, gives_up).await;
-    let restore = waited.context("the Restores continue, and repeating the command waits for them")?;
-    if restore.outcome().is_none() && restore_check::needs_user(&restore) {
-        objects::delete::<Restore>(connection, &restore.name_any()).await?;
-    }
-    Ok(restore)
 }

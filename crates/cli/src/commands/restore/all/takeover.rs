@@ -2,49 +2,156 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_api::{Snapshot, names};
+use anyhow::Result;
+use holdfast_api::maintenance::RepositoryMaintenance;
+use holdfast_api::repository::Engine;
+use holdfast_api::{RepositorySpec, Snapshot, names};
 use holdfast_core::command::quote;
 use kube::ResourceExt as _;
 
-use super::namespace::NamespaceRecovery;
-use crate::backups::choice;
-use crate::backups::snapshots;
+use super::Recovery;
+use super::protect::Report;
+use super::read::is_in;
+use crate::backups::{choice, snapshots};
 use crate::client::MANAGER;
 use crate::client::any_object::AnyObject;
-use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
-use crate::recovery::protection::{NamespaceObjects, count_pruned};
+use crate::recovery::plan::Plan;
+use crate::recovery::protection::count_pruned;
 use crate::terminal::transcript;
 
-/// The clusters that took the restored backups in one repository, and that it does not list as replaced.
-pub struct Takeover<'a> {
+/// A change of a repository that is right only once the original is gone.
+struct Takeover<'a> {
     repository: &'a AnyObject,
-    clusters: BTreeSet<&'a str>,
+    patch: MergePatch,
+    /// Completes the sentence "This cluster can ...".
+    effect: String,
+    /// Whether the answer that the original is gone is enough.
+    follows_from_answer: bool,
 }
 
-/// The takeovers that the recoveries call for.
-pub fn plan<'a>(recoveries: &[NamespaceRecovery<'a>], repositories: &'a [AnyObject]) -> Vec<Takeover<'a>> {
-    let restored = recoveries.iter().flat_map(NamespaceRecovery::restored);
-    let backups: Vec<&'a Snapshot> = restored.map(|choice| choice.snapshot).collect();
-    let takeovers = repositories.iter().map(|repository| {
-        let own = backups.iter().copied().filter(|backup| is_in(backup, repository));
-        let mut clusters: BTreeSet<_> = own.filter_map(|backup| word(choice::cluster(backup)?)).collect();
-        clusters.retain(|id| !replaced(repository).contains(id));
-        Takeover { repository, clusters }
-    });
+/// What the answer that the original is gone changes in the repositories, as sentences that each start with a space.
+pub fn describe(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> String {
+    let automatic = plan(recovery, plans)
+        .into_iter()
+        .filter(|own| own.follows_from_answer);
+    let effects: BTreeSet<_> = automatic
+        .map(|own| format!(" If it is gone, this cluster will {}.", own.effect))
+        .collect();
+    effects.into_iter().collect()
+}
+
+/// Applies the confirmed changes, and prints the commands for the others. Then waits until the new policies have adopted
+/// their backups, so that the next command shows the final state.
+pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Report) -> Result<()> {
+    let Recovery {
+        connection,
+        args,
+        consent,
+        backups,
+        ..
+    } = recovery;
+    if !consent.is_original_gone && report.is_waiting() {
+        return Ok(());
+    }
+    for Takeover {
+        repository,
+        patch,
+        effect,
+        follows_from_answer,
+    } in plan(recovery, plans)
+    {
+        if consent.is_original_gone && follows_from_answer {
+            let namespace = repository.namespace();
+            match repository
+                .kind
+                .patch(connection, namespace.as_deref(), &repository.name_any(), &patch)
+                .await
+            {
+                Ok(_) => {
+                    recovery.say(&format!("This cluster will now {effect}."))?;
+                    continue;
+                }
+                // For example, the user is no approver.
+                Err(error) => transcript::warn(&format!("{error:#}")),
+            }
+        }
+        recovery.say(&format!(
+            "\nIf the original is permanently gone, let this cluster {effect}:\n    kubectl patch {} --type=merge -p {} \
+             --field-manager={MANAGER}",
+            repository.argument(),
+            quote(&patch.to_string())
+        ))?;
+    }
+    let is_used = |repository: &AnyObject| !restored_from(repository, plans).is_empty();
+    if report.has_written()
+        && args.flags.wait
+        && let Err(error) = backups.scan(connection, args, is_used).await
+    {
+        transcript::warn(&format!("{error:#}"));
+    }
+    Ok(())
+}
+
+fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<'a>> {
+    let mut takeovers = Vec::new();
+    for repository in &recovery.backups.repositories {
+        let name = repository.name_any();
+        let backups = restored_from(repository, plans);
+        // One namespace does not speak for all that share the repository.
+        let is_covered = recovery.args.namespaces.all_namespaces || repository.kind.namespaced;
+        let replaced = replaced(repository);
+        let clusters: BTreeSet<_> = backups
+            .iter()
+            .filter_map(|backup| word(choice::cluster(backup)?))
+            .collect();
+        let clusters: Vec<_> = clusters.into_iter().filter(|id| !replaced.contains(id)).collect();
+        if !clusters.is_empty() {
+            takeovers.push(Takeover {
+                repository,
+                effect: format!(
+                    "manage and prune the backups of cluster {} in repository {name}",
+                    clusters.join(", ")
+                ),
+                follows_from_answer: is_covered && clusters.len() == 1 && !would_prune(&name, plans),
+                patch: MergePatch::annotation(
+                    names::REPLACES_CLUSTERS,
+                    [replaced, clusters].concat().join(","),
+                ),
+            });
+        }
+        // A Restic repository records no owner, so `init --existing` leaves maintenance to whoever created it. Recorded
+        // settings show that this was Holdfast, and not a tool that still runs.
+        let is_ours = backups
+            .iter()
+            .any(|own| snapshots::discovered(own).is_some_and(|own| own.protection.is_some()));
+        let is_unmaintained =
+            |spec: &&RepositorySpec| spec.engine == Engine::Restic && spec.maintenance.is_none();
+        if is_ours && let Some(spec) = repository.repository_spec().filter(is_unmaintained) {
+            let maintenance = RepositoryMaintenance {
+                enabled: true,
+                ..RepositoryMaintenance::default()
+            };
+            takeovers.push(Takeover {
+                repository,
+                effect: format!("run the maintenance of repository {name}"),
+                follows_from_answer: is_covered,
+                patch: MergePatch::of_spec(spec, |spec| spec.maintenance = Some(maintenance)),
+            });
+        }
+    }
     takeovers
-        .filter(|takeover| !takeover.clusters.is_empty())
-        .collect()
 }
 
-fn is_in(snapshot: &Snapshot, repository: &AnyObject) -> bool {
-    let key = snapshots::view_of(snapshot)
-        .ok()
-        .and_then(|view| view.recorded_repository());
-    key.is_some_and(|key| {
-        key.name() == repository.name_any() && key.namespace() == repository.namespace().as_deref()
-    })
+/// The chosen backups of the restored PVCs that are in the repository.
+fn restored_from<'a>(repository: &AnyObject, plans: &[Plan<'a>]) -> Vec<&'a Snapshot> {
+    let namespace = repository.namespace();
+    let users = plans
+        .iter()
+        .filter(|plan| namespace.iter().all(|own| own == plan.name()));
+    let backups = users.flat_map(Plan::restored).map(|choice| choice.snapshot);
+    backups.filter(|backup| is_in(backup, repository)).collect()
 }
 
 fn replaced(repository: &AnyObject) -> Vec<&str> {
@@ -53,53 +160,17 @@ fn replaced(repository: &AnyObject) -> Vec<&str> {
     ids.filter(|id| !id.is_empty()).collect()
 }
 
-impl Takeover<'_> {
-    /// Whether the answer that the original is gone is enough. It is not if the backups are of several clusters, if the
-    /// command covers only one of the repository's namespaces, or if a user's policy would start to prune.
-    pub fn follows_from_answer(&self, covers_cluster: bool, namespaces: &[NamespaceObjects]) -> bool {
-        let would_prune = namespaces.iter().any(|objects| {
-            let mut others = objects.policies.iter();
-            others.any(|policy| {
-                let pvcs = policy.reported_pvcs();
-                let backups = objects.snapshots.iter().filter(|s| {
-                    snapshots::repository(s) == Some(self.repository.name_any().as_str())
-                        && snapshots::pvc(s).is_some_and(|pvc| pvcs.contains(&pvc))
-                });
-                !policy.annotations().contains_key(names::RECOVERED)
-                    && count_pruned(policy.spec.retention.as_ref(), backups) > 0
-            })
-        });
-        self.clusters.len() == 1 && (covers_cluster || self.repository.kind.namespaced) && !would_prune
-    }
-
-    /// Annotates the repository. Returns false and warns if that fails, for example because the user is no approver.
-    pub async fn apply(&self, connection: &Connection) -> bool {
-        let repository = self.repository;
-        let patch = MergePatch::annotation(names::REPLACES_CLUSTERS, self.value());
-        let namespace = repository.namespace();
-        let name = repository.name_any();
-        let patched = repository
-            .kind
-            .patch(connection, namespace.as_deref(), &name, &patch)
-            .await;
-        patched
-            .inspect_err(|error| transcript::warn(&format!("{error:#}")))
-            .is_ok()
-    }
-
-    /// The command that has the effect of [`Self::apply`].
-    pub fn command(&self) -> String {
-        format!(
-            "kubectl annotate {} {}={} --overwrite --field-manager={MANAGER}",
-            self.repository.argument(),
-            names::REPLACES_CLUSTERS,
-            quote(&self.value())
-        )
-    }
-
-    fn value(&self) -> String {
-        let mut ids = replaced(self.repository);
-        ids.extend(&self.clusters);
-        ids.join(",")
-    }
+/// Whether a policy that a user has created would start to prune backups in the repository.
+fn would_prune(repository: &str, plans: &[Plan<'_>]) -> bool {
+    plans.iter().any(|Plan { objects, .. }| {
+        objects.policies.iter().any(|policy| {
+            let pvcs = policy.reported_pvcs();
+            let backups = objects.snapshots.iter().filter(|s| {
+                snapshots::repository(s) == Some(repository)
+                    && snapshots::pvc(s).is_some_and(|pvc| pvcs.contains(&pvc))
+            });
+            !policy.annotations().contains_key(names::RECOVERED)
+                && count_pruned(policy.spec.retention.as_ref(), backups) > 0
+        })
+    })
 }

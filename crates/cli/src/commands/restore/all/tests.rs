@@ -1,391 +1,367 @@
-//! Runs `restore --all` against a minimal API server that also plays the operator.
+//! Runs `restore --all` together with the operator.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-
-use axum::body::to_bytes;
-use axum::extract::Request;
-use axum::http::{Method, StatusCode};
-use clap::Parser as _;
 use holdfast_api::names;
+use holdfast_protocol::metadata::PROTECTION_TAG;
+use holdfast_protocol::outcome::FailureClass;
+use insta::assert_snapshot;
 use serde_json::{Value, json};
 
-use crate::client::connect::Connection;
-use crate::fixtures::discovered;
-use crate::terminal::transcript::{SharedTranscript, recording};
-use crate::{Cli, Command};
+use crate::testing::{Fault, Op, TestEnv};
 
-const SHARED: &str = "clusterrepositories//shared";
+const RECOVER: &str = "restore --all --yes --original-gone";
 
-#[derive(Default)]
-struct Cluster {
-    /// By `plural/namespace/name`.
-    objects: BTreeMap<String, Value>,
-    /// The Snapshots that a scan creates once their namespace exists.
-    backups: Vec<Value>,
-    /// The namespace in which nothing can be created.
-    broken: Option<&'static str>,
+/// Loses the cluster, and connects a new one to the repository.
+async fn rebuild(old: &TestEnv, flags: &str) -> TestEnv {
+    let env = old.replace_cluster().await;
+    env.init(&format!("--existing {flags}")).await;
+    env.take_steps();
+    env
 }
 
-fn status(code: u16, reason: &str) -> (u16, Value) {
-    (
-        code,
-        json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason }),
-    )
+/// A cluster in which each namespace has backed up the application `wiki` to a ClusterRepository.
+async fn shared(namespaces: &[&str], pvcs: &[&str]) -> TestEnv {
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    for namespace in namespaces {
+        env.add_application(namespace, "wiki", pvcs).await;
+    }
+    env.ok("protect --all -A --yes --system-namespaces").await;
+    env
 }
 
-impl Cluster {
-    fn answer(&mut self, method: &Method, path: &str, is_dry_run: bool, mut body: Value) -> (u16, Value) {
-        let parts: Vec<_> = path
-            .split('/')
-            .skip(if path.starts_with("/apis") { 4 } else { 3 })
-            .collect();
-        let (namespace, plural, name) = match parts[..] {
-            ["namespaces", namespace, plural, name] => (namespace, plural, Some(name)),
-            ["namespaces", namespace, plural] => (namespace, plural, None),
-            [plural, name] => ("", plural, Some(name)),
-            _ => ("", parts[0], None),
-        };
-        let name = name.or(body["metadata"]["name"].as_str()).unwrap_or_default();
-        let key = format!("{plural}/{namespace}/{name}");
-        if method == Method::GET && name.is_empty() {
-            let prefix = key.replace("//", "/");
-            let found = self.objects.iter().filter(|(key, _)| key.starts_with(&prefix));
-            let items: Vec<_> = found.map(|(_, object)| object).collect();
-            return (200, json!({ "metadata": {}, "items": items }));
+/// Changes the settings that the namespace's backups record, as anyone with the keys can.
+fn forge(env: &TestEnv, namespace: &str, settings: &Value) {
+    env.edit_backups(|backup| {
+        if backup.source.hostname == namespace {
+            let mut record = serde_json::from_str(&backup.tags[PROTECTION_TAG]).unwrap();
+            json_patch::merge(&mut record, settings);
+            backup.tags.insert(PROTECTION_TAG.to_owned(), record.to_string());
         }
-        let stored = self.objects.get(&key).cloned();
-        match (method.as_str(), stored) {
-            ("GET", Some(stored)) => return (200, stored),
-            ("GET", None) => return status(404, "NotFound"),
-            ("POST", Some(_)) => return status(409, "AlreadyExists"),
-            _ if self.broken == Some(namespace) => return status(403, "Forbidden"),
-            (_, Some(mut stored)) => {
-                json_patch::merge(&mut stored, &body);
-                body = stored;
-            }
-            (_, None) => body["metadata"]["uid"] = json!(key),
-        }
-        if !is_dry_run {
-            self.reconcile(&key, namespace, &mut body);
-            self.objects.insert(key, body.clone());
-        }
-        (200, body)
-    }
-
-    fn reconcile(&mut self, key: &str, namespace: &str, object: &mut Value) {
-        if key == SHARED {
-            let catalog = self.scan();
-            let request = object["metadata"]["annotations"][names::SCAN_REQUESTED_AT].clone();
-            object["status"] = json!({ "catalog": catalog });
-            object["status"]["catalog"]["scanRequestHonored"] = request;
-        } else if let Some(pvc) = object["spec"]["target"]["pvc"]["name"].as_str() {
-            let metadata = json!({
-                "namespace": namespace, "name": pvc, "labels": { "app": "db" },
-                "annotations": { names::CREATED_BY_RESTORE: key },
-            });
-            let key = format!("persistentvolumeclaims/{namespace}/{pvc}");
-            self.objects
-                .insert(key, json!({ "metadata": metadata, "spec": {} }));
-            object["status"] = json!({ "phase": "Completed" });
-        }
-    }
-
-    /// Creates the Snapshots of the namespaces that exist, and returns `status.catalog`.
-    fn scan(&mut self) -> Value {
-        let mut unplaced = BTreeMap::new();
-        for backup in &self.backups {
-            let [namespace, name] =
-                ["namespace", "name"].map(|key| backup["metadata"][key].as_str().unwrap());
-            if self.objects.contains_key(&format!("namespaces//{namespace}")) {
-                self.objects
-                    .insert(format!("snapshots/{namespace}/{name}"), backup.clone());
-                continue;
-            }
-            let record = &backup["status"]["discovered"]["protection"];
-            let entry = json!({
-                "namespace": namespace, "pvc": "data", "startTime": backup["status"]["timing"]["startTime"],
-                "protection": record, "needsRoot": record.to_string().contains("privilegedMode"),
-            });
-            unplaced.insert(namespace, entry);
-        }
-        json!({ "lastRefreshAt": "2026-01-01T00:00:00Z", "unplaced": unplaced.values().collect::<Vec<_>>() })
-    }
-}
-
-/// A backup of PVC `data` that cluster `old` took on this day, with the recorded settings of policy `db`.
-fn backup(namespace: &str, day: u8, settings: &Value) -> Value {
-    let mut record = json!({
-        "policy": "db", "schedules": [{ "cron": "@hourly", "timezone": "Europe/Berlin" }],
-        "retention": { "keepDaily": 30 }, "files": { "ignoreRules": ["/cache"] }, "copyMethod": "Direct",
     });
-    json_patch::merge(&mut record, settings);
-    json!(discovered("data", day, |s| {
-        s["metadata"]["namespace"] = json!(namespace);
-        let status = &mut s["status"];
-        status["snapshot"]["identity"]["username"] = json!("db");
-        status["snapshot"]["identity"]["hostname"] = json!(namespace);
-        status["resolved"]["repository"] = json!({ "kind": "ClusterRepository", "name": "shared" });
-        status["discovered"] = json!({ "otherCluster": "old", "protection": record.to_string() });
-    }))
 }
 
 /// Settings that each need their own confirmation. The pod of the test asks for more than a test may have.
 fn dangerous() -> Value {
-    let hook = json!({ "podSelector": { "matchLabels": { "app": "db" } }, "command": ["dump", "it's"] });
+    let hook = json!({ "podSelector": { "matchLabels": { "app": "vault" } }, "command": ["dump", "it's"] });
     let container = json!({
-        "name": "db", "image": "db:1", "envFrom": [{ "secretRef": { "name": "private" } }],
-        "volumeMounts": [{ "name": "v", "mountPath": "/data" }, { "name": "node", "mountPath": "/node" }],
+        "name": "db", "image": "db:1", "env": [{ "name": "ENV", "value": "$(steal)" }],
+        "envFrom": [{ "secretRef": { "name": "private" } }], "volumeMounts": [{ "name": "v", "mountPath": "/data" }],
     });
-    let volumes = json!([
-        { "name": "v", "persistentVolumeClaim": { "claimName": "data" } },
-        { "name": "node", "hostPath": { "path": "/private" } },
-    ]);
-    let pod = json!({ "serviceAccountName": "private", "containers": [container], "volumes": volumes });
+    let pod = json!({
+        "serviceAccountName": "private", "tolerations": [{ "key": "private" }], "containers": [container],
+        "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
+    });
     json!({
-        "retention": { "keepDaily": 1 }, "user": { "privilegedMode": true },
+        "retention": { "keepLatest": 1 }, "user": { "privilegedMode": true },
         "hooks": { "beforeSnapshot": [{ "workloadExec": hook }] },
         "test": { "script": "check $$", "container": "db", "pods": [pod] },
     })
 }
 
-struct Test(Arc<Mutex<Cluster>>, Connection);
-
-impl Test {
-    /// A cluster with these namespaces, and a ClusterRepository that has the `backups`.
-    fn new(namespaces: &[&str], backups: Vec<Value>) -> Self {
-        let mut cluster = Cluster {
-            backups,
-            ..Cluster::default()
-        };
-        for name in namespaces {
-            cluster.objects.insert(
-                format!("namespaces//{name}"),
-                json!({ "metadata": { "name": name } }),
-            );
-        }
-        let repository = json!({
-            "apiVersion": names::API_VERSION, "kind": "ClusterRepository", "metadata": { "name": "shared" },
-            "spec": {
-                "backend": { "s3": { "bucket": "b", "auth": {} } }, "encryption": { "passwordSecretRef": { "name": "x" } },
-                "allowedNamespaces": { "all": true }, "credentialProjection": { "allowed": true },
-            },
-            "status": { "catalog": cluster.scan() },
-        });
-        cluster.objects.insert(SHARED.to_owned(), repository);
-        let cluster = Arc::new(Mutex::new(cluster));
-        let shared = Arc::clone(&cluster);
-        let router: axum::Router = axum::Router::new().fallback(move |request: Request| {
-            let cluster = Arc::clone(&shared);
-            async move {
-                let (head, body) = request.into_parts();
-                let body =
-                    serde_json::from_slice(&to_bytes(body, usize::MAX).await.unwrap()).unwrap_or_default();
-                let is_dry_run = head.uri.query().is_some_and(|query| query.contains("dryRun"));
-                let (code, answer) =
-                    cluster
-                        .lock()
-                        .unwrap()
-                        .answer(&head.method, head.uri.path(), is_dry_run, body);
-                (StatusCode::from_u16(code).unwrap(), answer.to_string())
-            }
-        });
-        let client = kube::Client::new(router, "default");
-        let namespace = "default".to_owned();
-        Self(cluster, Connection { client, namespace })
+/// Deploys the application with volumes that are as large as the lost ones.
+async fn deploy_afresh(env: &TestEnv, namespace: &str, pvcs: &[&str]) {
+    env.add_application(namespace, "wiki", pvcs).await;
+    for pvc in pvcs {
+        env.set_files(&format!("{namespace}/{pvc}"), &[("fresh", 1 << 30)]);
     }
-
-    /// Returns everything that the command prints, followed by its error.
-    async fn run(&self, line: &str) -> String {
-        let cli = Cli::parse_from(format!("holdfast {line}").split(' '));
-        let Command::Restore(args) = &cli.command else {
-            panic!("{line}")
-        };
-        let connection = self
-            .1
-            .in_namespace(cli.connection.namespace.as_deref().unwrap_or("default"));
-        let transcript = SharedTranscript::default();
-        let result = recording(transcript.clone(), Box::pin(super::run(&connection, args))).await;
-        let end = result.unwrap_or_else(|error| format!("error: {error:#}"));
-        format!("{}\n{end}", transcript.take().lines.join("\n"))
-    }
-
-    /// Runs the last command of the plugin in `output` that contains `text`.
-    async fn paste(&self, output: &str, text: &str) -> String {
-        let mut commands = output
-            .lines()
-            .filter_map(|line| line.strip_prefix("    kubectl holdfast "));
-        let line = commands.rfind(|line| line.contains(text));
-        let output = self.run(line.unwrap_or_else(|| panic!("{output}"))).await;
-        assert!(!output.contains("error:"), "{output}");
-        output
-    }
-
-    fn get(&self, key: &str) -> Value {
-        self.0
-            .lock()
-            .unwrap()
-            .objects
-            .get(key)
-            .cloned()
-            .unwrap_or_default()
-    }
-
-    fn put(&self, key: &str, object: Value) {
-        self.0.lock().unwrap().objects.insert(key.to_owned(), object);
-    }
-
-    /// The objects of a kind, as `namespace/name`.
-    fn names(&self, plural: &str) -> Vec<String> {
-        let cluster = self.0.lock().unwrap();
-        let keys = cluster.objects.keys();
-        let names = keys.filter_map(|key| key.strip_prefix(plural)?.strip_prefix('/'));
-        names.map(str::to_owned).collect()
-    }
+    env.take_steps();
 }
 
-#[tokio::test]
-async fn pasted_command_applies_no_forged_hook_test_root_or_pruning() {
-    let test = Test::new(&["a"], [1, 2].map(|day| backup("a", day, &dangerous())).into());
-    let output = test.run("restore --all --yes -n a").await;
-    assert!(test.names("snapshotpolicies").is_empty());
-    let output = test.paste(&output, "--original-gone").await;
-    let spec = test.get("snapshotpolicies/a/db")["spec"].take();
-    assert_eq!(spec["copyMethod"], "Direct", "{output}");
-    assert!(
-        spec["hooks"].is_null() && spec["retention"].is_null() && spec["mover"]["privilegedMode"].is_null()
-    );
-    assert!(test.names("cronjobs").is_empty());
-    assert!(test.get("namespaces//a")["metadata"]["annotations"].is_null());
-    for expected in ["can forge", "podSelector", "dump", "--test 'check $$'"] {
-        assert!(output.contains(expected), "{expected}: {output}");
-    }
+fn files(env: &TestEnv, pvc: &str) -> String {
+    env.files(pvc).into_keys().collect()
 }
 
-#[tokio::test]
-async fn only_restored_pvcs_without_another_owner_get_a_policy() {
-    let flux = json!({ "managedBy": "Flux", "schedules": [{ "cron": "@daily", "managedBy": "Flux" }] });
-    let mut backups = ["empty", "own", "plain"]
-        .map(|name| backup(name, 1, &json!({})))
-        .to_vec();
-    backups.push(backup("flux", 1, &flux));
-    backups.push(backup("forged", 1, &json!({ "policy": "$(reboot)" })));
-    let test = Test::new(&["empty", "flux", "forged", "own", "plain"], backups);
-    test.put(
-        "persistentvolumeclaims/empty/data",
-        json!({ "metadata": { "name": "data" } }),
-    );
-    let mut own = json!(crate::fixtures::policy());
-    own["metadata"] = json!({ "namespace": "own", "name": "db" });
-    test.put("snapshotpolicies/own/db", own.clone());
-    let output = test.run("restore --all -A --yes --original-gone").await;
-    assert_eq!(test.names("snapshotpolicies"), ["own/db", "plain/db"], "{output}");
-    assert_eq!(test.names("snapshotschedules"), ["plain/db"]);
-    assert_eq!(test.get("snapshotpolicies/own/db"), own);
-    for expected in [
-        "flux/db is left to Flux",
-        "protect data --name db --yes -n forged",
-    ] {
-        assert!(output.contains(expected), "{expected}: {output}");
-    }
+#[tokio::test(start_paused = true)]
+async fn forged_settings_are_applied_only_after_their_content_is_confirmed() {
+    let old = TestEnv::protected().await;
+    old.ok("backup wiki").await;
+    forge(&old, "shop", &dangerous());
+    let env = rebuild(&old, "").await;
+    let output = env.ok("restore --all --yes").await;
+    assert!(env.names("snapshotpolicies").is_empty());
+    let pasted = env.ok(&output.command("restore --all")).await;
+    let spec = || env.get("snapshotpolicies/wiki")["spec"].take();
+    assert_eq!(spec()["sources"][0]["pvc"]["name"], "data");
     assert!(
-        !output.contains("reboot") && !output.contains("error:"),
-        "{output}"
+        ["hooks", "retention", "mover"]
+            .iter()
+            .all(|field| spec()[field].is_null())
     );
+    assert!(env.get("namespaces/shop")["metadata"]["annotations"][names::PRIVILEGED_MOVERS].is_null());
+
+    // Without root, the test is not offered, because its image may run as root.
+    let line = "restore --all --original-gone";
+    env.answer(line, &["no", "no", "no"])
+        .await
+        .assert_has("The restore test was not applied");
+    assert!(env.names("cronjobs").is_empty());
+    let confirmed = env.answer(line, &["yes"; 4]).await;
+    assert_eq!(spec()["hooks"], dangerous()["hooks"]);
+    assert_eq!(spec()["mover"], dangerous()["user"]);
+    assert_eq!(spec()["retention"]["keepLatest"], 1);
+    let job = env.get("cronjobs/wiki-restore-test").to_string();
+    assert!(
+        job.contains("check $$$$") && !job.contains("private") && !job.contains("claimName"),
+        "{job}"
+    );
+    assert_snapshot!(format!("{pasted}\n{confirmed}"));
 }
 
-#[tokio::test]
-async fn empty_cluster_gets_its_namespaces_back_although_one_fails() {
-    let plain = json!({});
-    let root = json!({ "user": { "privilegedMode": true } });
-    let test = Test::new(
-        &[],
-        vec![
-            backup("bad", 9, &plain),
-            backup("root", 9, &root),
-            backup("shop", 9, &plain),
-        ],
-    );
-    let plan = test.run("restore --all -A --dry-run").await;
-    assert!(
-        plan.contains("Policy shop/db of PVC data") && plan.contains("30 daily"),
-        "{plan}"
-    );
-    assert!(test.run("restore --all -A").await.contains("nothing was changed"));
-    assert!(test.names("namespaces").is_empty());
-
-    test.0.lock().unwrap().broken = Some("bad");
-    let output = test.run("restore --all -A --yes --original-gone").await;
-    assert!(
-        output.contains("incomplete") && output.contains("Namespace bad:"),
-        "{output}"
-    );
-    assert_eq!(test.names("namespaces"), ["/bad", "/shop"]);
-    assert_eq!(test.names("snapshotpolicies"), ["shop/db"]);
-
-    test.0.lock().unwrap().broken = None;
-    test.run("restore --all -A --yes --original-gone --allow-root root")
-        .await;
-    assert_eq!(test.names("snapshotpolicies"), ["bad/db", "root/db", "shop/db"]);
-    assert_eq!(test.names("restores").len(), 3);
-    let level = |name| test.get(&format!("namespaces//{name}"))["metadata"]["labels"].take();
+#[tokio::test(start_paused = true)]
+async fn recreated_pvcs_are_overwritten_only_by_name_and_with_a_safety_backup() {
+    let pvcs = ["data", "index"];
+    let env = shared(&["shop"], &pvcs).await;
+    env.delete("namespaces/shop");
+    env.advance("5m").await;
+    deploy_afresh(&env, "shop", &pvcs).await;
     assert_eq!(
-        level("root"),
-        json!({ "pod-security.kubernetes.io/enforce": "baseline" })
-    );
-    assert!(level("shop").is_null());
-    assert_eq!(
-        test.get(SHARED)["metadata"]["annotations"][names::REPLACES_CLUSTERS],
-        "old"
-    );
-    assert!(
-        test.run("restore --all -A")
+        env.run("restore --all --yes --overwrite-pvc data,index")
             .await
-            .contains("Every PVC that has backups exists")
+            .code,
+        5
     );
+    let refused = env.run(&format!("{RECOVER} -A")).await;
+    assert_eq!((refused.code, env.take_steps().as_str()), (5, ""), "{refused}");
+
+    let output = env.ok(&refused.command("restore --all")).await;
+    assert_eq!(env.take_steps().matches("scale 0").count(), 1);
+    assert_eq!(pvcs.map(|pvc| files(&env, pvc)), ["v1", "v1"]);
+    env.ok(RECOVER)
+        .await
+        .assert_has("0 restored, 2 already present, 0 left out");
+    env.ok(&format!("{} --yes", output.command("rollback"))).await;
+    assert_eq!(pvcs.map(|pvc| files(&env, pvc)), ["fresh", "fresh"]);
+    assert_snapshot!(format!("{refused}\n{output}"));
 }
 
-#[tokio::test]
-async fn yes_leaves_out_system_namespaces_and_those_whose_backups_ended() {
-    let backups = [("kube-system", 20), ("retired", 1), ("shop", 20)];
-    let test = Test::new(
-        &["kube-system"],
-        backups.map(|(name, day)| backup(name, day, &json!({}))).into(),
-    );
-    let output = test.run("restore --all -A --yes").await;
-    assert_eq!(test.names("persistentvolumeclaims"), ["shop/data"], "{output}");
-    for namespace in ["kube-system", "retired"] {
-        test.paste(&output, &format!("-n {namespace}")).await;
+#[tokio::test(start_paused = true)]
+async fn later_backups_do_not_make_a_recreated_pvc_present() {
+    for accepts in [false, true] {
+        let env = TestEnv::protected().await;
+        env.delete("persistentvolumeclaims/data");
+        env.settle().await;
+        deploy_afresh(&env, "shop", &["data"]).await;
+        env.ok("backup wiki").await;
+        let refused = env.run(RECOVER).await;
+        assert_eq!(refused.code, 5, "{refused}");
+        if accepts {
+            env.ok(&refused.command("accept")).await;
+        } else {
+            assert_eq!(env.answer("restore --all", &["yes", "no"]).await.code, 0);
+            env.answer("restore --all", &["yes"; 3])
+                .await
+                .assert_has("Overwrite PVC data?");
+        }
+        env.ok(RECOVER).await.assert_has("1 already present");
+        assert_eq!(files(&env, "data"), if accepts { "fresh" } else { "v1" });
     }
-    assert_eq!(test.names("persistentvolumeclaims").len(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
+async fn few_applications_stop_at_once_and_refusals_of_rollback_stay() {
+    let namespaces = ["a", "b", "c", "d", "dump"];
+    let old = shared(&namespaces, &["data"]).await;
+    forge(
+        &old,
+        "dump",
+        &json!({ "hooks": dangerous()["hooks"], "files": { "ignoreRules": ["/db"] } }),
+    );
+    let env = rebuild(&old, "--cluster").await;
+    for namespace in namespaces {
+        deploy_afresh(&env, namespace, &["data"]).await;
+    }
+    env.set_fault(Op::Restore, Fault::Stall);
+    let line = format!("{RECOVER} -A --overwrite-pvc {}/data", namespaces.join("/data,"));
+    let (output, ()) = tokio::join!(env.run(&line), async {
+        env.reached("restore").await;
+        env.settle().await;
+        assert_eq!(env.take_steps().matches("scale 0").count(), 3);
+        env.clear_faults();
+    });
+    output.assert_has("4 restored, 0 already present, 1 left out");
+    output.assert_has("may contain only a database dump");
+    assert!(env.get("snapshotpolicies/dump/wiki").is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_keeps_its_size_on_another_class_and_is_backed_up_there() {
+    let old = shared(&["blog"], &["data"]).await;
+    let spec = json!({ "storageClassName": "fast", "accessModes": ["ReadWriteMany"] });
+    let metadata = json!({ "annotations": { names::STORAGE_PROVISIONER: "csi.example.com" } });
+    old.put(
+        "persistentvolumeclaims/blog/data",
+        json!({ "metadata": metadata, "spec": spec }),
+    );
+    old.ok("backup wiki -n blog").await;
+    forge(&old, "blog", &json!({ "copyMethod": "Snapshot" }));
+    let env = rebuild(&old, "--cluster").await;
+    let output = env.answer("restore --all -A", &["yes"; 3]).await;
+    let pvc = env.get("persistentvolumeclaims/blog/data");
+    assert_eq!(
+        pvc["spec"]["resources"]["requests"]["storage"], "10Gi",
+        "{output}"
+    );
+    env.ok("backup wiki -n blog").await;
+    assert_snapshot!(output);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retain_and_suspension_come_back_and_restic_is_maintained_again() {
+    let old = TestEnv::new().await;
+    old.init("--engine restic").await;
+    old.add_application("shop", "wiki", &["data"]).await;
+    old.ok("protect deployment/wiki").await;
+    let spec = json!({ "defaultDeletionPolicy": "Retain", "mover": { "nodeSelector": { "a": "b" } } });
+    old.put("snapshotpolicies/wiki", json!({ "spec": spec }));
+    old.ok("suspend schedule/wiki").await;
+    old.ok("backup wiki").await;
+    let env = rebuild(&old, "--engine restic").await;
+    env.ok("restore --all --yes")
+        .await
+        .assert_has("set these again: mover.nodeSelector");
+    assert!(env.names("maintenances").is_empty());
+    let output = env.ok(RECOVER).await;
+    assert_eq!(
+        env.get("snapshotpolicies/wiki")["spec"]["defaultDeletionPolicy"],
+        "Retain"
+    );
+    assert_eq!(env.names("maintenances").len(), 1);
+    output.assert_has("The schedule is suspended");
+    env.ok(&output.command("resume")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_good_backup_is_proposed_and_needs_no_question_after_a_rollback() {
+    for is_rolled_back in [true, false] {
+        let old = TestEnv::protected().await;
+        let good = old.names("snapshots").remove(0);
+        old.set_files("data", &[]);
+        old.ok("backup wiki").await;
+        if is_rolled_back {
+            old.ok(&format!("rollback snapshot/{good} --yes")).await;
+        }
+        let env = rebuild(&old, "").await;
+        let output = env.run(RECOVER).await;
+        assert_eq!(output.code == 0, is_rolled_back, "{output}");
+        if !is_rolled_back {
+            env.answer("restore --all", &["yes"; 3])
+                .await
+                .assert_has("is much smaller");
+        }
+        assert_eq!(files(&env, "data"), "v1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_namespace_is_accounted_for_and_a_slow_one_delays_no_other() {
+    let old = shared(
+        &["a-slow", "bad", "flux", "kube-addon", "retired", "root", "shop"],
+        &["data"],
+    )
+    .await;
+    forge(&old, "root", &json!({ "user": dangerous()["user"] }));
+    forge(
+        &old,
+        "flux",
+        &json!({ "managedBy": "Flux", "schedules": [{ "cron": "@daily", "managedBy": "Flux" }] }),
+    );
+    old.edit_backups(|backup| {
+        if backup.source.hostname == "retired" {
+            backup.start = "2025-06-01T00:00:00Z".parse().unwrap();
+        }
+    });
+    let env = rebuild(&old, "--cluster").await;
+    env.ok("restore --all -A --dry-run")
+        .await
+        .assert_has("kubectl label namespace root pod-security");
+    assert_eq!(env.run("restore --all -A").await.code, 4);
+    assert!(env.get("namespaces/bad").is_null());
+
+    env.set_fault_in("a-slow", Op::Restore, Fault::Stall);
+    env.set_fault_in(
+        "bad",
+        Op::Restore,
+        Fault::Fail(FailureClass::SnapshotsDamaged, "a pack is missing"),
+    );
+    let line = format!("{RECOVER} -A");
+    let (output, ()) = tokio::join!(env.run(&line), async {
+        while env.get("snapshotschedules/wiki").is_null() {
+            env.settle().await;
+        }
+        env.clear_faults();
+    });
+    output.assert_has("7 PVCs: 3 restored, 0 already present, 4 left out");
+    assert_eq!((output.code, env.list("snapshotpolicies").len()), (5, 2));
+    assert!(env.get("namespaces/root").is_null());
+
+    env.ok(&output.command("restore --all")).await;
+    env.ok(&format!("{RECOVER} -n retired")).await;
+    env.ok(&format!("{line} --allow-root root"))
+        .await
+        .assert_has("2 restored, 5 already present");
+    let level = |name| {
+        env.get(&format!("namespaces/{name}"))["metadata"]["labels"]["pod-security.kubernetes.io/enforce"]
+            .take()
+    };
+    assert_eq!([level("root"), level("bad")], [json!("baseline"), Value::Null]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirmed_retention_leaves_no_backup_without_a_policy() {
+    let env = shared(&["shop"], &["data"]).await;
+    env.ok("backup wiki").await;
+    forge(&env, "shop", &json!({ "retention": dangerous()["retention"] }));
+    env.delete("namespaces/shop");
+    env.advance("5m").await;
+    env.ok(&format!("{RECOVER} --confirm pruning"))
+        .await
+        .assert_has("would delete 1 existing backup");
+    assert!(
+        env.list("snapshots")
+            .iter()
+            .all(|own| own["spec"]["policyRef"]["name"] == "wiki")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn repository_that_cannot_be_listed_makes_the_recovery_incomplete() {
+    let env = TestEnv::protected().await;
+    env.stop_operator().await;
+    env.put(
+        "repositories/nas",
+        json!({ "status": { "catalog": { "lastError": "timeout" } } }),
+    );
+    assert_eq!(env.run(RECOVER).await.code, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_plan_is_summarised_and_counts_every_pvc() {
+    let env = TestEnv::without_reconcilers();
+    for index in 0..40 {
+        let namespace = format!("team-{}", index / 5);
+        env.add_namespace(&namespace);
+        let backup = crate::fixtures::discovered(&format!("data-{index}"), 1, |s| {
+            s["metadata"]["namespace"] = json!(namespace)
+        });
+        env.apply(json!(backup));
+    }
+    assert_snapshot!(env.ok("restore --all -A --dry-run").await);
+    assert_eq!(
+        env.ok("restore --all -A --dry-run -o wide")
+            .await
+            .text
+            .matches(" restore  ")
+            .count(),
+        40
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn second_namespace_is_told_which_namespace_owns_the_backups() {
-    let test = Test::new(&[], Vec::new());
-    let annotations = json!({ names::ALLOW_RESTORES_TO: "other" });
-    test.put(
-        "namespaces//shop",
-        json!({ "metadata": { "name": "shop", "annotations": annotations } }),
-    );
-    let unplaced =
-        json!({ "namespace": "shop", "pvc": "data", "policy": "db", "startTime": "2026-01-01T00:00:00Z" });
-    let mut repository = test.get(SHARED);
-    repository["kind"] = json!("Repository");
-    repository["metadata"]["namespace"] = json!("copy");
-    repository["status"]["catalog"]["unplaced"] = json!([unplaced]);
-    test.put("repositories/copy/shared", repository);
-    test.0.lock().unwrap().broken = Some("copy");
-    let output = test.run("restore --all -n copy").await;
-    for expected in [
-        "belong to namespace shop",
-        "allow-restores-to=other,copy --overwrite",
-        "kubectl holdfast restore policy/db --pvc data --to copy/data -n shop",
-    ] {
-        assert!(
-            output.replace('\'', "").contains(expected),
-            "{expected}: {output}"
-        );
-    }
-    assert!(!output.contains("init"), "{output}");
+    let env = TestEnv::protected().await;
+    env.add_namespace("copy");
+    env.init("--existing -n copy").await;
+    let output = env.run("restore --all -n copy").await;
+    output.assert_has("belong to namespace shop");
+    output.assert_has("restore policy/wiki --pvc data --to copy/data -n shop");
 }

@@ -1,7 +1,8 @@
 //! Tests the recovery of a deleted namespace with only the bucket and the password.
 
 use super::User;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use holdfast_api::names;
 use holdfast_e2e::scenario::{Scenario, remove_namespace, shell, suffix};
 use holdfast_e2e::{Lab, objects, testkit};
 use serde_json::json;
@@ -19,11 +20,14 @@ async fn create_namespace(scenario: &Scenario) -> Result<()> {
         .lab
         .create(objects::namespace(&scenario.namespace, "e2e"))
         .await?;
-    let mut keys = objects::secret(&scenario.namespace, "keys", "");
+    create_keys(&scenario.lab, &scenario.namespace, "keys").await
+}
+
+async fn create_keys(lab: &Lab, namespace: &str, name: &str) -> Result<()> {
+    let mut keys = objects::secret(namespace, name, "");
     keys["stringData"] =
         json!({ "AWS_ACCESS_KEY_ID": testkit::KEYS.0, "AWS_SECRET_ACCESS_KEY": testkit::KEYS.1 });
-    scenario.lab.create(keys).await?;
-    Ok(())
+    lab.create(keys).await.map(drop)
 }
 
 async fn start_application(scenario: &Scenario) -> Result<()> {
@@ -49,8 +53,8 @@ async fn start_application(scenario: &Scenario) -> Result<()> {
         .map(drop)
 }
 
-/// Backs up good data, and then rolls back bad data, so that the newest backups are safety backups.
-async fn back_up_and_roll_back(scenario: &Scenario, user: &User) -> Result<()> {
+/// Creates the PVCs and the application, as a Helm chart would, and writes `text` to each volume.
+async fn install(scenario: &Scenario, text: &str) -> Result<()> {
     for pvc in PVCS {
         scenario
             .lab
@@ -58,23 +62,32 @@ async fn back_up_and_roll_back(scenario: &Scenario, user: &User) -> Result<()> {
             .await?;
     }
     start_application(scenario).await?;
-    let write = |text| {
-        format!(
-            "exec deployment/wiki -- sh -ec 'for v in /volumes/*; do mkdir -p $v/en; echo {text} > $v/en/home; done'"
-        )
-    };
-    kubectl(scenario, &write("good")).await?;
+    write(scenario, text).await
+}
+
+async fn write(scenario: &Scenario, text: &str) -> Result<()> {
+    let script = format!("for v in /volumes/*; do mkdir -p $v/en; echo {text} > $v/en/home; done");
+    kubectl(scenario, &format!("exec deployment/wiki -- sh -ec '{script}'"))
+        .await
+        .map(drop)
+}
+
+async fn read(scenario: &Scenario) -> Result<String> {
+    kubectl(scenario, "rollout status deployment/wiki --timeout=5m").await?;
+    let texts = kubectl(scenario, "exec deployment/wiki -- sh -c 'cat /volumes/*/en/home'").await?;
+    Ok(texts.trim().to_owned())
+}
+
+/// Backs up good data, and then rolls back bad data, so that the newest backups are safety backups.
+async fn back_up_and_roll_back(scenario: &Scenario, user: &User) -> Result<()> {
+    install(scenario, "good").await?;
     user.expect(
         "protect deployment/wiki --schedule @yearly --timeout 5m",
         0,
         "succeeded",
     )
     .await?;
-    let versions = user.expect("find wiki home", 0, "en/home").await?;
-    for pvc in PVCS {
-        assert!(versions.contains(&format!(" {pvc} ")), "{versions}");
-    }
-    kubectl(scenario, &write("bad")).await?;
+    write(scenario, "bad").await?;
     user.expect("rollback wiki --yes --timeout 8m", 0, "")
         .await
         .map(drop)
@@ -128,7 +141,7 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     user.expect(
         "restore --all --at 2020-01-01 --yes",
         5,
-        "Not restored: index, pages",
+        "PVC index, pages: No backup can be chosen",
     )
     .await?;
     user.expect(
@@ -143,17 +156,12 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     user.expect("restore --all --yes --timeout 5m", 0, protect)
         .await?;
     assert_eq!(kubectl(&scenario, "get kopiasp,kopiasched -o name").await?, "");
-    user.expect("restore --all", 0, "none (exists)").await?;
+    user.expect("restore --all", 0, "2 already present").await?;
     start_application(&scenario).await?;
-    let restored = kubectl(
-        &scenario,
-        "exec deployment/wiki -- sh -c 'cat /volumes/*/en/home'",
-    )
-    .await?;
-    assert_eq!(restored.trim(), "good\ngood");
+    assert_eq!(read(&scenario).await?, "good\ngood");
     let findings = user.expect("doctor", 0, "PvcNotProtected").await?;
     assert!(!findings.contains("purge"), "{findings}");
-    user.expect(protect, 0, "backs up PVC index, pages again").await?;
+    user.expect(protect, 0, "Backups are scheduled again").await?;
     let cron = kubectl(&scenario, "get kopiasched/wiki -o jsonpath={.spec.schedule.cron}").await?;
     assert_eq!(cron.trim(), "@yearly");
     user.expect("doctor", 0, "No problems found").await?;
@@ -161,4 +169,78 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     let lab = scenario.lab.clone();
     scenario.end().await?;
     remove_namespace(&lab, &store).await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn application_that_was_deployed_first_gets_its_data_back() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let name = format!("early-s3-{}", suffix());
+    let endpoint = testkit::s3(&lab, &name).await?;
+    let namespace = format!("early-{}", suffix());
+    let scenario = Scenario {
+        lab: lab.clone(),
+        namespace: namespace.clone(),
+    };
+    let user = User::new(&scenario)?;
+    create_namespace(&scenario).await?;
+    create_keys(&lab, names::OPERATOR_NAMESPACE, &name).await?;
+    let init = format!(
+        "init s3://{}/all --cluster=projection --name {name} --endpoint http://{} --credentials-secret {name} --engine {:?}",
+        testkit::BUCKET,
+        endpoint.trim_start_matches("http://"),
+        objects::engine()
+    );
+    user.expect(&format!("{init} --wait=false"), 0, "").await?;
+    let patch = json!({ "spec": { "allowedNamespaces": { "all": null, "list": [namespace] } } });
+    kubectl(
+        &scenario,
+        &format!("patch kopiacrepo/{name} --type=merge -p '{patch}'"),
+    )
+    .await?;
+    user.expect(&format!("{init} --timeout 5m"), 0, "").await?;
+    install(&scenario, "good").await?;
+    let protect = format!(
+        "protect deployment/wiki --repository clusterrepository/{name} --schedule @yearly --timeout 5m"
+    );
+    user.expect(&protect, 0, "succeeded").await?;
+    kubectl(&scenario, &format!("delete namespace {namespace} --timeout=5m")).await?;
+    create_namespace(&scenario).await?;
+    install(&scenario, "fresh").await?;
+
+    let recover = format!("restore --all -A --repository {name} --yes --original-gone --timeout 8m");
+    let refusal = user
+        .expect(&recover, 5, "0 restored, 0 already present, 2 left out")
+        .await?;
+    assert_eq!(read(&scenario).await?, "fresh\nfresh");
+    let output = user
+        .expect(&printed(&refusal, "restore")?, 0, "2 restored, 0 already present")
+        .await?;
+    assert_eq!(read(&scenario).await?, "good\ngood");
+    user.expect(&recover, 0, "2 already present").await?;
+    user.expect("doctor", 0, "No problems found").await?;
+    user.expect("backup wiki --timeout 5m", 0, "succeeded").await?;
+    user.expect(&format!("{} --yes", printed(&output, "rollback")?), 0, "")
+        .await?;
+    assert_eq!(read(&scenario).await?, "fresh\nfresh");
+
+    scenario.end().await?;
+    let delete = format!(
+        "kubectl -n {} delete kopiacrepo/{name} secret/{name} secret/{name}-password",
+        names::OPERATOR_NAMESPACE
+    );
+    shell(&lab, &delete, lab.kubeconfig.parent()).await?;
+    remove_namespace(&lab, &name).await
+}
+
+/// The arguments of the first command in `output` with this subcommand, with a timeout instead of a namespace.
+fn printed(output: &str, subcommand: &str) -> Result<String> {
+    let mut commands = output
+        .lines()
+        .filter_map(|line| line.split_once("kubectl holdfast ")?.1.split(" -n ").next());
+    let found = commands.find(|line| line.starts_with(subcommand));
+    Ok(format!(
+        "{} --timeout 8m",
+        found.with_context(|| format!("no {subcommand} command: {output}"))?
+    ))
 }

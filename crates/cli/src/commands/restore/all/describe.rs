@@ -1,0 +1,289 @@
+//! Formats the plan of a recovery. A large plan is summarised, and counts what it omits. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::catalog::UnplacedPvc;
+use holdfast_api::restore::NewPvc;
+use holdfast_core::command::Command;
+use holdfast_core::units;
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+
+use crate::backups::snapshots;
+use crate::client::text::printable;
+use crate::recovery::plan::{Action, Plan, Step};
+use crate::recovery::protection;
+use crate::recovery::storage::{self, Storage};
+use crate::terminal::output::{cell, table};
+
+/// The most PVCs that get a line each.
+const MAX_ROWS: usize = 30;
+/// The most names in a sentence, and the most paragraphs in a list.
+const MAX_ITEMS: usize = 10;
+
+/// How objects are named and lists are shortened.
+#[derive(Clone, Copy)]
+pub struct Layout {
+    /// The command covers several namespaces.
+    pub has_namespaces: bool,
+    /// Nothing is shortened.
+    pub is_wide: bool,
+}
+
+impl Layout {
+    /// The name of an object, with its namespace if the command covers several.
+    pub fn title(self, namespace: &str, name: &str) -> String {
+        if self.has_namespaces {
+            format!("{namespace}/{name}")
+        } else {
+            name.to_owned()
+        }
+    }
+
+    /// Whether this many PVCs get a line each.
+    pub fn lists(self, pvcs: usize) -> bool {
+        self.is_wide || pvcs <= MAX_ROWS
+    }
+
+    /// The sorted names, separated by commas.
+    pub fn names(self, names: impl IntoIterator<Item: ToString>) -> String {
+        let sorted: BTreeSet<_> = names.into_iter().map(|name| name.to_string()).collect();
+        match self.shorten(sorted.into_iter()) {
+            (names, 0) => names.join(", "),
+            (names, more) => format!("{} and {more} more", names.join(", ")),
+        }
+    }
+
+    /// Joins paragraphs that each end with a newline.
+    pub fn paragraphs(self, paragraphs: impl Iterator<Item = String>) -> String {
+        match self.shorten(paragraphs) {
+            (shown, 0) => shown.concat(),
+            (shown, more) => format!(
+                "{}... and {more} more. To see all, add -o wide.\n",
+                shown.concat()
+            ),
+        }
+    }
+
+    fn shorten(self, mut items: impl Iterator<Item = String>) -> (Vec<String>, usize) {
+        let limit = if self.is_wide { usize::MAX } else { MAX_ITEMS };
+        (items.by_ref().take(limit).collect(), items.count())
+    }
+}
+
+/// What the plan says about one PVC.
+#[derive(Default)]
+pub struct Row<'a> {
+    namespace: &'a str,
+    pvc: &'a str,
+    action: &'static str,
+    snapshot: Option<String>,
+    started: Option<Timestamp>,
+    bytes: Option<i64>,
+    new: NewPvc,
+    /// How the new PVC differs from the original.
+    differences: Vec<String>,
+    remarks: Vec<String>,
+}
+
+impl<'a> Row<'a> {
+    pub fn new(plan: &Plan<'a>, Step { choice, action }: &Step<'a>, storage: &Storage) -> Self {
+        let mut row = Self {
+            namespace: plan.name(),
+            pvc: choice.pvc,
+            action: match action {
+                Action::Keep => "none (present)",
+                Action::Restore => "restore",
+                Action::AskToRestore => "ask",
+                Action::Overwrite | Action::AskToOverwrite => "ask (exists)",
+                Action::Wait(_) => "wait",
+                Action::Skip(_) | Action::Blocked(_) => "leave out",
+            },
+            ..Self::default()
+        };
+        if let Action::Skip(reason) | Action::Blocked(reason) = action {
+            row.remarks.push((*reason).to_owned());
+        }
+        if action.creates() || action.overwrites() {
+            row.snapshot = Some(choice.snapshot.name_any());
+            row.started = Some(choice.started);
+            row.bytes = snapshots::size(choice.snapshot);
+            row.remarks = choice.remarks();
+        }
+        if action.creates() {
+            let recorded = snapshots::volume(choice.snapshot);
+            row.new = storage.predict(recorded, row.bytes);
+            row.differences = storage.differences(recorded, &row.new);
+        } else if action.overwrites() {
+            row.remarks.push(super::overwrite::STATE.to_owned());
+        }
+        row
+    }
+
+    /// The row of a PVC whose namespace does not exist yet.
+    pub fn of_unplaced(pvc: &'a UnplacedPvc, storage: &Storage) -> Self {
+        let new = storage.predict(pvc.volume.as_deref(), pvc.size_bytes);
+        Self {
+            namespace: &pvc.namespace,
+            pvc: &pvc.pvc,
+            action: "restore",
+            started: Some(pvc.start_time),
+            bytes: pvc.size_bytes,
+            differences: storage.differences(pvc.volume.as_deref(), &new),
+            new,
+            ..Self::default()
+        }
+    }
+
+    /// The namespace, PVC, action, Snapshot, start and size of the backup, and capacity and class of the new PVC.
+    pub fn cells(&self) -> [String; 8] {
+        [
+            self.namespace.to_owned(),
+            self.pvc.to_owned(),
+            self.action.to_owned(),
+            cell(self.snapshot.as_ref()),
+            time(self.started),
+            cell(self.bytes.map(units::bytes)),
+            cell(storage::capacity(&self.new)),
+            cell(self.new.storage_class_name.as_ref()),
+        ]
+    }
+}
+
+fn time(time: Option<Timestamp>) -> String {
+    cell(time.map(|time| format!("{time:.0}")))
+}
+
+/// A row for each PVC of the plan.
+pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
+    let others = plan.without_choice.iter().map(|pvc| Row {
+        namespace: plan.name(),
+        pvc,
+        action: "leave out",
+        remarks: vec![no_choice(plan.name())],
+        ..Row::default()
+    });
+    plan.steps
+        .iter()
+        .map(|step| Row::new(plan, step, storage))
+        .chain(others)
+        .collect()
+}
+
+/// Says why no backup of a PVC can be chosen, and what to do.
+pub fn no_choice(namespace: &str) -> String {
+    format!(
+        "No backup can be chosen: each is later than --at, a safety backup, inconsistent, missing or being deleted. To \
+         list them, run `{}`.",
+        Command::new("snapshots").namespace(namespace)
+    )
+}
+
+/// The PVCs, the remarks on them, and the recorded policies of the namespaces in which something is missing.
+pub fn plans(plans: &[Plan<'_>], storage: &Storage, layout: Layout) -> String {
+    let plans: Vec<_> = plans.iter().filter(|plan| plan.has_work()).collect();
+    let rows: Vec<_> = plans.iter().flat_map(|plan| rows(plan, storage)).collect();
+    if rows.is_empty() {
+        return "No PVC needs to be restored.".to_owned();
+    }
+    format!(
+        "{}{}{}",
+        pvcs(&rows, layout),
+        remarks(&rows, layout),
+        policies(&plans, storage, layout)
+    )
+}
+
+/// A table of the PVCs, without empty columns. Many PVCs get one line for each action.
+pub fn pvcs(rows: &[Row<'_>], layout: Layout) -> String {
+    if layout.lists(rows.len()) {
+        let has = |value: fn(&Row<'_>) -> bool| rows.iter().any(value);
+        let columns = [
+            ("NAMESPACE", layout.has_namespaces),
+            ("PVC", true),
+            ("ACTION", true),
+            ("SNAPSHOT", layout.is_wide && has(|row| row.snapshot.is_some())),
+            ("BACKUP", has(|row| row.started.is_some())),
+            ("SIZE", has(|row| row.bytes.is_some())),
+            ("CAPACITY", has(|row| row.new.capacity.is_some())),
+            ("STORAGECLASS", has(|row| row.new.storage_class_name.is_some())),
+        ];
+        return table(columns, rows.iter().map(Row::cells));
+    }
+    let actions: BTreeSet<_> = rows.iter().map(|row| row.action).collect();
+    let lines = actions.into_iter().map(|action| {
+        let own = || rows.iter().filter(move |row| row.action == action);
+        [
+            action.to_owned(),
+            own().count().to_string(),
+            own()
+                .map(|row| row.namespace)
+                .collect::<BTreeSet<_>>()
+                .len()
+                .to_string(),
+            cell(
+                own()
+                    .filter_map(|row| row.bytes)
+                    .reduce(i64::saturating_add)
+                    .map(units::bytes),
+            ),
+            time(own().filter_map(|row| row.started).min()),
+            time(own().filter_map(|row| row.started).max()),
+        ]
+    });
+    let columns = [
+        "ACTION",
+        "PVCS",
+        "NAMESPACES",
+        "SIZE",
+        "OLDEST BACKUP",
+        "NEWEST BACKUP",
+    ];
+    table(columns.map(|heading| (heading, true)), lines) + "To list every PVC, add -o wide.\n"
+}
+
+/// One line for each difference from the original and each remark, with the PVCs that it applies to.
+pub fn remarks(rows: &[Row<'_>], layout: Layout) -> String {
+    let (mut differences, mut remarks) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+    for row in rows {
+        for (groups, texts) in [(&mut differences, &row.differences), (&mut remarks, &row.remarks)] {
+            for text in texts {
+                groups
+                    .entry(text)
+                    .or_default()
+                    .push(layout.title(row.namespace, row.pvc));
+            }
+        }
+    }
+    let line =
+        |(text, pvcs): (&String, Vec<String>)| format!("PVC {}: {}\n", layout.names(pvcs), printable(text));
+    [differences, remarks]
+        .map(|groups| layout.paragraphs(groups.into_iter().map(line)))
+        .concat()
+}
+
+/// One paragraph for all policies with the same settings.
+fn policies(plans: &[&Plan<'_>], storage: &Storage, layout: Layout) -> String {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for plan in plans {
+        for lost in plan.lost_policies() {
+            let pvcs = lost.backups.iter().filter_map(|(name, backup)| {
+                let planned = || storage.planned_pvc(&storage.predict(snapshots::volume(backup), None));
+                plan.objects.pvc(name).cloned().or_else(planned)
+            });
+            let pvcs: Vec<_> = pvcs.collect();
+            let method = storage.copy_method(lost.record.copy_method, &pvcs.iter().collect::<Vec<_>>());
+            let titles = groups
+                .entry(protection::describe(&lost.record, method))
+                .or_default();
+            titles.push(layout.title(plan.name(), &lost.record.policy));
+        }
+    }
+    let paragraph = |(settings, titles)| {
+        format!(
+            "\nRecorded settings of policy {}:\n{settings}",
+            layout.names(titles)
+        )
+    };
+    layout.paragraphs(groups.into_iter().map(paragraph))
+}

@@ -1,0 +1,245 @@
+//! Carries out the confirmed plans. Each namespace proceeds on its own, so a slow one delays neither the restores of the
+//! others nor their protection. The operator limits how many Jobs run.
+
+use std::cell::RefCell;
+
+use anyhow::{Context as _, Result, bail};
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use holdfast_api::Restore;
+use holdfast_core::command::Command;
+use kube::ResourceExt as _;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::protect::{self, Report};
+use super::tally::Subject;
+use super::wait::Waiter;
+use super::{PARALLEL_NAMESPACES, Recovery, describe, overwrite, restores};
+use crate::backups::choice::Choice;
+use crate::backups::restore_user::{allow_root, allow_root_command};
+use crate::backups::runs::{self, Run as _};
+use crate::client::objects;
+use crate::client::text::printable;
+use crate::recovery::plan::{Action, Plan, Step};
+use crate::terminal::{interrupt, output, progress, restore_check};
+
+/// How many applications are rolled back at once. Each is stopped meanwhile, and its Jobs may exceed the repository's limits.
+const PARALLEL_ROLLBACKS: usize = 3;
+
+struct Execution<'a> {
+    recovery: &'a Recovery<'a>,
+    deadline: Option<Instant>,
+    /// Whether each PVC gets its own lines of output.
+    is_verbose: bool,
+    waiter: Waiter,
+    /// Never held while waiting for a Job.
+    requests: Semaphore,
+    rollbacks: Semaphore,
+    finished: RefCell<Vec<Restore>>,
+    report: RefCell<Report>,
+}
+
+/// Whether the command works on a PVC with this action.
+fn is_active(action: Action<'_>) -> bool {
+    matches!(action, Action::Restore | Action::Overwrite | Action::Wait(_))
+}
+
+/// Restores and protects the PVCs, and adds each to the recovery's tally.
+pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Report> {
+    let flags = &recovery.args.flags;
+    count_left_out(recovery, plans);
+    let total = plans.iter().map(|plan| plan.choices(is_active).len()).sum();
+    let execution = Execution {
+        recovery,
+        deadline: flags.deadline(),
+        is_verbose: recovery.layout.lists(total),
+        waiter: Waiter::default(),
+        requests: Semaphore::new(PARALLEL_NAMESPACES),
+        rollbacks: Semaphore::new(PARALLEL_ROLLBACKS),
+        finished: RefCell::default(),
+        report: RefCell::default(),
+    };
+    let repeat = recovery.repeat(None, recovery.consent.is_original_gone);
+    let _notice = interrupt::Notice::new(&format!(
+        "The Restores continue. To finish the recovery:\n    {repeat}"
+    ))?;
+    let before = recovery.tally.handled();
+    let work = async {
+        tokio::select! {
+            _ = join_all(plans.iter().map(|plan| Box::pin(execution.namespace(plan)))) => {}
+            () = execution.waiter.poll(recovery, execution.deadline) => {}
+        }
+    };
+    let state = || (recovery.tally.handled() - before, execution.waiter.message());
+    progress::overall("Restoring", total, state, work).await?;
+    if flags.output.is_structured() {
+        output::print(&flags.report(&execution.finished.take())?)?;
+    }
+    Ok(execution.report.take())
+}
+
+fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
+    let tally = &recovery.tally;
+    let how_to_overwrite = overwrite::remedy(recovery, plans);
+    for plan in plans {
+        let namespace = plan.name();
+        for Step { choice, action } in &plan.steps {
+            let subject = Subject::Pvc(namespace, choice.pvc);
+            match *action {
+                Action::Skip(reason) => tally.skip(subject, reason),
+                Action::Blocked(reason) => tally.fail(subject, reason),
+                Action::AskToOverwrite if choice.doubts.is_empty() => tally.fail(subject, &how_to_overwrite),
+                Action::AskToRestore | Action::AskToOverwrite => {
+                    let remarks = printable(&choice.remarks().join(" "));
+                    let commands = choice.commands(namespace, action.overwrites());
+                    tally.fail(
+                        subject,
+                        format!("It needs your decision. {remarks} To restore it:{commands}"),
+                    );
+                }
+                Action::Keep | Action::Restore | Action::Overwrite | Action::Wait(_) => {}
+            }
+        }
+        for pvc in &plan.without_choice {
+            tally.fail(Subject::Pvc(namespace, pvc), describe::no_choice(namespace));
+        }
+        if !plan.other_paths.is_empty() {
+            let reason = format!(
+                "The backups of {} name no PVC. To restore one:\n    {}",
+                printable(&recovery.layout.names(&plan.other_paths)),
+                Command::new("restore snapshot/NAME --to PVC").namespace(namespace)
+            );
+            // Next to the backups of PVCs, they are the history from before a migration, or of another machine.
+            if plan.steps.is_empty() {
+                tally.fail(Subject::Namespace(namespace, 0), reason);
+            } else {
+                tally.skip(Subject::Namespace(namespace, 0), reason);
+            }
+        }
+    }
+}
+
+impl Execution<'_> {
+    async fn namespace(&self, plan: &Plan<'_>) {
+        let Recovery {
+            connection,
+            consent,
+            tally,
+            ..
+        } = self.recovery;
+        let name = plan.name();
+        let connection = connection.in_namespace(name);
+        let permit = self.requests.acquire().await;
+        // Nothing is restored without root, because a repeated command could not correct the owners of the files.
+        if consent.root.contains(name)
+            && !plan.objects.allows_root
+            && let Err(error) = allow_root(&connection, false).await
+        {
+            let reason = format!(
+                "Cannot allow root: {error:#}. Have an administrator run:\n    {}",
+                allow_root_command(name)
+            );
+            return tally.fail(Subject::Namespace(name, plan.choices(is_active).len()), reason);
+        }
+        let applications = overwrite::applications(&connection, plan).await;
+        drop(permit);
+        // A namespace gets one Job above the repository's limits, so a second stopped application would have to wait.
+        let rollbacks = stream::iter(&applications).then(|choices| Box::pin(self.overwrite(plan, choices)));
+        let (created, overwritten) = tokio::join!(
+            join_all(plan.steps.iter().map(|step| Box::pin(self.create(plan, step)))),
+            rollbacks.concat(),
+        );
+        let mut ready: Vec<_> = created.into_iter().flatten().chain(overwritten).collect();
+        ready.extend(
+            plan.choices(|action| action == Action::Keep)
+                .iter()
+                .map(|choice| choice.pvc),
+        );
+
+        let _permit = self.requests.acquire().await;
+        overwrite::report_stopped(self.recovery, plan).await;
+        if let Err(error) = Box::pin(protect::run(self.recovery, plan, &ready, &self.report)).await {
+            tally.fail(
+                Subject::Namespace(name, 0),
+                format!("The policies were not recovered: {error:#}"),
+            );
+        }
+    }
+
+    /// Creates the PVC of a step that calls for it. Returns its name once it has its data.
+    async fn create<'a>(&self, plan: &Plan<'a>, step: &Step<'a>) -> Option<&'a str> {
+        if !matches!(step.action, Action::Restore | Action::Wait(_)) {
+            return None;
+        }
+        let tally = &self.recovery.tally;
+        let pvc = step.choice.pvc;
+        let result = self.restore(plan, step).await;
+        let restore = result
+            .map_err(|error| tally.fail(Subject::Pvc(plan.name(), pvc), format!("{error:#}")))
+            .ok()?;
+        let is_done = restore.outcome().is_some();
+        let counter = if is_done { &tally.restored } else { &tally.started };
+        counter.update(|count| count + 1);
+        self.finished.borrow_mut().push(restore);
+        is_done.then_some(pvc)
+    }
+
+    async fn restore(&self, plan: &Plan<'_>, step: &Step<'_>) -> Result<Restore> {
+        let Recovery {
+            connection,
+            args,
+            layout,
+            ..
+        } = self.recovery;
+        let connection = connection.in_namespace(plan.name());
+        let restore = if let Action::Wait(running) = step.action {
+            running.clone()
+        } else {
+            let _permit = self.requests.acquire().await;
+            restores::start(&connection, args, &step.choice, &plan.objects.restores).await?
+        };
+        if !args.flags.wait && restore.outcome().is_none() {
+            return Ok(restore);
+        }
+        let restore = self
+            .waiter
+            .wait(restore)
+            .await
+            .context("Cannot follow the Restore")?;
+        let message = runs::message(&restore);
+        match restore.outcome() {
+            Some(true) => {}
+            Some(false) => bail!("The restore failed: {message}"),
+            None if restore_check::needs_user(&restore) => {
+                // A repeated command can then name another user.
+                objects::delete::<Restore>(&connection, &restore.name_any()).await?;
+                bail!("The restore was refused: {message}");
+            }
+            None => bail!("The Restore has not finished, and continues: {message}"),
+        }
+        let title = layout.title(plan.name(), step.choice.pvc);
+        if self.is_verbose {
+            self.recovery
+                .say(&format!("The restore of PVC {title} succeeded. {message}"))?;
+        }
+        restores::warn_about_differences(&restore, &title);
+        Ok(restore)
+    }
+
+    /// Overwrites the PVCs of one application. Returns their names if they have their data.
+    async fn overwrite<'a>(&self, plan: &Plan<'a>, choices: &[&Choice<'a>]) -> Vec<&'a str> {
+        let recovery = self.recovery;
+        let _permit = self.rollbacks.acquire().await;
+        let result = overwrite::roll_back(recovery, plan, choices, self.deadline).await;
+        let pvcs = choices.iter().map(|choice| choice.pvc);
+        // The output has the command that undoes the rollback, so it is printed for any number of PVCs.
+        if let Err(error) = result.and_then(|text| recovery.say(&text)) {
+            let reason = overwrite::explain(&error, plan.name(), choices);
+            pvcs.for_each(|pvc| recovery.tally.fail(Subject::Pvc(plan.name(), pvc), &reason));
+            return Vec::new();
+        }
+        recovery.tally.restored.update(|count| count + choices.len());
+        pvcs.collect()
+    }
+}

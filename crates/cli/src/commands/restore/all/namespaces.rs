@@ -1,0 +1,248 @@
+//! Chooses the namespaces of a recovery, and creates those that are missing.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use holdfast_api::catalog::UnplacedNamespace;
+use holdfast_api::names;
+use holdfast_core::command::Command;
+use holdfast_core::units;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::Api;
+use kube::api::{ObjectMeta, PostParams};
+
+use super::describe::{self, Row};
+use super::read::{self, Backups};
+use super::tally::Subject;
+use super::{Recovery, questions};
+use crate::backups::catalog::catalog;
+use crate::backups::choice;
+use crate::client::connect::Connection;
+use crate::client::{MANAGER, objects};
+use crate::terminal::{namespaces, prompt};
+
+const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
+
+/// Whether the namespace is recovered. With `-A`, a system namespace or one that may have been retired needs a question.
+/// Otherwise, its `pvcs` are counted as left out. `ended_at` is set if its backups ended long before the others.
+pub fn includes(
+    recovery: &mut Recovery<'_>,
+    name: &str,
+    pvcs: usize,
+    ended_at: Option<Timestamp>,
+) -> Result<bool> {
+    let flags = &recovery.args.namespaces;
+    if !flags.all_namespaces || recovery.consent.namespaces.contains(name) {
+        return Ok(true);
+    }
+    let (doubt, mut answer) = if namespaces::is_system(name) && flags.system_namespaces != Some(true) {
+        ("It is a system namespace.".to_owned(), flags.system_namespaces)
+    } else if recovery.backups.is_fallback(name) {
+        (
+            "It also shows the backups of missing namespaces.".to_owned(),
+            None,
+        )
+    } else if let Some(own) = ended_at {
+        (
+            format!("It may have been retired, because its backups ended at {own:.0}."),
+            None,
+        )
+    } else {
+        return Ok(true);
+    };
+    if answer.is_none() && recovery.can_ask() {
+        answer = Some(prompt::ask(&format!(
+            "Namespace {name}: {doubt} Restore it anyway?"
+        ))?);
+    }
+    let subject = Subject::Namespace(name, pvcs);
+    match answer {
+        Some(true) => drop(recovery.consent.namespaces.insert(name.to_owned())),
+        Some(false) => recovery
+            .tally
+            .skip(subject, format!("{doubt} You chose to leave it out.")),
+        None => {
+            let command = recovery.repeat(Some(name), recovery.args.original_gone);
+            recovery
+                .tally
+                .fail(subject, format!("{doubt} To restore it:\n    {command}"));
+        }
+    }
+    Ok(answer == Some(true))
+}
+
+/// Creates the missing namespaces after a confirmation, and reads the backups again. A dry run only describes them.
+pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
+    let Recovery { connection, args, .. } = *recovery;
+    let mut seen = BTreeSet::new();
+    // A status lists a limited number of namespaces, so each scan can reveal more.
+    loop {
+        let mut missing = recovery.backups.missing();
+        missing.retain(|own| seen.insert(own.name.clone()));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        recovery.say(&describe(recovery, &missing))?;
+        if args.flags.dry_run.is_some() {
+            return recovery
+                .say("Their policies and earlier backups are known only once the namespaces exist.");
+        }
+        let mut created = BTreeSet::new();
+        for own in choose(recovery, missing)? {
+            match create(
+                &connection.in_namespace(&own.name),
+                recovery.consent.root.contains(&own.name),
+            )
+            .await
+            {
+                Ok(()) => drop(created.insert(own.name)),
+                Err(error) => recovery.tally.fail(subject(&own), format!("{error:#}")),
+            }
+        }
+        if created.is_empty() {
+            return Ok(());
+        }
+        recovery.say(&format!("Created namespace {}.", recovery.layout.names(&created)))?;
+        let has_backups = |own: &_| {
+            catalog(own)
+                .unplaced_namespaces
+                .iter()
+                .any(|own| created.contains(&own.name))
+        };
+        recovery.backups.scan(connection, args, has_backups).await?;
+        recovery.backups = Backups::list(connection, args).await?;
+        for own in recovery
+            .backups
+            .missing()
+            .iter()
+            .filter(|own| created.contains(&own.name))
+        {
+            let doctor = Command::new("doctor").all_namespaces();
+            let reason = format!("The repository has not listed the backups. To find out why:\n    {doctor}");
+            recovery.tally.fail(subject(own), reason);
+        }
+        recovery.consent.namespaces.extend(created);
+    }
+}
+
+fn subject(namespace: &UnplacedNamespace) -> Subject<'_> {
+    Subject::Namespace(&namespace.name, namespace.pvc_count as usize)
+}
+
+/// Asks which of the `missing` namespaces to create, and counts the others as left out.
+fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Result<Vec<UnplacedNamespace>> {
+    let last = recovery.backups.last_plausible(recovery.args);
+    let mut chosen = Vec::new();
+    for own in missing {
+        let ended_at = choice::lags(own.start_time, own.previous_start_time, last).then_some(own.start_time);
+        if recovery.args.namespaces.all_namespaces && recovery.backups.is_accepted(&own) {
+            recovery
+                .tally
+                .skip(subject(&own), "A user has accepted the loss.");
+        } else if own.not_allowed {
+            let reason = "The repository's spec.allowedNamespaces excludes it. Add it there, or create it with the \
+                          labels that the selector requires.";
+            recovery.tally.fail(subject(&own), reason);
+        } else if includes(recovery, &own.name, own.pvc_count as usize, ended_at)? {
+            chosen.push(own);
+        }
+    }
+    let needing = chosen
+        .iter()
+        .filter(|own| own.needs_root)
+        .map(|own| own.name.as_str());
+    let undecided = questions::allow_root(recovery, needing)?;
+    // A repeated command could not correct the owners of the files.
+    for own in chosen.extract_if(.., |own| undecided.contains(&own.name)) {
+        let reason = format!(
+            "The backups ask for root. {} To restore without root, create the namespace first.",
+            questions::how_to_allow_root()
+        );
+        recovery.tally.fail(subject(&own), reason);
+    }
+    let question = format!(
+        "Create {}, and then show the whole plan?",
+        units::count(chosen.len(), "namespace")
+    );
+    prompt::confirm(&question, recovery.args.yes || chosen.is_empty())?;
+    Ok(chosen)
+}
+
+fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
+    let Recovery {
+        layout,
+        args,
+        backups,
+        ..
+    } = recovery;
+    let pvcs: usize = missing.iter().map(|own| own.pvc_count as usize).sum();
+    let mut text = format!(
+        "Missing namespaces: {}. They have backups of {} ({}).\n",
+        layout.names(missing.iter().map(|own| &own.name)),
+        units::count(pvcs, "PVC"),
+        units::bytes(missing.iter().map(|own| i128::from(own.size_bytes)).sum::<i128>())
+    );
+    for (_, more) in backups.omitted() {
+        text += &format!(
+            "Another {} namespaces with {} PVCs follow once these exist.\n",
+            more.namespaces, more.pvcs
+        );
+    }
+    let mut details: Vec<_> = backups.shared().flat_map(|own| catalog(own).unplaced).collect();
+    details.retain(|pvc| missing.iter().any(|own| own.name == pvc.namespace));
+    // With --yes, the whole plan follows at once.
+    if details.len() == pvcs && (!args.yes || args.flags.dry_run.is_some()) {
+        let rows: Vec<_> = details
+            .iter()
+            .map(|pvc| Row::of_unplaced(pvc, &recovery.storage))
+            .collect();
+        text += &(describe::pvcs(&rows, *layout) + &describe::remarks(&rows, *layout));
+    }
+    text += "Backups do not record the labels, annotations or quotas of a namespace.\n";
+    let with_root = missing
+        .iter()
+        .filter(|own| own.needs_root || recovery.consent.root.contains(&own.name));
+    let with_root: Vec<_> = with_root.map(|own| own.name.as_str()).collect();
+    if !with_root.is_empty() {
+        text += &format!(
+            "If you allow root, namespace {} gets the label {POD_SECURITY_LABEL}=baseline, which rejects privileged \
+             pods and pods with access to the node. To allow such pods afterwards:\n    kubectl label namespace {} \
+             {POD_SECURITY_LABEL}=privileged --overwrite --field-manager={MANAGER}\n",
+            layout.names(&with_root),
+            if let [name] = with_root[..] { name } else { "NAME" }
+        );
+    }
+    text
+}
+
+/// Creates the connection's namespace, unless it exists.
+///
+/// With `allows_root`, the namespace enforces the baseline Pod Security Standard, which root Jobs meet. Its original
+/// labels are unknown, and it must not allow more than those Jobs need.
+async fn create(connection: &Connection, allows_root: bool) -> Result<()> {
+    let name = &connection.namespace;
+    if read::exists(connection, name).await? {
+        return Ok(());
+    }
+    let entry = |key: &str, value: &str| allows_root.then(|| [(key.to_owned(), value.to_owned())].into());
+    let namespace = Namespace {
+        metadata: ObjectMeta {
+            name: Some(name.clone()),
+            labels: entry(POD_SECURITY_LABEL, "baseline"),
+            annotations: entry(names::PRIVILEGED_MOVERS, "true"),
+            ..ObjectMeta::default()
+        },
+        ..Namespace::default()
+    };
+    let params = PostParams {
+        dry_run: false,
+        field_manager: Some(MANAGER.to_owned()),
+    };
+    let created = Api::<Namespace>::all(connection.client.clone())
+        .create(&params, &namespace)
+        .await;
+    created
+        .map(drop)
+        .map_err(|error| objects::failed("create", "namespaces", None, error))
+}

@@ -1,0 +1,204 @@
+//! Recovers the PVCs that exist without their data, as when an application was deployed before the recovery. Such a PVC
+//! may hold newer data, so it is rolled back with a safety backup, and only if the user has named it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
+use holdfast_core::command::Command;
+use kube::ResourceExt as _;
+use tokio::time::Instant;
+
+use super::Recovery;
+use super::questions::DECLINED;
+use super::tally::Subject;
+use crate::backups::choice::{self, Choice};
+use crate::backups::source::SelectedBackup;
+use crate::client::connect::Connection;
+use crate::client::text::printable;
+use crate::commands::rollback;
+use crate::recovery::plan::{Action, Plan};
+use crate::recovery::protection;
+use crate::rollbacks::workload::{self, Workload};
+use crate::terminal::prompt;
+
+/// Describes a PVC that a recovery can overwrite.
+pub const STATE: &str =
+    "The PVC was re-created or only partly restored. It lacks its earlier data, but may hold newer data.";
+const EFFECT: &str = "Overwriting stops the application, takes a safety backup, and DELETES the files that are not in \
+    the backup, including those that the policy excluded.";
+
+/// Decides which PVCs are overwritten. The PVCs of one policy share a question, which names each of them.
+pub fn ask(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
+    // The safety backup writes to the repository.
+    if !recovery.consent.is_original_gone {
+        return Ok(());
+    }
+    for plan in plans {
+        let namespace = plan.name();
+        let mut open = BTreeMap::<_, Vec<_>>::new();
+        for step in plan
+            .steps
+            .iter_mut()
+            .filter(|step| step.action == Action::AskToOverwrite)
+        {
+            let mut values = recovery.args.overwrite_pvc.iter();
+            // The flag names the PVC, but does not settle which backup is right.
+            if step.choice.doubts.is_empty()
+                && values.any(|value| recovery.names_pvc(value, namespace, step.choice.pvc))
+            {
+                step.action = Action::Overwrite;
+            } else if recovery.can_ask() {
+                open.entry(choice::owner(step.choice.snapshot))
+                    .or_default()
+                    .push(step);
+            }
+        }
+        for steps in open.into_values() {
+            recovery.say(&format!("\n{EFFECT}"))?;
+            let mut titles = Vec::new();
+            for choice in steps.iter().map(|step| &step.choice) {
+                let title = recovery.layout.title(namespace, choice.pvc);
+                let remarks = printable(&choice.remarks().join(" "));
+                recovery.say(&format!(
+                    "  PVC {title} gets the backup of {:.0}. {remarks}",
+                    choice.started
+                ))?;
+                titles.push(title);
+            }
+            let is_confirmed = prompt::ask(&format!("Overwrite PVC {}?", titles.join(", ")))?;
+            for step in steps {
+                step.action = if is_confirmed { Action::Overwrite } else { DECLINED };
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The ways to decide about all PVCs that lack an answer and whose backups are not in doubt.
+pub fn remedy(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> String {
+    let mut pvcs = Vec::new();
+    for plan in plans {
+        let open = plan
+            .choices(|action| action == Action::AskToOverwrite)
+            .into_iter();
+        pvcs.extend(
+            open.filter(|own| own.doubts.is_empty())
+                .map(|own| (plan.name(), own.pvc)),
+        );
+    }
+    let titles: Vec<_> = pvcs
+        .iter()
+        .map(|(namespace, pvc)| recovery.layout.title(namespace, pvc))
+        .collect();
+    let (namespace, pvc) = if let [only] = pvcs[..] {
+        only
+    } else {
+        ("NAMESPACE", "NAME")
+    };
+    format!(
+        "{STATE} {EFFECT} To overwrite, if the original is permanently gone:\n    {}\nTo keep the current data instead:\n    {}",
+        recovery
+            .repeat(None, true)
+            .option("--overwrite-pvc", titles.join(",")),
+        Command::new("accept")
+            .arg(format!("pvc/{pvc}"))
+            .namespace(namespace)
+    )
+}
+
+/// Groups the PVCs to overwrite so that each workload stops once, and never starts with a mix of old and new volumes.
+pub async fn applications<'p, 'a>(connection: &Connection, plan: &'p Plan<'a>) -> Vec<Vec<&'p Choice<'a>>> {
+    let all = plan.choices(|action| action == Action::Overwrite);
+    let mut groups = Vec::<(BTreeSet<String>, Vec<&Choice<'a>>)>::new();
+    for &choice in &all {
+        // One group is always correct, and its rollback reports an error that lasts.
+        let Ok(workloads) = workload::find(connection, &[choice.pvc]).await else {
+            return vec![all];
+        };
+        let own: BTreeSet<_> = workloads.iter().map(Workload::title).collect();
+        let (titles, choices): (Vec<_>, Vec<_>) = groups
+            .extract_if(.., |(other, _)| !other.is_disjoint(&own))
+            .unzip();
+        groups.push((
+            titles.into_iter().flatten().chain(own).collect(),
+            [choices.concat(), vec![choice]].concat(),
+        ));
+    }
+    groups.into_iter().map(|(_, choices)| choices).collect()
+}
+
+/// Rolls back the PVCs of one application, with all checks and refusals of `rollback`. Returns that command's output.
+pub async fn roll_back(
+    recovery: &Recovery<'_>,
+    plan: &Plan<'_>,
+    choices: &[&Choice<'_>],
+    deadline: Option<Instant>,
+) -> Result<String> {
+    let connection = &recovery.connection.in_namespace(plan.name());
+    let mut volumes = Vec::new();
+    for choice in choices {
+        let mut source = SelectedBackup::read(connection, choice.snapshot).await?;
+        // Whether a backup may contain only a dump follows from the hooks and exclusions of its policy.
+        if let (None, Some(record)) = (
+            &source.policy,
+            protection::record_of(choice, &plan.objects.snapshots),
+        ) {
+            let spec = SnapshotPolicySpec {
+                hooks: record.hooks,
+                files: record.files,
+                ..SnapshotPolicySpec::default()
+            };
+            source.policy = Some(SnapshotPolicy::new(&record.policy, spec));
+        }
+        volumes.push(rollback::select::volume(connection, source).await?);
+    }
+    let options = rollback::Options {
+        no_safety_backup: false,
+        user: &recovery.args.user,
+        yes: recovery.args.yes,
+        deadline,
+    };
+    let planned = Box::pin(rollback::plan(connection, &options, volumes)).await?;
+    Box::pin(planned.execute()).await
+}
+
+/// Adds to the error of a rollback the command that its advice refers to.
+pub fn explain(error: &anyhow::Error, namespace: &str, choices: &[&Choice<'_>]) -> String {
+    let backups = choices
+        .iter()
+        .map(|choice| format!("snapshot/{}", choice.snapshot.name_any()));
+    format!(
+        "The rollback did not succeed: {error:#}\nRemove the cause and repeat the recovery. If the rollback needs another \
+         flag, first run it on its own:\n    {}",
+        Command::new("rollback").args(backups).namespace(namespace)
+    )
+}
+
+/// Reports the workloads that an interrupted rollback has left stopped although their PVCs have their data.
+pub async fn report_stopped(recovery: &Recovery<'_>, plan: &Plan<'_>) {
+    if !plan
+        .objects
+        .restores
+        .iter()
+        .any(|restore| restore.labels().contains_key(names::ROLLBACK))
+    {
+        return;
+    }
+    let pvcs: Vec<_> = plan
+        .choices(|action| action == Action::Keep)
+        .iter()
+        .map(|own| own.pvc)
+        .collect();
+    let workloads = workload::find(&recovery.connection.in_namespace(plan.name()), &pvcs).await;
+    for workload in workloads.unwrap_or_default() {
+        if let Some(state) = &workload.rollback {
+            let command = state.run.command(plan.name());
+            let reason = format!(
+                "The rollback of {} is unfinished. To finish it:\n    {command}",
+                workload.title()
+            );
+            recovery.tally.fail(Subject::Namespace(plan.name(), 0), reason);
+        }
+    }
+}

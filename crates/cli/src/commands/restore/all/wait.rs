@@ -1,0 +1,134 @@
+//! Waits for any number of Restores with one list request at a time.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use holdfast_api::Restore;
+use holdfast_core::reasons::Reason;
+use kube::ResourceExt as _;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::Recovery;
+use crate::backups::runs::{self, Run as _};
+use crate::client::objects;
+use crate::terminal::restore_check::{self, BlockedTime};
+use crate::terminal::submit::PollErrors;
+use crate::terminal::transcript::tell;
+
+/// How long a volume or a pod may fail to start before `-A` stops waiting for its Restore.
+const MAX_STARTUP: Duration = Duration::from_mins(5);
+/// The pause between two lists grows with their length, to about 5 seconds for a thousand Restores.
+const MIN_PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_PER_RESTORE: Duration = Duration::from_millis(5);
+
+struct Pending {
+    restore: Restore,
+    blocked: BlockedTime,
+    progressed: Instant,
+    result: oneshot::Sender<Result<Restore>>,
+}
+
+impl Pending {
+    /// Records the Restore's state, and returns whether it stays blocked until a user acts.
+    fn is_stuck(&mut self) -> bool {
+        if !runs::has_reason(&self.restore, &[Reason::WaitingForVolume, Reason::PodNotStarted]) {
+            self.progressed = Instant::now();
+        }
+        self.blocked.needs_fix(&self.restore) || self.progressed.elapsed() > MAX_STARTUP
+    }
+}
+
+/// The Restores that a command waits for. [`Self::wait`] returns only while [`Self::poll`] runs.
+#[derive(Default)]
+pub struct Waiter(RefCell<Vec<Pending>>);
+
+impl Waiter {
+    /// Returns the Restore once it has ended, needs another user, is stuck, or the deadline has passed.
+    pub async fn wait(&self, restore: Restore) -> Result<Restore> {
+        let (result, receiver) = oneshot::channel();
+        self.0.borrow_mut().push(Pending {
+            restore,
+            blocked: BlockedTime::default(),
+            progressed: Instant::now(),
+            result,
+        });
+        receiver.await?
+    }
+
+    /// The state of a Restore that is blocked, or else of one that is writing, or else of the oldest.
+    pub fn message(&self) -> String {
+        let pending = self.0.borrow();
+        let restores = pending.iter().map(|own| &own.restore);
+        let first = restores.min_by_key(|own| {
+            (
+                runs::obstacle(own.conditions()).is_none(),
+                own.progress().is_none(),
+            )
+        });
+        first.map_or_else(String::new, |restore| {
+            let state = restore
+                .progress()
+                .map_or_else(|| runs::message(restore), |bytes| bytes.to_string());
+            format!("{}: {state}", runs::title(restore))
+        })
+    }
+
+    /// Follows the Restores. Never returns.
+    pub async fn poll(&self, recovery: &Recovery<'_>, deadline: Option<Instant>) {
+        let is_cluster = recovery.args.namespaces.all_namespaces;
+        let scope = (!is_cluster).then_some(recovery.connection.namespace.as_str());
+        let mut errors = PollErrors::default();
+        let mut reported = HashSet::new();
+        let mut length = 0;
+        loop {
+            tokio::time::sleep(MIN_PAUSE + PAUSE_PER_RESTORE * length).await;
+            // A Restore that is added during the request may be missing from the response.
+            let known = self.0.borrow().len();
+            if known == 0 {
+                continue;
+            }
+            let listed = objects::list::<Restore>(recovery.connection, scope, None).await;
+            let mut current: HashMap<_, _> = match errors.tolerate(listed) {
+                Ok(Some(all)) => all.into_iter().map(|restore| (restore.uid(), restore)).collect(),
+                Ok(None) => continue,
+                Err(error) => {
+                    for pending in self.0.take() {
+                        let _ = pending.result.send(Err(anyhow!("{error:#}")));
+                    }
+                    continue;
+                }
+            };
+            length = current.len().try_into().unwrap_or(u32::MAX);
+            let is_late = deadline.is_some_and(|at| Instant::now() >= at);
+            let mut all = self.0.borrow_mut();
+            for mut pending in all.drain(..known).collect::<Vec<_>>() {
+                let Some(restore) = current.remove(&pending.restore.uid()) else {
+                    let _ = pending
+                        .result
+                        .send(Err(anyhow!("it was deleted before it finished")));
+                    continue;
+                };
+                let has_ended = restore.outcome().is_some() || restore_check::needs_user(&restore);
+                // An outage blocks every Restore, and is reported once.
+                if !has_ended
+                    && runs::obstacle(restore.conditions())
+                        .is_some_and(|ready| reported.insert(ready.reason.clone()))
+                {
+                    let title = recovery
+                        .layout
+                        .title(&restore.namespace().unwrap_or_default(), &restore.name_any());
+                    tell!("Restore {title}: {}", runs::message(&restore));
+                }
+                pending.restore = restore;
+                if has_ended || is_late || (is_cluster && pending.is_stuck()) {
+                    let _ = pending.result.send(Ok(pending.restore));
+                } else {
+                    all.push(pending);
+                }
+            }
+        }
+    }
+}

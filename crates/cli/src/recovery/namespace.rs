@@ -1,0 +1,68 @@
+//! Reads the objects of one namespace from which its recovery is planned.
+
+use anyhow::Result;
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, workload};
+use holdfast_cache::health::PvcState;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::backups::restore_user::allows_root;
+use crate::client::connect::Connection;
+use crate::client::objects;
+
+#[derive(Debug)]
+pub struct NamespaceObjects {
+    pub namespace: String,
+    pub snapshots: Vec<Snapshot>,
+    pub pvcs: Vec<PersistentVolumeClaim>,
+    pub restores: Vec<Restore>,
+    pub policies: Vec<SnapshotPolicy>,
+    pub schedules: Vec<SnapshotSchedule>,
+    pub allows_root: bool,
+}
+
+impl NamespaceObjects {
+    /// Reads the other objects of the connection's namespace, which has these Snapshots.
+    pub async fn read(connection: &Connection, snapshots: Vec<Snapshot>) -> Result<Self> {
+        let namespace = Some(connection.namespace.as_str());
+        Ok(Self {
+            namespace: connection.namespace.clone(),
+            snapshots,
+            // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
+            restores: objects::list(connection, namespace, None).await?,
+            pvcs: objects::list(connection, namespace, None).await?,
+            policies: objects::list(connection, namespace, None).await?,
+            schedules: objects::list(connection, namespace, None).await?,
+            allows_root: allows_root(connection).await,
+        })
+    }
+
+    pub fn pvc(&self, name: &str) -> Option<&PersistentVolumeClaim> {
+        self.pvcs
+            .iter()
+            .find(|pvc| pvc.metadata.name.as_deref() == Some(name))
+    }
+
+    /// The policies that name or select the PVC. Their status may not list a PVC that was just restored.
+    pub fn policies_of(&self, pvc: &str) -> impl Iterator<Item = &SnapshotPolicy> {
+        let labels = self.pvc(pvc).map(|own| own.labels());
+        self.policies.iter().filter(move |policy| {
+            policy.reported_pvcs().contains(&pvc)
+                || labels.is_some_and(|labels| policy.spec.selector_of(labels).is_some())
+        })
+    }
+
+    /// Whether a policy names or selects the PVC.
+    pub fn is_protected(&self, pvc: &str) -> bool {
+        self.policies_of(pvc).next().is_some()
+    }
+
+    /// Whether a Restore has filled the PVC, and the PVC is meant to have backups.
+    pub fn was_restored(&self, name: &str) -> bool {
+        self.pvc(name).is_some_and(|pvc| {
+            let state = PvcState::of(pvc);
+            (state.volume.restored.is_some() || workload::created_by_restore(pvc).is_some())
+                && !state.needs_no_backups
+        })
+    }
+}

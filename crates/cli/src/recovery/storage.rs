@@ -1,0 +1,179 @@
+//! Predicts how a restored PVC differs from the original on the storage that the cluster has today.
+
+use anyhow::Result;
+use holdfast_api::names;
+use holdfast_api::policy::CopyMethod;
+use holdfast_api::restore::{NewPvc, RecordedVolume};
+use holdfast_core::units;
+use holdfast_quota_core::amount;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::DynamicObject;
+use kube::{Api, ResourceExt as _};
+
+use crate::client::connect::{self, Connection, RequestInfo};
+use crate::client::objects;
+use crate::protection::copy_method;
+
+const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+
+/// The flags that choose the storage of a new PVC.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct StorageFlags {
+    /// StorageClass of a new PVC. Defaults to the class of the original PVC, or else to the cluster's default.
+    #[arg(long, value_name = "NAME")]
+    pub storage_class: Option<String>,
+    /// With --all, keep the access modes of PVCs that get another StorageClass, instead of using ReadWriteOnce.
+    #[arg(long, requires = "all", conflicts_with = "source")]
+    pub keep_access_modes: bool,
+}
+
+impl StorageFlags {
+    /// `spec.target.pvc` of the Restore that brings back the PVC `name`.
+    pub fn request(&self, name: &str, recorded: Option<&RecordedVolume>) -> NewPvc {
+        NewPvc {
+            name: name.to_owned(),
+            storage_class_name: self.storage_class.clone(),
+            capacity: None,
+            access_modes: match recorded {
+                Some(recorded) if self.keep_access_modes => recorded.access_modes.clone(),
+                Some(_) | None => Vec::new(),
+            },
+        }
+    }
+}
+
+/// The cluster's storage. Each list is `None` if the user may not read it.
+pub struct Storage {
+    flags: StorageFlags,
+    classes: Option<Vec<StorageClass>>,
+    snapshot_classes: Option<Vec<DynamicObject>>,
+}
+
+impl Storage {
+    pub async fn read(connection: &Connection, flags: StorageFlags) -> Result<Self> {
+        let classes = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
+            Ok(classes) => Some(classes),
+            Err(error) if RequestInfo::forbidden(&error) => None,
+            Err(error) => return Err(objects::failed("list", "storageclasses", None, error)),
+        };
+        Ok(Self {
+            flags,
+            classes,
+            snapshot_classes: copy_method::snapshot_classes(connection).await?,
+        })
+    }
+
+    fn class(&self, name: Option<&str>) -> Option<&StorageClass> {
+        self.classes
+            .iter()
+            .flatten()
+            .find(|class| class.metadata.name.as_deref() == name)
+    }
+
+    /// The PVC that a Restore creates for a backup of `bytes`. If the classes are unknown, the recorded one is assumed.
+    pub fn predict(&self, recorded: Option<&RecordedVolume>, bytes: Option<i64>) -> NewPvc {
+        let request = self.flags.request("", recorded);
+        let recorded = recorded.cloned().unwrap_or_default();
+        let assumed = (self.classes.is_none() && recorded.provisioned).then(StorageClass::default);
+        let class = self
+            .class(recorded.storage_class_name.as_deref())
+            .or(assumed.as_ref());
+        let mut new = request.with_defaults(&recorded, class, bytes.unwrap_or(0), |size| {
+            amount::units(size).ok()
+        });
+        // Kubernetes uses the newest of several default classes.
+        let is_default = |class: &&StorageClass| {
+            class
+                .annotations()
+                .get(DEFAULT_CLASS)
+                .is_some_and(|v| v == "true")
+        };
+        let default = self
+            .classes
+            .iter()
+            .flatten()
+            .filter(is_default)
+            .max_by_key(|class| class.creation_timestamp());
+        new.storage_class_name = new.storage_class_name.or(default.map(|class| class.name_any()));
+        new
+    }
+
+    /// A sentence for each way in which the `new` PVC differs from the original, with the way to override it.
+    pub fn differences(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Vec<String> {
+        let old_class = recorded
+            .and_then(|own| own.storage_class_name.as_deref())
+            .filter(|name| !name.is_empty());
+        let class = new.storage_class_name.as_deref();
+        let change = match class {
+            _ if self.classes.is_none() && self.flags.storage_class.is_none() => Some(
+                "You may not list StorageClasses. If the original class is gone, the default class is used"
+                    .to_owned(),
+            ),
+            None => Some(
+                "The original StorageClass is unavailable, and the cluster has no default class".to_owned(),
+            ),
+            Some(name) if self.classes.is_some() && self.class(class).is_none() => {
+                Some(format!("StorageClass {name} does not exist"))
+            }
+            Some(name) => (recorded.is_some() && class != old_class).then(|| {
+                format!(
+                    "The StorageClass changes from {} to {name}",
+                    old_class.unwrap_or("none")
+                )
+            }),
+        };
+        let change = change.map(|text| format!("{text}. To choose one, use --storage-class."));
+        let mut sentences: Vec<_> = change.into_iter().collect();
+        let Some(recorded) = recorded else {
+            return sentences;
+        };
+        if !recorded.access_modes.is_empty() && recorded.access_modes != new.access_modes {
+            sentences.push(format!(
+                "The access mode changes from {} to {}. If the class supports the original, add --keep-access-modes.",
+                recorded.access_modes.join(", "),
+                new.access_modes.join(", ")
+            ));
+        }
+        if let Some((old, new)) = recorded
+            .capacity
+            .as_ref()
+            .zip(capacity(new))
+            .filter(|(old, _)| Some(*old) != new.capacity.as_ref())
+        {
+            sentences.push(format!(
+                "The capacity changes from {old} to {new}, because the volume was static or its data does not fit. To \
+                 choose it, first restore the PVC on its own with --size."
+            ));
+        }
+        sentences
+    }
+
+    /// A stand-in for the `new` PVC, for [`Self::copy_method`]. Returns `None` if its provisioner is unknown.
+    pub fn planned_pvc(&self, new: &NewPvc) -> Option<PersistentVolumeClaim> {
+        let provisioner = self.class(new.storage_class_name.as_deref())?.provisioner.clone();
+        let mut pvc = PersistentVolumeClaim::default();
+        pvc.annotations_mut()
+            .insert(names::STORAGE_PROVISIONER.to_owned(), provisioner);
+        Some(pvc)
+    }
+
+    /// The recorded copy method, or `Direct` if the storage of the PVCs is known not to support it.
+    pub fn copy_method(&self, recorded: CopyMethod, pvcs: &[&PersistentVolumeClaim]) -> CopyMethod {
+        let is_possible = match recorded {
+            CopyMethod::Snapshot => !matches!(
+                copy_method::choose(pvcs, self.snapshot_classes.as_deref()),
+                Ok((CopyMethod::Direct, _))
+            ),
+            CopyMethod::Clone => pvcs.iter().all(|pvc| copy_method::may_be_csi(pvc)),
+            CopyMethod::Direct | CopyMethod::Unknown => true,
+        };
+        if is_possible { recorded } else { CopyMethod::Direct }
+    }
+}
+
+/// The capacity of a PVC, for display. A computed capacity is a number of bytes.
+pub fn capacity(new: &NewPvc) -> Option<String> {
+    let text = new.capacity.clone()?;
+    Some(text.parse::<i64>().map_or(text, units::bytes))
+}
