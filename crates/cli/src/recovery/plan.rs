@@ -107,7 +107,7 @@ impl<'a> Plan<'a> {
                     // created. A recovery asks for exactly that data.
                     if action == Action::Keep
                         && health.last_good_backup.is_none()
-                        && pvc.is_some_and(is_unfilled)
+                        && pvc.is_some_and(|pvc| is_unfilled(pvc, &choice))
                     {
                         action = Action::AskToOverwrite;
                     }
@@ -224,10 +224,11 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
     }
 }
 
-/// Whether the PVC was created empty, and was neither restored nor given up since.
-fn is_unfilled(pvc: &PersistentVolumeClaim) -> bool {
+/// Whether the backup is of another volume, and the PVC was created empty and neither restored nor given up since.
+fn is_unfilled(pvc: &PersistentVolumeClaim, choice: &Choice<'_>) -> bool {
     let state = PvcState::of(pvc);
-    state.volume.created_empty
+    (choice::cluster(choice.snapshot).is_some() || choice.started < state.volume.created_at)
+        && state.volume.created_empty
         && state.volume.restored.is_none()
         && state.accepted_before.is_none()
         && !state.needs_no_backups

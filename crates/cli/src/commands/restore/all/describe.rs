@@ -95,7 +95,8 @@ impl<'a> Row<'a> {
                 Action::Keep => "none (present)",
                 Action::Restore => "restore",
                 Action::AskToRestore => "ask",
-                Action::Overwrite | Action::AskToOverwrite => "ask (exists)",
+                Action::Overwrite => "overwrite",
+                Action::AskToOverwrite => "ask (exists)",
                 Action::Wait(_) => "wait",
                 Action::Skip(_) | Action::Blocked(_) => "leave out",
             },
@@ -181,13 +182,25 @@ pub fn no_choice(namespace: &str) -> String {
 
 /// The PVCs, the remarks on them, and the recorded policies of the namespaces in which something is missing.
 pub fn plans(plans: &[Plan<'_>], storage: &Storage, layout: Layout) -> String {
-    let plans: Vec<_> = plans.iter().filter(|plan| plan.has_work()).collect();
+    let (plans, complete): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.has_work());
+    let others = match complete
+        .iter()
+        .map(|plan| plan.present() + plan.absent())
+        .sum::<usize>()
+    {
+        0 => String::new(),
+        count => format!(
+            "No restore is needed for {} in {}.\n",
+            units::count(count, "PVC"),
+            units::count(complete.len(), "namespace")
+        ),
+    };
     let rows: Vec<_> = plans.iter().flat_map(|plan| rows(plan, storage)).collect();
     if rows.is_empty() {
-        return "No PVC needs to be restored.".to_owned();
+        return others;
     }
     format!(
-        "{}{}{}",
+        "{}{others}{}{}",
         pvcs(&rows, layout),
         remarks(&rows, layout),
         policies(&plans, storage, layout)

@@ -20,7 +20,7 @@ mod wait;
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use holdfast_core::command::Command;
 
@@ -33,7 +33,7 @@ use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::recovery::namespace::NamespaceObjects;
-use crate::recovery::plan::{Action, Plan};
+use crate::recovery::plan::Plan;
 use crate::recovery::storage::Storage;
 use crate::terminal::output::Output;
 
@@ -71,18 +71,22 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     };
     // Backups get their Snapshots only in a namespace that exists, and the plan needs the Snapshots.
     Box::pin(namespaces::create_missing(&mut recovery)).await?;
+    let has_created = !recovery.consent.namespaces.is_empty();
     let objects = recovery.read_namespaces().await?;
     let plans = objects
         .iter()
         .map(|own| Plan::new(own, args.backup.at, clock::now()));
     let mut plans: Vec<_> = plans.collect();
-    recovery.check_named_pvcs(&plans)?;
+    overwrite::apply_flag(&recovery, &mut plans)?;
     recovery.say(&describe::plans(&plans, &recovery.storage, recovery.layout))?;
     if args.flags.dry_run.is_some() {
         questions::confirm_settings(&mut recovery, &plans)?;
         return restores::preview(&recovery, &plans).await;
     }
-    Box::pin(questions::ask_all(&mut recovery, &mut plans)).await?;
+    match Box::pin(questions::ask_all(&mut recovery, &mut plans)).await {
+        Err(error) if has_created => return Err(error.context("stopped after creating the namespaces")),
+        result => result?,
+    }
 
     let report = Box::pin(execute::run(&recovery, &plans)).await?;
     takeover::run(&recovery, &plans, &report).await?;
@@ -153,7 +157,7 @@ impl Recovery<'_> {
         let mut all = Vec::new();
         for (result, name, pvcs) in reads.buffered(PARALLEL_NAMESPACES).collect::<Vec<_>>().await {
             match result {
-                Err(error) if self.args.namespaces.all_namespaces => {
+                Err(error) if self.args.namespaces.all_namespaces && self.args.flags.dry_run.is_none() => {
                     self.tally
                         .fail(Subject::Namespace(&name, pvcs), format!("{error:#}"));
                 }
@@ -161,37 +165,5 @@ impl Recovery<'_> {
             }
         }
         Ok(all)
-    }
-
-    /// Whether `--overwrite-pvc` names the PVC. With `-A`, a name without a namespace names none.
-    fn names_pvc(&self, value: &str, namespace: &str, pvc: &str) -> bool {
-        value == self.layout.title(namespace, pvc) || value.split_once('/') == Some((namespace, pvc))
-    }
-
-    /// Fails if a value of `--overwrite-pvc` is mistyped.
-    fn check_named_pvcs(&self, plans: &[Plan<'_>]) -> Result<()> {
-        for value in &self.args.overwrite_pvc {
-            let has_pvc = |plan: &Plan<'_>| {
-                plan.steps
-                    .iter()
-                    .any(|own| self.names_pvc(value, plan.name(), own.choice.pvc))
-            };
-            ensure!(
-                plans.iter().any(has_pvc),
-                "--overwrite-pvc {value} names no PVC that has backups. No PVC was changed. With -A, write NAMESPACE/PVC"
-            );
-        }
-        Ok(())
-    }
-
-    /// The names of the PVCs with this action.
-    fn titles(&self, plans: &[Plan<'_>], action: Action<'_>) -> Vec<String> {
-        let steps = plans
-            .iter()
-            .flat_map(|plan| plan.steps.iter().map(|step| (plan.name(), step)));
-        let steps = steps.filter(|(_, step)| step.action == action);
-        steps
-            .map(|(namespace, step)| self.layout.title(namespace, step.choice.pvc))
-            .collect()
     }
 }

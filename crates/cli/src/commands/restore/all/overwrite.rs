@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
@@ -28,10 +28,37 @@ pub const STATE: &str =
 const EFFECT: &str = "Overwriting stops the application, takes a safety backup, and DELETES the files that are not in \
     the backup, including those that the policy excluded.";
 
+/// Confirms the PVCs that `--overwrite-pvc` names. Fails if a name is unknown.
+pub fn apply_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
+    let mut unused: BTreeSet<_> = recovery.args.overwrite_pvc.iter().collect();
+    for plan in plans {
+        let namespace = plan.name();
+        for step in &mut plan.steps {
+            let pvc = step.choice.pvc;
+            let is_named = unused.remove(&format!("{namespace}/{pvc}"))
+                || unused.remove(&recovery.layout.title(namespace, pvc));
+            // The safety backup writes to the repository. The flag does not settle which backup is right.
+            if is_named
+                && step.action == Action::AskToOverwrite
+                && recovery.consent.is_original_gone
+                && step.choice.doubts.is_empty()
+            {
+                step.action = Action::Overwrite;
+            }
+        }
+    }
+    ensure!(
+        unused.is_empty(),
+        "--overwrite-pvc names {}, which this recovery does not cover. No PVC was changed. With -A, write NAMESPACE/PVC",
+        recovery.layout.names(unused)
+    );
+    Ok(())
+}
+
 /// Decides which PVCs are overwritten. The PVCs of one policy share a question, which names each of them.
 pub fn ask(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
-    // The safety backup writes to the repository.
-    if !recovery.consent.is_original_gone {
+    apply_flag(recovery, plans)?;
+    if !recovery.consent.is_original_gone || !recovery.can_ask() {
         return Ok(());
     }
     for plan in plans {
@@ -42,17 +69,9 @@ pub fn ask(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
             .iter_mut()
             .filter(|step| step.action == Action::AskToOverwrite)
         {
-            let mut values = recovery.args.overwrite_pvc.iter();
-            // The flag names the PVC, but does not settle which backup is right.
-            if step.choice.doubts.is_empty()
-                && values.any(|value| recovery.names_pvc(value, namespace, step.choice.pvc))
-            {
-                step.action = Action::Overwrite;
-            } else if recovery.can_ask() {
-                open.entry(choice::owner(step.choice.snapshot))
-                    .or_default()
-                    .push(step);
-            }
+            open.entry(choice::owner(step.choice.snapshot))
+                .or_default()
+                .push(step);
         }
         for steps in open.into_values() {
             recovery.say(&format!("\n{EFFECT}"))?;

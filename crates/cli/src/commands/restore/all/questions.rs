@@ -166,8 +166,14 @@ fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()>
 }
 
 fn confirm_plan(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
-    let [new, existing] =
-        [Action::Restore, Action::Overwrite].map(|action| recovery.titles(plans, action).len());
+    let count = |wanted| {
+        plans
+            .iter()
+            .flat_map(|plan| &plan.steps)
+            .filter(|step| step.action == wanted)
+            .count()
+    };
+    let [new, existing] = [Action::Restore, Action::Overwrite].map(count);
     let question = match (new, existing) {
         (0, 0) => return Ok(()),
         (_, 0) => format!("Create {}?", units::count(new, "PVC")),

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_api::catalog::{UnplacedNamespace, UnplacedOmitted};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
 
@@ -20,6 +21,9 @@ use crate::client::{clock, objects};
 use crate::commands::restore::Args;
 use crate::recovery::elsewhere;
 use crate::terminal::scan;
+
+/// The age at which a scan is repeated, because the original may have taken backups since.
+const MAX_SCAN_AGE: SignedDuration = SignedDuration::from_mins(5);
 
 /// The backups that the command covers.
 pub struct Backups {
@@ -44,12 +48,18 @@ impl Backups {
         for namespace in this.missing() {
             is_stale = is_stale || exists(connection, &namespace.name).await?;
         }
-        if is_stale || (this.snapshots.is_empty() && this.missing().is_empty()) {
-            this.scan(connection, args, |repository| {
-                let catalog = catalog(repository);
-                !catalog.unplaced.is_empty() || catalog.without_namespace_count.is_some()
-            })
-            .await?;
+        is_stale |= this.snapshots.is_empty() && this.missing().is_empty();
+        let needs_scan = |repository: &AnyObject| {
+            let catalog = catalog(repository);
+            let is_old = catalog
+                .last_refresh_at
+                .is_some_and(|at| clock::now().duration_since(at) > MAX_SCAN_AGE);
+            let has_unplaced =
+                !catalog.unplaced_namespaces.is_empty() || catalog.without_namespace_count.is_some();
+            is_old || catalog.scan_due.is_some() || (is_stale && has_unplaced)
+        };
+        if this.repositories.iter().any(needs_scan) {
+            this.scan(connection, args, needs_scan).await?;
             this = Self::list(connection, args).await?;
         }
         if this.snapshots.is_empty() && this.missing().is_empty() {
@@ -225,14 +235,18 @@ impl Backups {
         if args.flags.dry_run.is_some() {
             return Ok(());
         }
-        for repository in self.repositories.iter().filter(|own| wanted(own)) {
-            let connection = connection.in_namespace(&repository.namespace().unwrap_or_default());
-            match scan::request(&connection, repository, args.flags.deadline()).await {
-                Err(error) if is_forbidden(&error) => {}
-                result => result?,
-            }
-        }
-        Ok(())
+        let scans =
+            stream::iter(self.repositories.iter().filter(|own| wanted(own))).map(|repository| async move {
+                let connection = connection.in_namespace(&repository.namespace().unwrap_or_default());
+                match scan::request(&connection, repository, args.flags.deadline()).await {
+                    Err(error) if is_forbidden(&error) => Ok(()),
+                    result => result,
+                }
+            });
+        scans
+            .buffer_unordered(super::PARALLEL_NAMESPACES)
+            .try_collect()
+            .await
     }
 
     async fn explain_absence(&self, connection: &Connection, args: &Args) -> String {

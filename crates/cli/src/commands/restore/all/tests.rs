@@ -108,6 +108,18 @@ async fn forged_settings_are_applied_only_after_their_content_is_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn printed_test_command_takes_only_the_script_from_the_backup() {
+    let old = TestEnv::protected().await;
+    forge(&old, "shop", &json!({ "test": dangerous()["test"] }));
+    let env = rebuild(&old, "").await;
+    let output = env.ok(RECOVER).await;
+    env.add_application("shop", "db", &["data"]).await;
+    env.ok(&output.command("protect")).await;
+    let job = env.get("cronjobs/wiki-restore-test").to_string();
+    assert!(job.contains("check $$$$") && !job.contains("steal"), "{job}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn recreated_pvcs_are_overwritten_only_by_name_and_with_a_safety_backup() {
     let pvcs = ["data", "index"];
     let env = shared(&["shop"], &pvcs).await;
