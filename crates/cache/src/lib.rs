@@ -248,13 +248,6 @@ impl Cache {
         self.read().selection.has_pvc(key)
     }
 
-    /// The PVC's [`holdfast_api::workload::created_empty_at`], if it exists and is not being deleted.
-    #[must_use]
-    pub fn pvc_created_empty_at(&self, key: &ObjectKey) -> Option<jiff::Timestamp> {
-        let volume = &self.pvc(key)?.volume;
-        volume.created_empty.then_some(volume.created_at)
-    }
-
     /// The PVC, if it exists and is not being deleted.
     #[must_use]
     pub fn pvc(&self, key: &ObjectKey) -> Option<Arc<health::PvcState>> {

@@ -2,7 +2,7 @@
 //! (`docs/design/health.md#losses`).
 
 use super::{Backup, Evidence, Facts, Health, Kind, Problem, Volume, covering, warning_at};
-use crate::reasons::Severity;
+use crate::reasons::{Reason, Severity};
 use crate::retention::shrink::{self, has_recovered};
 use jiff::Timestamp;
 
@@ -19,22 +19,17 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
     let has_data = |backup: &&Backup| {
         larger.is_none_or(|old| backup.started_at <= old.started_at || is_as_large(backup.bytes, old))
     };
-    // The backups between a PVC's re-creation and its restore are of the new, empty volume, whatever their size.
-    let unfilled = facts.volume.as_ref().filter(|volume| volume.created_empty);
-    let unfilled = unfilled.and_then(|volume| Some(volume.created_at..volume.restored?.refilled_at?));
-    let is_unfilled = |backup: &Backup| unfilled.iter().any(|period| period.contains(&backup.started_at));
-    let was_undone = facts.volume.as_ref().is_some_and(lacks_earlier_data);
     let mut good = backups
         .iter()
         .copied()
-        .filter(|backup| has_data(backup) && (was_undone || !is_unfilled(backup)));
+        .filter(|backup| has_data(backup) && !is_of_unfilled_pvc(facts, backup));
     let mut last_good = good.clone().next_back().unwrap_or(newest);
 
     let loss = if let Some(volume) = &facts.volume {
         let earlier = good.rfind(|backup| backup.started_at < volume.created_at);
         let earlier = earlier.filter(|backup| backup.bytes != Some(0) && !is_accepted(backup));
         if let Some(earlier) = earlier
-            && lacks_earlier_data(volume)
+            && volume.lacks_earlier_data()
         {
             last_good = earlier;
             Some((
@@ -75,7 +70,10 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
             } else {
                 Severity::Error
             },
-            evidence: Evidence::since(since),
+            evidence: Evidence {
+                cause: facts.unrestored.map(|_| Reason::PvcRecreated),
+                ..Evidence::since(since)
+            },
             accept_with: Some(accept_with),
         });
     }
@@ -99,16 +97,15 @@ fn own_history(facts: &Facts) -> Vec<&Backup> {
     backups
 }
 
-/// Whether the volume's contents do not descend from a backup that is older than the PVC. Sizes prove nothing here,
-/// because a new database is as large as a small one with data.
-fn lacks_earlier_data(volume: &Volume) -> bool {
-    let is_restored = volume.restored.is_some_and(|restored| {
-        restored.backup_started_at < volume.created_at
-            || restored
-                .refilled_at
-                .is_some_and(|at| at <= restored.backup_started_at)
-    });
-    volume.created_empty && !is_restored
+/// Whether the backup is of a re-created PVC that was restored only later, or was deleted again without a restore.
+fn is_of_unfilled_pvc(facts: &Facts, backup: &Backup) -> bool {
+    match &facts.volume {
+        Some(volume) if backup.started_at >= volume.created_at => {
+            let refilled_at = volume.restored.and_then(|restored| restored.refilled_at);
+            volume.created_empty && !volume.lacks_earlier_data() && Some(backup.started_at) < refilled_at
+        }
+        Some(_) | None => facts.unrestored.is_some_and(|good| good < backup.started_at),
+    }
 }
 
 /// The largest backup whose size the newest one has not regained, by the rule with which retention exempts it.

@@ -47,6 +47,8 @@ pub struct Facts {
     pub accepted_before: Option<Timestamp>,
     /// The start of the last good backup according to an earlier evaluation.
     pub known_good: Option<Timestamp>,
+    /// The start of the last good backup of an earlier PVC with this name, which was re-created and never restored.
+    pub unrestored: Option<Timestamp>,
     /// When the PVC was first missed, if that is known.
     pub missing_since: Option<Timestamp>,
     /// A restore that has left the volume partly written, or that is being retried without progress.
@@ -68,6 +70,21 @@ pub struct Volume {
     pub size_varies: bool,
     /// The last complete restore of a whole backup.
     pub restored: Option<Restored>,
+}
+
+impl Volume {
+    /// Whether the volume's contents do not descend from a backup that is older than the PVC. Sizes prove nothing here,
+    /// because a new database is as large as a small one with data.
+    #[must_use]
+    pub fn lacks_earlier_data(&self) -> bool {
+        let is_restored = self.restored.is_some_and(|restored| {
+            restored.backup_started_at < self.created_at
+                || restored
+                    .refilled_at
+                    .is_some_and(|at| at <= restored.backup_started_at)
+        });
+        self.created_empty && !is_restored
+    }
 }
 
 /// A complete restore of a whole backup.

@@ -58,3 +58,20 @@ pub fn summary<'a>(
         others => format!("{reason}+{others}"),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_namespace_cannot_fill_the_list() {
+        let entry = |namespace: &str| PvcHealth {
+            namespace: namespace.to_owned(),
+            ..PvcHealth::default()
+        };
+        let all = [vec![entry("large"); 999], vec![entry("small")]].concat();
+        let (listed, omitted) = most_urgent(all.iter());
+        assert!(listed.contains(&entry("small")));
+        assert_eq!((listed.len(), omitted), (100, Some(900)));
+    }
+}

@@ -61,10 +61,19 @@ impl Pvc {
             .max(repository.and_then(|view| acceptance::stored(view, &self.key)));
         let last_good = previous.and_then(|entry| entry.last_good_backup.as_ref());
         facts.known_good = facts.known_good.max(last_good.map(|backup| backup.start_time));
+        // Only the last result knows that a deleted PVC had itself been re-created. Its `cause` passes that on.
+        let created_at = facts.volume.as_ref().map(|volume| volume.created_at);
+        if previous.iter().flat_map(|entry| &entry.problems).any(|problem| {
+            (problem.reason == Reason::PvcRecreated && Some(problem.since) != created_at)
+                || problem.cause.as_deref() == Some(Reason::PvcRecreated.as_str())
+        }) {
+            facts.unrestored = last_good.map(|backup| backup.start_time);
+        }
         let missing = previous.and_then(|entry| entry.problem(Reason::PvcMissing));
         facts.missing_since = facts.missing_since.or(missing.map(|problem| problem.since));
         for restore in cache.restores_in(&self.key.namespace) {
             if restore.filled_pvc() == Some(&self.key.name) && is_active(&restore) {
+                let created = restore.creation_timestamp().map_or(now, |time| time.0);
                 let name = restore.metadata.name.clone();
                 let failure = restore
                     .status
@@ -73,12 +82,12 @@ impl Pvc {
                 // A restore that is going well is no problem, but it does not yet repair what an earlier one left.
                 facts
                     .unfinished_restore
-                    .take_if(|unfinished| unfinished.restore == name);
+                    .take_if(|unfinished| unfinished.restore == name && unfinished.since >= created);
                 if let Some(failure) = failure {
                     facts.unfinished_restore = Some(Evidence {
                         cause: Reason::parse(&failure.class),
                         restore: name,
-                        ..Evidence::since(restore.creation_timestamp().map_or(now, |time| time.0))
+                        ..Evidence::since(created)
                     });
                 }
             }

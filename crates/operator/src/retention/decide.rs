@@ -17,6 +17,7 @@ use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::bin::Cause;
 use holdfast_api::policy::SourceSizes;
 use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_core::health::Volume;
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, justify, pruned_by};
@@ -35,8 +36,8 @@ pub struct PolicyFacts {
     pub selection_problem: Option<(Reason, String)>,
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
-    /// The creation time of each source PVC that was created without data, by name.
-    pub created_empty_at: BTreeMap<String, Timestamp>,
+    /// The source PVCs that exist, by name.
+    pub volumes: BTreeMap<String, Volume>,
 }
 
 /// Facts about one source of a policy in one repository.
@@ -153,13 +154,13 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> P
         all = targets::placeholders(&policy);
         selection_problem = targets::selection_problem(cache, &policy);
     }
-    let created_empty_at = all.iter().map(Target::pvc_name).filter_map(|pvc| {
-        let at = cache.pvc_created_empty_at(&ObjectKey::new(&key.namespace, pvc))?;
-        Some((pvc.to_owned(), at))
+    let volumes = all.iter().map(Target::pvc_name).filter_map(|pvc| {
+        let state = cache.pvc(&ObjectKey::new(&key.namespace, pvc))?;
+        Some((pvc.to_owned(), state.volume.clone()))
     });
     PolicyFacts {
         selection_problem,
-        created_empty_at: created_empty_at.collect(),
+        volumes: volumes.collect(),
         targets: all
             .into_iter()
             .map(|target| TargetFacts::observe(cache, key, target))

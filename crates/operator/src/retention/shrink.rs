@@ -5,6 +5,7 @@ use super::decide::{PolicyDecision, PolicyFacts};
 use crate::cache::retention::{counts, ended_at, group, size_history};
 use crate::cache::views::SnapshotView;
 use holdfast_api::policy::{BackupSize, SourceSizes};
+use holdfast_core::health::Volume;
 use holdfast_core::retention::shrink::{Backup, SizeHistory};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,12 +51,27 @@ pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
             .push(view);
     }
     let stored = std::mem::take(&mut decision.sizes);
+    let mut unrestored = Vec::new();
     let mut exempt = BTreeMap::new();
     for (source, mut views) in groups {
         let known = stored.iter().find(|sizes| sizes.source == source);
         let mut history = known.map(size_history).unwrap_or_default();
         let pvc = views.iter().find_map(|view| view.recorded_pvc());
-        let created_empty = pvc.and_then(|pvc| facts.created_empty_at.get(pvc)).copied();
+        let volume = pvc.and_then(|pvc| facts.volumes.get(pvc));
+        let created_empty = volume
+            .filter(|volume| volume.created_empty)
+            .map(|volume| volume.created_at);
+        // Whatever the sizes, a re-created PVC keeps its last earlier backup until it is restored.
+        if volume.is_some_and(Volume::lacks_earlier_data) {
+            let earlier = views.iter().filter(|view| {
+                Some(view.started_at()) < created_empty && backup(view).is_some_and(|backup| backup.bytes > 0)
+            });
+            unrestored.extend(
+                earlier
+                    .max_by_key(|view| view.started_at())
+                    .map(|view| view.uid().to_owned()),
+            );
+        }
         history.update(views.iter().filter_map(backup).collect(), created_empty, now);
         views.retain(|view| view.snapshot_id().is_some_and(|id| history.is_exempt(id)));
         exempt.extend(views.iter().map(|view| (view.key().name, view.uid().to_owned())));
@@ -70,5 +86,5 @@ pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
          of the backups has recovered.",
         names.join(" and ")
     ));
-    exempt.into_values().collect()
+    exempt.into_values().chain(unrestored).collect()
 }

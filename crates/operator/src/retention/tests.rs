@@ -46,7 +46,7 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> PolicyFacts {
     let policy = Arc::new(policy);
     PolicyFacts {
         selection_problem: None,
-        created_empty_at: Default::default(),
+        volumes: Default::default(),
         targets: vec![TargetFacts {
             namespace_excluded: false,
             target: crate::targets::of(&crate::cache::Cache::new(), &policy).remove(0),

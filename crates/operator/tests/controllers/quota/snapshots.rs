@@ -214,6 +214,20 @@ async fn snapshots_are_charged_once_a_quota_has_a_backup_key() {
         .await;
     assert_eq!(cluster.used().await, (200, 2));
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
+    cluster.fixture.retention().await;
+    let policy = cluster
+        .fixture
+        .server
+        .get(&snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/"))
+        .unwrap();
+    let problems = policy["status"]["health"]["pvcs"][0]["problems"]
+        .as_array()
+        .unwrap();
+    assert!(
+        problems
+            .iter()
+            .any(|one| one["reason"] == "BackupBlocked" && one["cause"] == "QuotaExceeded")
+    );
     cluster.fixture.ctx.settings.quota.enforcement = false;
     assert_eq!(cluster.reconcile("a").await, "Running");
 }
