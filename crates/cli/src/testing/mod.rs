@@ -4,6 +4,7 @@
 
 #[macro_use]
 pub mod terminal;
+mod published_health;
 mod restores;
 mod sessions;
 
