@@ -161,7 +161,8 @@ async fn accepted_namespace_can_be_lost_again() {
     accept(&env);
     scan_and_restart(&env).await;
     install(&env).await;
-    env.ok("scan clusterrepository/nas").await;
+    let scan = json!({ "metadata": { "annotations": { names::SCAN_REQUESTED_AT: env.now() } } });
+    env.put("clusterrepositories/nas", scan);
     assert_eq!(problems(&env).await, "");
     delete(&env, &["namespaces/shop"]).await;
     assert_eq!(problems(&env).await, "shop NamespaceMissing");
