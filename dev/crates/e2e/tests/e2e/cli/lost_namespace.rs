@@ -27,7 +27,8 @@ async fn create_keys(lab: &Lab, namespace: &str, name: &str) -> Result<()> {
     let mut keys = objects::secret(namespace, name, "");
     keys["stringData"] =
         json!({ "AWS_ACCESS_KEY_ID": testkit::KEYS.0, "AWS_SECRET_ACCESS_KEY": testkit::KEYS.1 });
-    lab.create(keys).await.map(drop)
+    lab.create(keys).await?;
+    Ok(())
 }
 
 async fn start_application(scenario: &Scenario) -> Result<()> {
