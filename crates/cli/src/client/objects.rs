@@ -134,7 +134,10 @@ pub fn metadata(namespace: &str, name: &str) -> ObjectMeta {
 }
 
 /// Waits until `object` is modified or deleted, for at most `limit`. If it cannot be watched, waits for all of `limit`.
-pub async fn changed<K: Object>(api: &Api<K>, object: &K, limit: Duration) {
+pub async fn changed<K>(api: &Api<K>, object: &impl Resource, limit: Duration)
+where
+    K: Resource + Clone + Debug + DeserializeOwned,
+{
     let event = async {
         let params = WatchParams::default()
             .fields(&format!("metadata.name={}", object.name_any()))

@@ -140,7 +140,12 @@ async fn wait_for_all(
             runs::title(&**first)
         );
         display.show(message, None)?;
-        objects::changed(&scoped(connection, namespace), &**first, Duration::from_secs(1)).await;
+        objects::changed(
+            &scoped::<Restore>(connection, namespace),
+            &**first,
+            Duration::from_secs(1),
+        )
+        .await;
         let Some(all) = errors.tolerate(objects::list::<Restore>(connection, namespace, None).await)? else {
             continue;
         };

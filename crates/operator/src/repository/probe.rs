@@ -9,7 +9,8 @@ use holdfast_api::names;
 use holdfast_core::repository::health::{self, Due};
 use jiff::{SignedDuration, Timestamp};
 
-/// How often a full connection refreshes the statistics and warnings, which the fingerprint does not cover.
+/// How often a full connection lists the snapshots without a cache, and refreshes the statistics and warnings. A backup
+/// with a persistent cache succeeds even if the storage has lost that list, so `spec.health.probe` cannot delay this.
 const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 /// When the next probe runs.
@@ -20,7 +21,17 @@ pub fn due(facts: &RepositoryFacts, now: Timestamp) -> Due {
     let can_postpone = !is_connection_due(view, now) && object_lock::configured(view).is_none();
     let last_success = facts.last_success.filter(|at| can_postpone && *at <= now);
     let settings = object_lock::ensure_probes(view, access::probe(view));
-    health::due(settings, last_probe.max(last_success), is_requested(view), now)
+    let probe = health::due(settings, last_probe.max(last_success), is_requested(view), now);
+    let connected_at = view.status.connection.as_ref().and_then(|c| c.connected_at);
+    match (
+        probe,
+        connected_at.and_then(|at| at.checked_add(REFRESH_INTERVAL).ok()),
+    ) {
+        (Due::Now, _) | (_, None) => probe,
+        (_, Some(refresh)) if refresh <= now => Due::Now,
+        (Due::At(at), Some(refresh)) => Due::At(at.min(refresh)),
+        (Due::Never, Some(refresh)) => Due::At(refresh),
+    }
 }
 
 /// Whether a probe at `now` has to open the repository.

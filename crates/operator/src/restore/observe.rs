@@ -4,10 +4,11 @@ use super::destination::{Target, prime};
 use super::facts::{RestoreFacts, SourceLookup};
 use super::select::{access, source};
 use super::stage::Stage;
+use super::write::request;
 use super::{job, pvcs};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::driver::completion::is_completing;
+use crate::jobs::driver::completion::{as_unfinished, is_completing};
 use crate::jobs::driver::interruption;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, Owner, StartError, blocked, central};
@@ -63,6 +64,11 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
         facts.prime_pvc = pvcs::get(ctx, facts.job_namespace(), prime).await?;
     }
     if writes {
+        if let Some(unfinished) = facts.job.as_ref().and_then(as_unfinished)
+            && needs_complete_job(ctx, facts).await?
+        {
+            facts.job = Some(unfinished);
+        }
         facts.conflicting_pod = target.conflicting_pod(ctx, facts).await?;
         if let Some(job) = &facts.job {
             facts.interruption = interruption::observe(ctx, job).await?;
@@ -73,6 +79,21 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
         }
     }
     Ok(())
+}
+
+/// Whether the volume is not free yet when the mover has exited (`docs/design/backups.md#early-results`).
+async fn needs_complete_job(ctx: &Context, facts: &RestoreFacts) -> Result<bool, Error> {
+    // Kubernetes would still replace the pod if it were evicted now, and the new pod would write again.
+    if !request::has_one_pod(&facts.restore) && !facts.restore.spec.dry_run {
+        return Ok(true);
+    }
+    // The kubelet does not apply the next pod's `fsGroup` to a `local` volume that this pod still mounts.
+    match facts.prime_pvc.as_ref().or(facts.target_pvc()) {
+        Some(pvc) => Ok(pvcs::volume_spec(ctx, pvc)
+            .await?
+            .is_none_or(|spec| spec.local.is_some())),
+        None => Ok(true),
+    }
 }
 
 async fn observe_repository(ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Error> {

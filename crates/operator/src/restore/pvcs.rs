@@ -9,7 +9,8 @@ use holdfast_api::{Restore, names, workload};
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec,
+    VolumeResourceRequirements,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -127,6 +128,16 @@ pub async fn get(ctx: &Context, namespace: &str, name: &str) -> Result<Option<Pv
     Ok(found
         .filter(|c| c.metadata.deletion_timestamp.is_none())
         .map(Pvc::from))
+}
+
+/// The spec of the PVC's PersistentVolume, if it has one.
+pub async fn volume_spec(ctx: &Context, pvc: &Pvc) -> Result<Option<PersistentVolumeSpec>, Error> {
+    // The name is untrusted and becomes part of a request path.
+    let Some(name) = pvc.volume.as_deref().filter(|name| is_name(name)) else {
+        return Ok(None);
+    };
+    let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), name).await?;
+    Ok(volume.and_then(|volume| volume.spec))
 }
 
 /// Lists the PVCs whose `dataSourceRef` names this Restore, oldest first.

@@ -200,7 +200,7 @@ impl Target {
                 "timed out waiting for clusterrepository/{name}: {message}"
             );
             display.show(message, None)?;
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            objects::changed(&api(connection), &repository, Duration::from_secs(1)).await;
             repository = errors
                 .tolerate(self.get(connection, &name).await)?
                 .unwrap_or(repository);

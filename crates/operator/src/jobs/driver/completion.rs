@@ -1,7 +1,7 @@
-//! Takes the result of a backup or snapshot lookup as soon as its container has exited with code 0
+//! Takes the result of a Job that a user waits for as soon as its container has exited with code 0
 //! (`docs/design/backups.md#early-results`). Kubernetes marks the Job as complete about two seconds later.
 
-use super::output;
+use super::output::{self, MoverJob};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
@@ -11,11 +11,20 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::sync::Arc;
 
+/// Reason of the in-memory condition that marks a Job as complete because its container has succeeded.
+pub(super) const COMPLETING: &str = "ContainerSucceeded";
+
 /// The operations whose results the operator records when the container exits, before the Job is complete. Such a Job
 /// keeps its repository lock until it is complete.
-const OPERATIONS: [&str; 2] = [names::OP_BACKUP, names::OP_RESOLVE];
+const OPERATIONS: [&str; 5] = [
+    names::OP_BOOTSTRAP,
+    names::OP_LIST,
+    names::OP_BACKUP,
+    names::OP_RESOLVE,
+    names::OP_RESTORE,
+];
 
-/// Whether a backup or lookup Job has done its work in one of its `pods`, and will complete on its own.
+/// Whether a Job with an early result has done its work in one of its `pods`, and will complete on its own.
 pub(super) fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
     job.label(names::OP_LABEL)
         .is_some_and(|label| OPERATIONS.contains(&label))
@@ -23,9 +32,22 @@ pub(super) fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
         && pods.iter().all(|pod| has_succeeded(pod) || has_failed(pod))
 }
 
-/// Whether a backup or lookup Job has done its work and will complete on its own. Lists the Job's pods.
+/// Whether a Job with an early result has done its work and will complete on its own. Lists the Job's pods.
 pub async fn is_completing(ctx: &Context, job: &JobView) -> Result<bool, Error> {
     Ok(is_imminent(job, &output::pods(&ctx.client, job).await?))
+}
+
+/// The Job as Kubernetes reports it, if `observed` counts as finished only because it is about to complete.
+#[must_use]
+pub fn as_unfinished(observed: &MoverJob) -> Option<MoverJob> {
+    let mut job = JobView::clone(&observed.job);
+    let conditions = &mut job.status.as_mut()?.conditions;
+    conditions.pop_if(|last| last.reason.as_deref() == Some(COMPLETING))?;
+    Some(MoverJob {
+        state: job.state(),
+        job: Arc::new(job),
+        output: observed.output.clone(),
+    })
 }
 
 /// Whether the pod's only container has exited with code 0. An evicted or deleted pod counts as failed regardless.
@@ -49,7 +71,7 @@ fn has_failed(pod: &Pod) -> bool {
         .any(|status| status.phase.as_deref() == Some("Failed"))
 }
 
-/// Requeues a Snapshot or Restore when the container of its Job succeeds. Caches nothing and never returns.
+/// Requeues the owner of a Job when its container succeeds. Caches nothing and never returns.
 pub async fn watch_pods(ctx: Arc<Context>) {
     let selector = format!("{} in ({})", names::OP_LABEL, OPERATIONS.join(","));
     let mut changes = ctx.changes::<Pod>((), &selector);

@@ -26,11 +26,15 @@ const PENDING_PATIENCE: SignedDuration = SignedDuration::from_mins(2);
 const CREATING_PATIENCE: SignedDuration = SignedDuration::from_mins(10);
 
 fn end_early(observed: &mut MoverJob, succeeded: bool) {
+    add_condition(observed, succeeded, ENDED_EARLY);
+}
+
+fn add_condition(observed: &mut MoverJob, succeeded: bool, reason: &str) {
     let status = Arc::make_mut(&mut observed.job).status.get_or_insert_default();
     status.conditions.push(JobCondition {
         type_: if succeeded { "Complete" } else { "Failed" }.to_owned(),
         status: "True".to_owned(),
-        reason: Some(ENDED_EARLY.to_owned()),
+        reason: Some(reason.to_owned()),
         ..JobCondition::default()
     });
     observed.state = observed.job.state();
@@ -39,7 +43,7 @@ fn end_early(observed: &mut MoverJob, succeeded: bool) {
 /// Whether only the operator considers the Job finished, so that it may still have to be stopped.
 pub fn ended_early(job: &JobView) -> bool {
     let mut conditions = job.status.iter().flat_map(|status| &status.conditions);
-    conditions.any(|c| c.reason.as_deref() == Some(ENDED_EARLY))
+    conditions.any(|c| matches!(c.reason.as_deref(), Some(ENDED_EARLY | completion::COMPLETING)))
 }
 
 /// Marks an unfinished Job as finished if it is about to complete, only sidecars are left, its node is lost or its
@@ -50,7 +54,7 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
         return;
     }
     if completion::is_imminent(job, pods) {
-        return end_early(observed, true);
+        return add_condition(observed, true, completion::COMPLETING);
     }
     if let Some(code) = pods.iter().find_map(exit_code_behind_sidecar) {
         return end_early(observed, code == 0);

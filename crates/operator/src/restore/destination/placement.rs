@@ -8,9 +8,7 @@ use crate::restore::pvcs::{self, Pvc};
 use holdfast_api::mover::MoverAffinity;
 use holdfast_api::reference::is_name;
 use holdfast_api::{Restore, names};
-use holdfast_runtime::read::find;
-use k8s_openapi::api::core::v1::{NodeSelectorTerm, PersistentVolume, PodSpec};
-use kube::api::Api;
+use k8s_openapi::api::core::v1::{NodeSelectorTerm, PodSpec};
 use serde_json::{Value, json};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -119,16 +117,15 @@ fn original_node(restore: &Restore) -> Option<&str> {
 
 /// The nodes that can mount the volume of `pvc`. `None` if it has no volume, or if every node can.
 async fn nodes_of(ctx: &Context, namespace: &str, pvc: &str) -> Result<Option<Vec<NodeSelectorTerm>>, Error> {
-    // Both names are untrusted and become part of a request path.
+    // The name is untrusted and becomes part of a request path.
     if !is_name(pvc) {
         return Ok(None);
     }
-    let volume = pvcs::get(ctx, namespace, pvc).await?.and_then(|pvc| pvc.volume);
-    let Some(name) = volume.filter(|name| is_name(name)) else {
+    let Some(pvc) = pvcs::get(ctx, namespace, pvc).await? else {
         return Ok(None);
     };
-    let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), &name).await?;
-    Ok(volume.and_then(|volume| Some(volume.spec?.node_affinity?.required?.node_selector_terms)))
+    let spec = pvcs::volume_spec(ctx, &pvc).await?;
+    Ok(spec.and_then(|spec| Some(spec.node_affinity?.required?.node_selector_terms)))
 }
 
 fn add_term(mover: &mut Mover, kind: &str, strength: &str, term: Value) {

@@ -159,3 +159,39 @@ async fn job_in_a_tenants_namespace_does_not_postpone_the_probe_of_a_cluster_rep
     reconcile().await;
     assert_eq!(job_spec(&fixture.server.get(JOB).unwrap())["operation"], "probe");
 }
+
+#[tokio::test]
+async fn damage_that_a_persistent_cache_hides_is_reported_within_a_day() {
+    for probe in [
+        json!({}),
+        json!({ "interval": "168h" }),
+        json!({ "enabled": false }),
+    ] {
+        let fixture = due(Value::Null).await;
+        back_up(&fixture).await;
+        fixture.server.edit(&repository_path(), |r| {
+            r["spec"]["health"] = json!({ "probe": probe });
+            r["spec"]["moverDefaults"] = json!({ "cache": { "mode": "Persistent" } });
+            r["status"]["health"]["lastProbeAt"] = hours_ago(0);
+            r["status"]["connection"]["connectedAt"] = hours_ago(24);
+        });
+        assert_eq!(operation(&fixture).await, full_connection(), "{probe}");
+        assert!(
+            !fixture
+                .connecting()
+                .unwrap()
+                .to_string()
+                .contains("persistentVolumeClaim")
+        );
+        let error = json!({ "class": "SnapshotsDamaged", "message": "cannot list snapshots" });
+        let outcome = json!({ "version": 1, "error": error, "result": "none" });
+        fixture.end(&format!("{JOBS}/nas-bootstrap"), &outcome.to_string(), false);
+        fixture.reconcile_repository().await;
+        fixture.assert_cause(
+            &fixture.nas(),
+            "Ready",
+            "SnapshotsDamaged",
+            "cannot list snapshots",
+        );
+    }
+}

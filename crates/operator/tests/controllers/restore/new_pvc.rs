@@ -179,3 +179,42 @@ async fn only_a_new_volume_for_a_test_copy_loses_its_retain_policy() {
         );
     }
 }
+
+#[tokio::test]
+async fn volume_is_handed_over_when_the_mover_exits_unless_a_pod_may_still_use_it() {
+    for (backoff_limit, local, is_early) in [
+        (0, Value::Null, true),
+        (1, Value::Null, false),
+        (0, json!({ "path": "/disk" }), false),
+    ] {
+        let fixture = restoring(
+            "new",
+            json!({ "failurePolicy": { "backoffLimit": backoff_limit } }),
+        );
+        fixture.writing_job().await;
+        provision(&fixture, "v").await;
+        let server = &fixture.server;
+        server.edit(&format!("{VOLUMES}/v"), |volume| volume["spec"]["local"] = local);
+        let restored = json!({ "restored": { "snapshot_id": "s1", "files": 1, "bytes": 1 } });
+        let outcome = json!({ "version": 1, "result": { "restore": restored } }).to_string();
+        let job = format!("{JOBS}/back-restore");
+        fixture.end(&job, &outcome, true);
+        server.edit(&job, |job| job["status"] = json!({ "active": 1 }));
+        server.edit("/api/v1/namespaces/backup/pods/back-restore-x", |pod| {
+            pod["status"]["phase"] = json!("Running")
+        });
+        bind(&fixture).await;
+        assert_eq!(
+            server.get(TARGET).unwrap()["status"]["phase"] == "Bound",
+            is_early
+        );
+        if !is_early {
+            fixture.end(&job, &outcome, true);
+            bind(&fixture).await;
+        }
+        assert_eq!(
+            server.get(&restore_path()).unwrap()["status"]["phase"],
+            "Completed"
+        );
+    }
+}
