@@ -46,6 +46,7 @@ pub use volumes::staging::reclaim_staged_volumes;
 pub use volumes::terminating_pvcs::{release_pvcs, release_terminating_pvcs};
 
 use holdfast_api::names;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ObjectMeta;
 
 /// Metadata with the `managed-by` label, for an object that the operator creates.
@@ -56,5 +57,16 @@ pub fn managed_metadata(namespace: &str, name: &str) -> ObjectMeta {
         namespace: Some(namespace.to_owned()),
         labels: Some([(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned())].into()),
         ..ObjectMeta::default()
+    }
+}
+
+/// The reference that makes garbage collection delete an object together with a Job.
+pub(crate) fn job_reference(name: &str, uid: &str) -> OwnerReference {
+    OwnerReference {
+        api_version: "batch/v1".into(),
+        kind: "Job".into(),
+        name: name.to_owned(),
+        uid: uid.to_owned(),
+        ..OwnerReference::default()
     }
 }

@@ -17,7 +17,7 @@ use holdfast_protocol::{JOB_SPEC_ANNOTATION, PROGRESS_DEADLINE, TEST_CONNECT_DEL
 use k8s_openapi::api::batch::v1::{
     Job, JobSpec, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
-use k8s_openapi::api::core::v1::{Container, EnvVar, PodTemplateSpec, Volume};
+use k8s_openapi::api::core::v1::{Container, EnvVar, PersistentVolumeClaim, PodTemplateSpec, Volume};
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
 
@@ -41,6 +41,8 @@ pub struct Mover {
     pub privileged: bool,
     /// The object that owns the cache PVC in `Persistent` mode. Without an owner, the cache is always ephemeral.
     pub cache_owner: Option<Owner>,
+    /// A PVC that is created together with the Job, which owns it. If that fails, the controller must create it later.
+    pub owned_pvc: Option<Box<PersistentVolumeClaim>>,
     /// The PVC to restore into.
     pub target: Option<String>,
     /// A volume source to mount in place of `target`, for a test restore.
@@ -152,6 +154,7 @@ impl Mover {
             project_credentials: false,
             privileged: false,
             cache_owner: None,
+            owned_pvc: None,
             target: None,
             scratch: None,
             sources: Vec::new(),

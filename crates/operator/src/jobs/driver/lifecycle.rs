@@ -187,11 +187,13 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     };
     let (reason, cause) = match created.await {
         Ok(job) => {
+            let uid = job.metadata.uid.unwrap_or_default();
+            Box::pin(create_owned_pvc(ctx, mover, &uid)).await;
             // Health probes also run on an idle cluster. The repository's conditions report what they find.
             if mover.profile.label != names::OP_BOOTSTRAP {
                 tracing::info!(job = %key, operation = %mover.profile.label, "created Job");
             }
-            return Ok(job.metadata.uid.unwrap_or_default());
+            return Ok(uid);
         }
         Err(WriteError::Conflict) => {
             let existing = lock::get_job(ctx, &key).await?.ok_or(Error::Conflict)?;
@@ -211,6 +213,19 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         },
     };
     Err(blocked(reason, format!("Cannot create Job {key}: {cause}")))
+}
+
+/// Creates [`Mover::owned_pvc`] while Kubernetes creates the pod. No other request may come first: the scheduler backs
+/// off for more than a second if a pod's PVC does not exist.
+async fn create_owned_pvc(ctx: &Context, mover: &Mover, job_uid: &str) {
+    let Some(mut pvc) = mover.owned_pvc.clone() else {
+        return;
+    };
+    let key = mover.key();
+    pvc.metadata.owner_references = Some(vec![crate::jobs::job_reference(&key.name, job_uid)]);
+    if let Err(error) = ctx.writer.create(&ctx.api(&key.namespace), &*pvc).await {
+        tracing::debug!(job = %key, %error, "cannot create the Job's PVC yet");
+    }
 }
 
 fn is_same_job(ctx: &Context, mover: &Mover, job: &JobView) -> bool {

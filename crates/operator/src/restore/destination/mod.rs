@@ -229,7 +229,7 @@ impl Target<'_> {
         })
     }
 
-    /// Creates the PVCs of an unfinished Job. The Job owns the prime PVC and therefore has to exist first.
+    /// Creates the PVCs that an unfinished Job still lacks.
     #[must_use]
     pub fn provision(self, facts: &RestoreFacts) -> Option<RestoreStep> {
         match self {
@@ -332,7 +332,7 @@ impl Target<'_> {
         }
     }
 
-    /// Gives the restore Job its node affinity and tolerations.
+    /// Gives the restore Job its node affinity, its tolerations and a new prime PVC.
     ///
     /// # Errors
     /// Blocks if another Job uses the volume first, or if the target PVC is not admitted.
@@ -344,6 +344,12 @@ impl Target<'_> {
         mover: &mut Mover,
     ) -> Result<(), StartError> {
         let pvc = self.admitted_pvc(ctx, facts).await?;
+        if facts.prime_pvc.is_none()
+            && facts.recorded_prime() == Some(&job::prime_name(facts))
+            && self.uses_prime()
+        {
+            mover.owned_pvc = Some(Box::new(prime::manifest(facts, &pvc)));
+        }
         match self {
             Self::NewPvc(_) => placement::apply(ctx, &facts.restore, workloads, mover, &pvc).await?,
             Self::ExistingPvc(_) => {

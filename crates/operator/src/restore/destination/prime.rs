@@ -7,7 +7,7 @@
 use super::new_pvc;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
-use crate::jobs::{StartError, managed_metadata};
+use crate::jobs::{StartError, job_reference, managed_metadata};
 use crate::restore::facts::RestoreFacts;
 use crate::restore::pvcs::Pvc;
 use crate::restore::step::{POLL_INTERVAL, RestoreStep};
@@ -18,7 +18,6 @@ use holdfast_runtime::queue::Next;
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::Api;
 use kube::{Resource as _, ResourceExt as _};
 use serde_json::json;
@@ -86,25 +85,28 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts, target: &Pvc) -> Result
         return Ok(());
     }
     let namespace = facts.job_namespace();
-    let mut prime = PersistentVolumeClaim {
-        metadata: managed_metadata(namespace, &name),
-        spec: Some(target.storage()),
-        status: None,
-    };
+    let mut prime = manifest(facts, target);
     let job = facts
         .job
         .as_ref()
         .filter(|job| job.job.key().namespace == namespace);
-    let owner = job.map(|job| OwnerReference {
-        api_version: "batch/v1".into(),
-        kind: "Job".into(),
-        name: job.job.key().name,
-        uid: JobView::uid(&job.job).to_owned(),
-        ..OwnerReference::default()
-    });
+    let owner = job.map(|job| job_reference(&job.job.key().name, JobView::uid(&job.job)));
     prime
         .owner_references_mut()
         .extend(owner.or_else(|| facts.restore.owner_ref(&())));
+    let result = ctx.writer.create(&ctx.api(namespace), &prime).await;
+    result
+        .map(drop)
+        .map_err(|error| new_pvc::not_created(&prime, error, ""))
+}
+
+/// A prime PVC like `target`, without an owner.
+pub(super) fn manifest(facts: &RestoreFacts, target: &Pvc) -> PersistentVolumeClaim {
+    let mut prime = PersistentVolumeClaim {
+        metadata: managed_metadata(facts.job_namespace(), &job::prime_name(facts)),
+        spec: Some(target.storage()),
+        status: None,
+    };
     let uid = facts.restore.uid().unwrap_or_default();
     prime
         .annotations_mut()
@@ -113,10 +115,7 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts, target: &Pvc) -> Result
     if !facts.created(target) {
         target.share_node_with(&mut prime);
     }
-    let result = ctx.writer.create(&ctx.api(namespace), &prime).await;
-    result
-        .map(drop)
-        .map_err(|error| new_pvc::not_created(&prime, error, ""))
+    prime
 }
 
 /// The result of [`rebind`].
