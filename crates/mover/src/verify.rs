@@ -41,7 +41,7 @@ pub(crate) fn run(
             sparse: true,
             ..RestoreOptions::default()
         };
-        match repository.restore(&newest.id, Path::new(to), &options, &ProgressCounter::default()) {
+        match repository.restore_listed(newest, Path::new(to), &options, &ProgressCounter::default()) {
             Ok(restored) => (result.files, result.bytes) = (restored.files, restored.bytes),
             Err(error) => {
                 if error.class() == ErrorClass::Damaged {
