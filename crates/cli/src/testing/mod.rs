@@ -5,6 +5,7 @@
 #[macro_use]
 pub mod terminal;
 mod published_health;
+mod properties;
 mod restores;
 mod sessions;
 

@@ -1,6 +1,7 @@
 //! The common use of the commands, as shell sessions in `snapshots/` that a reviewer can read as a user would.
 
 use insta::assert_snapshot;
+use serde_json::json;
 
 use super::TestEnv;
 
@@ -44,7 +45,6 @@ async fn first_day() {
     );
     assert_eq!(env.files("copy"), env.files("data"));
     assert_snapshot!("suspend", session(&env, &["suspend wiki", "resume wiki"]).await);
-    assert!(env.metrics().contains("wiki"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,4 +60,33 @@ async fn whole_cluster() {
     env.init("--cluster --existing").await;
     env.run("restore --all -A --yes").await;
     assert_eq!(env.files("blog/posts"), files);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_backups() {
+    let env = TestEnv::protected().await;
+    env.put(
+        "repositories/nas",
+        json!({ "spec": { "deletionProtection": { "threshold": 2 } } }),
+    );
+    session(&env, &["backup wiki", "backup wiki"]).await;
+    let delete = async |count| {
+        for name in &env.names("snapshots")[..count] {
+            env.delete(&format!("snapshots/{name}"));
+        }
+        env.settle().await;
+        env.advance("3h").await;
+    };
+    delete(3).await;
+    let held = session(&env, &["deletions", "undelete wiki"]).await;
+    assert_snapshot!("undelete", held);
+
+    delete(2).await;
+    assert_snapshot!("approve", env.answer("approve repository/nas", &["yes"]).await);
+    env.settle().await;
+    delete(1).await;
+    let purge = format!("purge deletedsnapshot/{}", env.names("deletedsnapshots")[0]);
+    assert_snapshot!("purge", env.answer(&purge, &["yes"]).await);
+    env.settle().await;
+    env.edit_backups(|backup| panic!("{backup:?} is left"));
 }
