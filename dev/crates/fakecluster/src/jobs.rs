@@ -33,23 +33,25 @@ pub struct Jobs {
 impl Jobs {
     /// Advances all Jobs, and returns when the next one ends or expires.
     pub fn run(&mut self, objects: &mut Objects) -> Option<Timestamp> {
-        objects
-            .all("jobs")
+        let now = objects.clock.now();
+        let expired = objects
+            .of("jobs")
+            .filter(|job| expiry(job).is_some_and(|at| at <= now));
+        for key in expired.map(keys::of).collect::<Vec<_>>() {
+            objects.delete_key(&key);
+        }
+        let unfinished = objects
+            .of("jobs")
+            .filter(|job| job["status"]["conditions"].is_null());
+        let unfinished: Vec<_> = unfinished.cloned().collect();
+        let next_end = unfinished
             .iter()
-            .filter_map(|job| self.advance(objects, job))
-            .min()
+            .filter_map(|job| self.advance(objects, job, now))
+            .min();
+        objects.of("jobs").filter_map(expiry).chain(next_end).min()
     }
 
-    fn advance(&mut self, objects: &mut Objects, job: &Value) -> Option<Timestamp> {
-        let now = objects.clock.now();
-        if let Some(end) = items(&job["status"]["conditions"]).first() {
-            let ttl = SignedDuration::from_secs(job["spec"]["ttlSecondsAfterFinished"].as_i64()?);
-            let expiry = text(&end["lastTransitionTime"]).parse::<Timestamp>().ok()? + ttl;
-            if now >= expiry {
-                objects.delete_key(&keys::of(job));
-            }
-            return (now < expiry).then_some(expiry);
-        }
+    fn advance(&mut self, objects: &mut Objects, job: &Value, now: Timestamp) -> Option<Timestamp> {
         let pod_name = format!("{}-0", name(job));
         let pod_key = beside(job, "pods", &pod_name);
         if job["spec"]["suspend"] == true {
@@ -110,6 +112,16 @@ impl Jobs {
         finish(objects, job, &pod, outcome.error.is_none(), &outcome.encode());
         None
     }
+}
+
+/// When a finished Job is deleted.
+fn expiry(job: &Value) -> Option<Timestamp> {
+    let ttl = SignedDuration::from_secs(job["spec"]["ttlSecondsAfterFinished"].as_i64()?);
+    let end: Timestamp = job["status"]["conditions"][0]["lastTransitionTime"]
+        .as_str()?
+        .parse()
+        .ok()?;
+    Some(end + ttl)
 }
 
 /// The PersistentVolume that a mover backs up or restores.

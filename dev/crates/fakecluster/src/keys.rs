@@ -4,6 +4,8 @@ use crate::api::objects::Objects;
 use crate::api::update::text;
 use holdfast_api::names::API_VERSION;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 /// The namespace of a key that names none.
 pub const NAMESPACE: &str = "shop";
@@ -34,6 +36,21 @@ const CLUSTER_SCOPED: &[(&str, &str)] = &[
     ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
 ];
 
+/// The API version and the kind of each plural, and whether it is namespaced.
+static RESOURCES: LazyLock<BTreeMap<String, (&str, &str, bool)>> = LazyLock::new(|| {
+    let mut resources = BTreeMap::new();
+    for (table, is_namespaced) in [(NAMESPACED, true), (CLUSTER_SCOPED, false)] {
+        for &(version, kinds) in table {
+            resources.extend(
+                kinds
+                    .split(' ')
+                    .map(|kind| (plural_of(kind), (version, kind, is_namespaced))),
+            );
+        }
+    }
+    resources
+});
+
 fn plural_of(kind: &str) -> String {
     let kind = kind.to_lowercase();
     match kind.strip_suffix('y') {
@@ -47,21 +64,16 @@ fn plural_of(kind: &str) -> String {
 pub fn resolve(key: &str) -> (String, Value) {
     let (plural, rest) = key.split_once('/').expect("a key is PLURAL/[NAMESPACE/]NAME");
     let (namespace, name) = rest.split_once('/').unwrap_or((NAMESPACE, rest));
-    for (table, is_namespaced) in [(NAMESPACED, true), (CLUSTER_SCOPED, false)] {
-        for (version, kinds) in table {
-            let Some(kind) = kinds.split(' ').find(|kind| plural_of(kind) == plural) else {
-                continue;
-            };
-            let mut object = json!({ "apiVersion": version, "kind": kind, "metadata": { "name": name } });
-            let mut path = format!("/{}/{version}", if *version == "v1" { "api" } else { "apis" });
-            if is_namespaced {
-                object["metadata"]["namespace"] = json!(namespace);
-                path += &format!("/namespaces/{namespace}");
-            }
-            return (format!("{path}/{plural}/{name}"), object);
-        }
+    let Some(&(version, kind, is_namespaced)) = RESOURCES.get(plural) else {
+        panic!("unknown resource {plural}: add its kind to {}", file!())
+    };
+    let mut object = json!({ "apiVersion": version, "kind": kind, "metadata": { "name": name } });
+    let mut path = format!("/{}/{version}", if version == "v1" { "api" } else { "apis" });
+    if is_namespaced {
+        object["metadata"]["namespace"] = json!(namespace);
+        path += &format!("/namespaces/{namespace}");
     }
-    panic!("unknown resource {plural}: add its kind to {}", file!())
+    (format!("{path}/{plural}/{name}"), object)
 }
 
 /// The key of an object that has a `kind`.
@@ -89,13 +101,15 @@ impl Objects {
         self.by_path.get(&resolve(key).0).unwrap_or(&Value::Null)
     }
 
-    /// Copies of the objects of one resource, by namespace and name.
+    /// The objects of one resource, by namespace and name.
+    pub(crate) fn of(&self, plural: &str) -> impl Iterator<Item = &Value> {
+        let kind = RESOURCES[plural].1;
+        self.by_path.values().filter(move |object| object["kind"] == kind)
+    }
+
+    /// Copies of the objects that [`Self::of`] returns.
     pub(crate) fn all(&self, plural: &str) -> Vec<Value> {
-        let found = self
-            .by_path
-            .iter()
-            .filter(|(path, _)| path.rsplit('/').nth(1) == Some(plural));
-        found.map(|(_, object)| object.clone()).collect()
+        self.of(plural).cloned().collect()
     }
 
     /// Creates the object or applies a merge patch to it, including its status.
