@@ -112,25 +112,11 @@ pub struct SnapshotScheduleStatus {
     /// Consecutive failed runs.
     #[serde(default)]
     pub consecutive_failures: u32,
-    /// PVCs without a successful backup for two scheduled runs and 15 minutes. Lists at most 100.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub overdue: Vec<OverduePvc>,
     /// Generation most recently observed by the operator.
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
-}
-
-/// A PVC whose backups to one repository are overdue.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct OverduePvc {
-    /// Name of the SnapshotPolicy.
-    pub policy: String,
-    /// Name of the PVC.
-    pub pvc: String,
-    /// Name of the Repository or ClusterRepository.
-    pub repository: String,
 }
 
 /// A scheduled run.

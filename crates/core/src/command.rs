@@ -5,6 +5,35 @@
 
 use std::fmt::{self, Display};
 
+use crate::deletion::RepositoryKey;
+
+/// An object that a command can name.
+pub trait Operand {
+    /// The object as `kind/name`.
+    fn kind_and_name(&self) -> String;
+
+    /// The namespace, unless the object is cluster-scoped.
+    fn namespace(&self) -> Option<&str>;
+
+    /// The object as a user would type it: `kind/name`, followed by `-n NAMESPACE` if it has one. Nothing is quoted.
+    fn arguments(&self) -> String {
+        match self.namespace() {
+            Some(namespace) => format!("{} -n {namespace}", self.kind_and_name()),
+            None => self.kind_and_name(),
+        }
+    }
+}
+
+impl Operand for RepositoryKey {
+    fn kind_and_name(&self) -> String {
+        format!("{}/{}", self.kind().to_lowercase(), self.name())
+    }
+
+    fn namespace(&self) -> Option<&str> {
+        RepositoryKey::namespace(self)
+    }
+}
+
 /// A command line of the plugin. It is displayed as `kubectl holdfast WORDS [-n NAMESPACE | -A]  [# COMMENT]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
@@ -36,12 +65,10 @@ impl Command {
         values.into_iter().fold(self, Self::arg)
     }
 
-    /// Adds an object that is given as kubectl arguments: `KIND/NAME`, optionally followed by ` -n NAMESPACE`.
-    pub fn object(self, arguments: &str) -> Self {
-        match arguments.rsplit_once(" -n ") {
-            Some((object, namespace)) => self.arg(object).namespace(namespace),
-            None => self.arg(arguments),
-        }
+    /// Adds an object as `KIND/NAME`, and selects its namespace if it has one.
+    pub fn object(self, object: &impl Operand) -> Self {
+        let command = self.arg(object.kind_and_name());
+        object.namespace().into_iter().fold(command, Self::namespace)
     }
 
     /// Adds a flag without a value, such as `--yes`.

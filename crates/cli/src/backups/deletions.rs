@@ -277,17 +277,6 @@ pub fn by_former_name<'a>(entries: &'a [DeletedSnapshot], name: &str) -> Result<
     Ok(all.pop())
 }
 
-/// A repository object as arguments for the plugin's commands.
-pub fn argument(key: &RepositoryKey) -> String {
-    let scope = key.namespace().map(|namespace| format!(" -n {namespace}"));
-    format!(
-        "{}/{}{}",
-        key.kind().to_lowercase(),
-        key.name(),
-        scope.unwrap_or_default()
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

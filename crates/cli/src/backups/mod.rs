@@ -1,7 +1,6 @@
 //! Chooses, follows, browses and deletes backups.
 
 pub mod approval;
-pub mod backup_source;
 pub mod browse;
 pub mod catalog;
 pub mod choice;

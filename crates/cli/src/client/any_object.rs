@@ -20,7 +20,8 @@ use kube::{Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::client::kinds::{Kind, kubectl_argument};
+use crate::client::kinds::Kind;
+use crate::client::object_name::ObjectName;
 
 /// One of Holdfast's objects.
 #[derive(Debug, Clone, Serialize)]
@@ -146,14 +147,14 @@ impl AnyObject {
         Some(&object.error)
     }
 
-    /// The object as kubectl arguments; see [`kubectl_argument`].
-    pub fn argument(&self) -> String {
+    /// The object's kind, namespace and name.
+    pub fn object_name(&self) -> ObjectName {
         let namespace = self.meta().namespace.as_deref();
-        kubectl_argument(
+        ObjectName::with_kind(
             &self.kind.name,
             &self.kind.resource.group,
-            &self.name_any(),
             namespace,
+            &self.name_any(),
         )
     }
 
@@ -236,10 +237,13 @@ impl AnyObject {
         of_backup().or_else(|| self.get::<Restore>()?.status.as_ref()?.job.as_ref())
     }
 
-    /// Why the Job of a backup or restore failed, also if the backup is being retried.
+    /// Why the Job of a backup or restore failed, also while it is being retried.
     pub fn failure(&self) -> Option<&RunFailure> {
         let of_backup = || self.get::<Snapshot>()?.status.as_ref()?.reported_failure();
-        of_backup().or_else(|| self.get::<Restore>()?.status.as_ref()?.failure.as_ref())
+        of_backup().or_else(|| {
+            let status = self.get::<Restore>()?.status.as_ref()?;
+            status.failure.as_ref().or(status.retried_failure.as_ref())
+        })
     }
 
     /// The name of the SnapshotPolicy that a Snapshot or a SnapshotSchedule belongs to.

@@ -109,11 +109,3 @@ impl Kind {
         self.name == K::kind(&())
     }
 }
-
-/// An object as kubectl arguments: `kind.group/name`, followed by `-n namespace` if a namespace is given.
-///
-/// Without the group, kubectl may choose another operator's Snapshot or Restore CRD.
-pub fn kubectl_argument(kind: &str, group: &str, name: &str, namespace: Option<&str>) -> String {
-    let scope = namespace.map_or_else(String::new, |namespace| format!(" -n {namespace}"));
-    format!("{}.{group}/{name}{scope}", kind.to_lowercase())
-}

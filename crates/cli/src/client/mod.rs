@@ -8,6 +8,7 @@ pub mod failure;
 pub mod kinds;
 mod kubeconfig;
 pub mod manifest;
+pub mod object_name;
 pub mod objects;
 pub mod operator;
 pub mod pages;

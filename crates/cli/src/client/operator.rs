@@ -27,7 +27,12 @@ pub fn has_central_movers(deployment: &Deployment) -> bool {
 
 /// The command that changes Helm values of the release in `namespace` with `flags`. `note` becomes a shell comment.
 pub fn upgrade_command(namespace: &str, flags: &str, note: &str) -> String {
-    format!("helm upgrade holdfast CHART -n {namespace} --reuse-values {flags}  # {note}")
+    format!("{}  # {note}", upgrade_line(namespace, flags))
+}
+
+/// Like [`upgrade_command`], without a comment.
+pub fn upgrade_line(namespace: &str, flags: &str) -> String {
+    format!("helm upgrade holdfast CHART -n {namespace} --reuse-values {flags}")
 }
 
 fn is_enabled(deployment: &Deployment, name: &str) -> bool {

@@ -15,6 +15,14 @@ pub fn name_of<'a>(kind: &str, text: &'a str) -> Option<&'a str> {
     (found.name == kind && is_in_group && !name.is_empty() && !name.contains('/')).then_some(name)
 }
 
+/// Whether `kind` is one of kubectl's names for a PersistentVolumeClaim.
+pub fn is_pvc(kind: &str) -> bool {
+    matches!(
+        kind.to_lowercase().as_str(),
+        "pvc" | "persistentvolumeclaim" | "persistentvolumeclaims"
+    )
+}
+
 /// Reads `repository/NAME` or `clusterrepository/NAME`.
 pub fn repository(text: &str, namespace: &str) -> Result<RepositoryKey> {
     // `approve` deletes data, so a name that both kinds could have is never guessed.

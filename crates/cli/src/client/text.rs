@@ -1,4 +1,4 @@
-//! Makes text that a tenant controls safe for a terminal or a shell.
+//! Shortens text, and makes text that a tenant controls safe for a terminal or a shell.
 
 /// Replaces control characters, so that a tenant's file names and messages cannot control the terminal.
 pub fn printable(text: &str) -> String {
@@ -11,4 +11,19 @@ pub fn word(text: &str) -> Option<&str> {
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-.:_".contains(c));
     (is_plain && text.starts_with(|c: char| c.is_ascii_alphanumeric())).then_some(text)
+}
+
+/// Splits a message for display into its first sentence, with the period, and the rest.
+pub fn first_sentence(message: &str) -> (&str, &str) {
+    let end = message.find(". ").map_or(message.len(), |at| at + 1);
+    let (first, rest) = message.split_at(end);
+    (first.trim_end(), rest.trim_start())
+}
+
+/// Joins at most `limit` names, and counts the others, as in `a, b and 3 more`.
+pub fn some_of(names: &[String], limit: usize) -> String {
+    match names.split_at(limit.min(names.len())) {
+        (all, []) => all.join(", "),
+        (shown, rest) => format!("{} and {} more", shown.join(", "), rest.len()),
+    }
 }

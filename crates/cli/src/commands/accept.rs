@@ -1,20 +1,32 @@
-//! `kubectl holdfast accept`: records that a PVC lost its data, was removed or has no backups on purpose, so that
-//! `doctor` stops reporting it. It changes only labels and annotations (`docs/design/plugin.md#data-loss`).
+//! `kubectl holdfast accept`: records that a PVC or namespace is gone, lost its data or has no backups on purpose. It
+//! changes only labels and annotations, with the values that the operator has published (`docs/design/plugin.md#health`).
 
-use anyhow::{Result, bail, ensure};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::health::PvcHealth;
 use holdfast_api::{Snapshot, names};
-use holdfast_core::units;
+use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
+use tokio::time::Instant;
 
-use crate::backups::choice;
 use crate::backups::snapshots;
+use crate::client::any_object::AnyObject;
 use crate::client::clock;
-use crate::client::connect::Connection;
+use crate::client::connect::{Connection, list_matching};
+use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::MergePatch;
+use crate::client::target;
+use crate::diagnosis::health;
+use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
-use crate::diagnosis::losses;
+
+/// How long to wait for the operator. After the deletion of a policy, it first scans the repository.
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 const EXAMPLES: &str = "Deletes nothing. A later loss is reported again, unless you add --always.
 
@@ -22,156 +34,265 @@ Examples:
   kubectl holdfast accept pvc/data-db-1       # was emptied or re-created on purpose
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
   kubectl holdfast accept pvc/old-name        # was renamed or removed
-  kubectl holdfast accept pvc/scratch         # has no policy, and needs none";
+  kubectl holdfast accept pvc/scratch         # has no policy, and needs none
+  kubectl holdfast accept namespace/staging   # was deleted; needs write access to the ClusterRepository";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The PVC, as NAME or pvc/NAME.
-    pvc: String,
+    /// A PVC as NAME or pvc/NAME, or a deleted namespace as namespace/NAME.
+    object: String,
     /// Also accept every later drop in the PVC's size. Re-creating the PVC is still an error.
     #[arg(long)]
     always: bool,
 }
 
-/// Accepts what `doctor` reports about the PVC. Can be repeated.
+/// Accepts the loss that `doctor` reports, and waits until the operator has ended it. Can be repeated.
 ///
 /// # Errors
-/// If neither the PVC nor a backup of it exists, or a policy names a PVC that is missing.
+/// If the object is unknown, its problem is not a loss, the user may not record the acceptance, or the operator does
+/// not respond.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let name = match args.pvc.split_once('/') {
-        None => args.pvc.as_str(),
-        Some(("pvc" | "persistentvolumeclaim" | "persistentvolumeclaims", name)) => name,
-        Some(_) => bail!("{} is not a PVC: name one as pvc/NAME", args.pvc),
-    };
-    let scope = Scope {
-        all_namespaces: false,
-        selector: None,
-    };
-    let inventory = Inventory::read(connection, &scope).await?;
-    ensure!(
-        inventory.has_all_pvcs,
-        "you may not list the PVCs in namespace {}",
-        connection.namespace
-    );
-    let Some(pvc) = inventory.pvcs.iter().find(|pvc| pvc.name_any() == name) else {
-        return retire(connection, &inventory, name).await;
-    };
-    let (accepted, text) = accept(&inventory, pvc, args.always);
-    let patch = MergePatch::between(pvc, &accepted);
-    if !patch.is_empty() {
-        let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
-        objects::patch::<PersistentVolumeClaim>(connection, name, &patch, false).await?;
+    match args.object.split_once('/').unwrap_or(("pvc", &args.object)) {
+        (kind, name) if target::is_pvc(kind) => accept_pvc(connection, name, args.always).await,
+        ("ns" | "namespace" | "namespaces", name) => {
+            ensure!(!args.always, "--always applies only to a PVC: remove it");
+            accept_namespace(connection, name).await
+        }
+        _ => bail!(
+            "cannot accept {}: name a pvc/NAME or a namespace/NAME",
+            args.object
+        ),
     }
-    Ok(text)
 }
 
-/// The PVC with the labels and annotations that accept its state, and the text that describes their effect.
-fn accept(
-    inventory: &Inventory,
-    pvc: &PersistentVolumeClaim,
-    always: bool,
-) -> (PersistentVolumeClaim, String) {
-    let (name, namespace) = (pvc.name_any(), pvc.namespace().unwrap_or_default());
-    let mut accepted = pvc.clone();
-    let mut lines = Vec::new();
-    let mut losses = losses::find(inventory).into_iter();
-    if let Some(loss) = losses.find(|loss| loss.pvc == name && !loss.is_restored) {
-        let value = loss.accepted_at.to_string();
-        accepted
-            .annotations_mut()
-            .insert(names::LOSS_ACCEPTED.to_owned(), value);
-        lines.push(format!(
-            "Accepted the loss of data in PVC {name}. Nothing was deleted. The last backup with that data is {}.",
-            choice::describe(loss.last_good)
-        ));
-    }
-    let label = if always {
-        Some((
-            names::SIZE_VARIES_LABEL,
-            "may vary in size. A much smaller backup is no longer an error",
-        ))
-    } else if inventory.policy_of(&namespace, &name).is_none() {
-        Some((
-            names::UNPROTECTED_LABEL,
-            "stays unprotected. No policy backs it up, and its existing backups stay",
-        ))
-    } else {
-        None
-    };
-    if let Some((label, effect)) = label {
-        accepted.labels_mut().insert(label.to_owned(), "true".to_owned());
-        lines.push(format!(
-            "PVC {name} {effect}. To undo this:\n    kubectl label pvc/{name} -n {namespace} {label}-"
-        ));
-    }
-    if lines.is_empty() {
-        lines.push(format!("PVC {name} has no loss to accept."));
-    }
-    (accepted, lines.join("\n") + "\n")
-}
-
-/// Annotates the backups of a PVC that does not exist.
-async fn retire(connection: &Connection, inventory: &Inventory, name: &str) -> Result<String> {
-    let namespace = &connection.namespace;
-    // The policy's backups would keep failing, and deleting it later would replace the annotated Snapshots.
-    if let Some(policy) = inventory.policy_of(namespace, name) {
-        let policy_name = policy.name_any();
-        let step = match policy.reported_pvcs().len() {
-            1 => "Correct the PVC's name in spec.sources, or delete the policy and its schedule",
-            _ => "Remove the PVC from spec.sources",
+async fn accept_namespace(connection: &Connection, name: &str) -> Result<String> {
+    let kind = Kind::named("ClusterRepository")?;
+    let reports = async || -> Result<Vec<_>> {
+        let listed = list_matching(&kind.api(connection, None), Default::default()).await;
+        let listed = listed.map_err(|error| objects::failed("list", &kind.resource.plural, None, error))?;
+        let inventory = Inventory {
+            objects: listed
+                .into_iter()
+                .map(|object| AnyObject::decode(kind, object))
+                .collect(),
+            namespace: Some(name.to_owned()),
+            ..Inventory::default()
         };
-        bail!(
-            "PVC {name} does not exist, but policy {policy_name} still backs it up. {step}, and then repeat this \
-             command:\n    kubectl edit kopiasp/{policy_name} -n {namespace}"
-        );
+        let missing = health::missing_namespaces(&inventory);
+        Ok(missing
+            .map(|(repository, missing)| (repository.name_any(), missing.acceptance()))
+            .collect())
+    };
+    let open = reports().await?;
+    if open.is_empty() {
+        return Ok(format!(
+            "No ClusterRepository reports namespace {name} as missing, so nothing was changed.\n"
+        ));
     }
-    let mut backups: Vec<&Snapshot> = inventory.iter().collect();
-    backups.retain(|s| snapshots::pvc(s) == Some(name) && snapshots::is_restore_point(s));
-    ensure!(
-        !backups.is_empty(),
-        "namespace {namespace} has neither a PVC {name} nor a backup of one: {}",
-        objects::alternatives::<PersistentVolumeClaim>(connection, name).await
-    );
-    // The newest backup decides, so an interrupted command leaves the PVC reported.
-    backups.sort_by_key(|s| snapshots::started(s));
-    let patch = MergePatch::annotation(names::LOSS_ACCEPTED, format!("{:.0}", clock::now()));
-    for backup in backups.iter().filter(|s| !snapshots::is_retired(s)) {
-        objects::patch::<Snapshot>(connection, &backup.name_any(), &patch, false).await?;
+    for (repository, (key, value)) in open {
+        kind.patch(
+            connection,
+            None,
+            &repository,
+            &MergePatch::annotation(&key, value),
+        )
+        .await?;
     }
+    wait_for("confirmed the acceptance", reports, Vec::is_empty).await?;
     Ok(format!(
-        "Accepted that PVC {name} is gone. Nothing was deleted: it still has {}.\n",
-        units::count(backups.len(), "restore point")
+        "Accepted that namespace {name} is gone. Its backups stay in the repository.\n"
     ))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use losses::tests::{Event, after};
+/// What is known about one PVC.
+struct Observed {
+    inventory: Inventory,
+    pvc: Option<PersistentVolumeClaim>,
+    /// One entry for each policy and repository.
+    health: Vec<PvcHealth>,
+}
 
-    #[test]
-    fn accepting_ends_the_error_or_the_warning_of_an_existing_pvc() {
-        for (middle, always) in [
-            (Event::Recreate, false),
-            (Event::Recreate, true),
-            (Event::Backup(0), false),
-        ] {
-            let mut inventory = after(&[Event::Backup(1000), middle]);
-            let (accepted, text) = accept(&inventory, &inventory.pvcs[0], always);
-            assert!(text.contains("snapshot/db-2"), "{text}");
-            assert_eq!(accepted.labels().len(), usize::from(always));
-            inventory.pvcs[0] = accepted;
-            assert!(losses::findings(&inventory).is_empty());
-            assert!(
-                accept(&inventory, &inventory.pvcs[0], false)
-                    .1
-                    .contains("no loss")
-            );
+impl Observed {
+    async fn read(connection: &Connection, name: &str) -> Result<Self> {
+        let namespace = &connection.namespace;
+        let inventory = Inventory::read(
+            connection,
+            &Scope {
+                all_namespaces: false,
+                selector: None,
+            },
+        )
+        .await?;
+        ensure!(
+            inventory.has_all_pvcs,
+            "you may not list the PVCs in namespace {namespace}"
+        );
+        ensure!(
+            health::missing_namespaces(&inventory).next().is_none(),
+            "the whole namespace {namespace} is gone. To accept the loss of all its PVCs:\n    {}",
+            Command::new("accept").arg(format!("namespace/{namespace}"))
+        );
+        let volumes = health::volumes(&Index::new(&inventory), clock::now());
+        let health = volumes
+            .into_iter()
+            .map(|volume| volume.health)
+            .filter(|health| health.pvc == name)
+            .collect();
+        let mut pvcs = inventory.pvcs.iter();
+        let pvc = pvcs
+            .find(|pvc| pvc.name_any() == name && pvc.metadata.deletion_timestamp.is_none())
+            .cloned();
+        Ok(Self {
+            inventory,
+            pvc,
+            health,
+        })
+    }
 
-            inventory.objects.remove(0);
-            inventory.pvcs[0] = accept(&inventory, &inventory.pvcs[0], false).0;
-            assert!(inventory.uncovered_pvcs().is_empty());
+    /// The value of the annotation that accepts the open loss, if there is one.
+    fn acceptance(&self) -> Option<Timestamp> {
+        let problems = self.health.iter().flat_map(|health| &health.problems);
+        problems.filter_map(|problem| problem.accept_with).max()
+    }
+
+    /// Whether the operator has noticed that the PVC was deleted or created, and a missing PVC's backups have Snapshots.
+    fn is_settled(&self) -> bool {
+        self.health.iter().all(|health| {
+            let is_missing = health.problem(Reason::PvcMissing).is_some();
+            match self.pvc {
+                Some(_) => !is_missing,
+                None => health.retired || is_missing == health.last_good_backup.is_some(),
+            }
+        })
+    }
+}
+
+async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result<String> {
+    let read = async || Observed::read(connection, name).await;
+    let observed = wait_for("reported the state of the PVC", read, Observed::is_settled).await?;
+    let mut text = String::new();
+    if let Some(value) = observed.acceptance() {
+        text += &accept_loss(connection, &observed, name, value).await?;
+        wait_for("confirmed the acceptance", read, |now| {
+            now.acceptance() != Some(value)
+        })
+        .await?;
+    }
+    if let Some(pvc) = &observed.pvc {
+        let is_protected = observed
+            .inventory
+            .policy_of(&connection.namespace, name)
+            .is_some();
+        if always {
+            let effect = "may vary in size. A much smaller backup is no longer an error";
+            text += &label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
+        } else if !is_protected && observed.acceptance().is_none() {
+            // This label also covers later losses, so it is never a side effect of accepting one.
+            let effect = "stays unprotected. No policy backs it up, and its existing backups stay";
+            text += &label(connection, pvc, names::UNPROTECTED_LABEL, effect).await?;
         }
     }
+    if text.is_empty() {
+        nothing_to_accept(connection, &observed, name).await
+    } else {
+        Ok(text)
+    }
+}
+
+async fn accept_loss(
+    connection: &Connection,
+    observed: &Observed,
+    name: &str,
+    value: Timestamp,
+) -> Result<String> {
+    let patch = MergePatch::annotation(names::LOSS_ACCEPTED, value);
+    let backups = observed
+        .health
+        .iter()
+        .filter_map(|health| health.last_good_backup.as_ref());
+    let what = if let Some(pvc) = &observed.pvc {
+        let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
+        objects::patch::<PersistentVolumeClaim>(connection, name, &patch, false).await?;
+        "has lost its data"
+    } else {
+        // The Snapshots are the only objects that remain and that a tenant may change.
+        for backup in backups.clone() {
+            objects::patch::<Snapshot>(connection, &backup.snapshot, &patch, false).await?;
+        }
+        "is gone"
+    };
+    let newest = backups.max_by_key(|backup| backup.start_time);
+    let kept = newest.map(|backup| {
+        format!(
+            "The last backup with its data is snapshot/{}, from {:.0}.\n",
+            backup.snapshot, backup.start_time
+        )
+    });
+    Ok(format!(
+        "Accepted that PVC {name} {what}. Nothing was deleted.\n{}",
+        kept.unwrap_or_default()
+    ))
+}
+
+/// Sets a label to `true`, and describes its `effect`.
+async fn label(
+    connection: &Connection,
+    pvc: &PersistentVolumeClaim,
+    key: &str,
+    effect: &str,
+) -> Result<String> {
+    let (name, namespace) = (pvc.name_any(), &connection.namespace);
+    let patch = MergePatch::of(pvc, |pvc| {
+        pvc.labels_mut().insert(key.to_owned(), "true".to_owned());
+    });
+    let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
+    objects::patch::<PersistentVolumeClaim>(connection, &name, &patch, false).await?;
+    Ok(format!(
+        "PVC {name} {effect}. To undo this:\n    kubectl label pvc/{name} -n {namespace} {key}-\n"
+    ))
+}
+
+/// Succeeds only for a known PVC without a problem, as when the command is repeated.
+async fn nothing_to_accept(connection: &Connection, observed: &Observed, name: &str) -> Result<String> {
+    let namespace = &connection.namespace;
+    if let Some(problem) = observed.health.iter().find_map(|health| health.problems.first()) {
+        bail!(
+            "you can accept only a PVC that has backups and is missing, was re-created or has shrunk. {} For the remedy:\n    {}",
+            problem.message,
+            Command::new("doctor").namespace(namespace)
+        );
+    }
+    ensure!(
+        observed.pvc.is_some()
+            || observed
+                .inventory
+                .iter()
+                .any(|backup| snapshots::pvc(backup) == Some(name)),
+        "namespace {namespace} has neither a PVC {name} nor a backup of one: {}",
+        objects::alternatives::<PersistentVolumeClaim>(connection, name).await
+    );
+    Ok(format!("PVC {name} has no loss to accept.\n"))
+}
+
+/// Repeats `read` until its result `is_done`. `what` says what the operator has then done.
+async fn wait_for<T>(
+    what: &str,
+    read: impl AsyncFn() -> Result<T>,
+    is_done: impl Fn(&T) -> bool,
+) -> Result<T> {
+    let started = Instant::now();
+    let poll = async {
+        loop {
+            let state = read().await?;
+            if is_done(&state) {
+                return Ok(state);
+            }
+            tokio::time::sleep((started.elapsed() / 4).max(Duration::from_millis(250))).await;
+        }
+    };
+    let result = tokio::time::timeout(TIMEOUT, poll).await.ok();
+    result.with_context(|| {
+        format!("the operator has not {what}: check that it is running, and repeat this command")
+    })?
 }

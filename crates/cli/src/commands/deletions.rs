@@ -9,7 +9,7 @@ use holdfast_core::command::Command;
 use jiff::Timestamp;
 use serde_json::json;
 
-use crate::backups::deletions::{Deletion, Listing, State, argument};
+use crate::backups::deletions::{Deletion, Listing, State};
 use crate::backups::policy_target::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -176,8 +176,8 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         text.push_str(&format!(
             "\n{} To get only the held backups back, or to review and approve their deletion:\n    {}\n    {}\n",
             style.bad(&format!("Deletions are held on {key}.")),
-            command(Command::new("undelete").object(&argument(key))),
-            command(Command::new("approve").object(&argument(key))),
+            command(Command::new("undelete").object(key)),
+            command(Command::new("approve").object(key)),
         ));
     }
     text

@@ -80,7 +80,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             format!(
                 "the repository uses central movers, whose logs are in namespace {central}. For the result and its \
                  errors, run `kubectl describe {}`",
-                object.argument()
+                object.object_name()
             )
         }),
         None => newest_pod(connection, namespace.as_deref(), &uids).await,

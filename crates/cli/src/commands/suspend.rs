@@ -57,7 +57,7 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
         );
         if !args.output.is_structured() {
             let verb = if suspend { "Suspended" } else { "Resumed" };
-            print(&format!("{verb} {}\n", object.argument()))?;
+            print(&format!("{verb} {}\n", object.object_name()))?;
         }
     }
     if args.output.is_structured() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::Result;
-use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
@@ -14,8 +14,9 @@ use crate::backups::deletions::Listing;
 use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::objects::Scope;
-use crate::commands::{init, status};
+use crate::commands::init;
 use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::report::Report;
 
 /// A scope with more objects than this is reused for [`MAX_AGE`], so that paging does not list it again.
 const LARGE: usize = 1_000;
@@ -26,7 +27,7 @@ pub struct Data {
     /// `None` for all namespaces.
     pub namespace: Option<String>,
     pub read_at: Timestamp,
-    pub status: status::Report,
+    pub status: Report,
     /// The Snapshots are sorted newest first.
     pub listing: Listing,
     pub policies: Vec<SnapshotPolicy>,
@@ -54,21 +55,16 @@ impl Console {
             all_namespaces: namespace.is_none(),
             selector: None,
         };
-        let mut inventory = Inventory::read(&connection, &scope).await?;
-        inventory.read_passwords(&connection).await;
-        // Tenants may not read the Deployment.
-        let _ = inventory
-            .read_operator(&connection, names::OPERATOR_NAMESPACE)
-            .await;
+        let inventory = Inventory::read_for_report(&connection, &scope, &self.operator_namespace).await?;
         let is_large = inventory.objects.len() > LARGE;
-        let data = Rc::new(Data::new(inventory, namespace));
+        let data = Rc::new(Data::new(&inventory, namespace));
         self.cache.replace(is_large.then(|| Rc::clone(&data)));
         Ok(data)
     }
 }
 
 impl Data {
-    fn new(inventory: Inventory, namespace: Option<&str>) -> Self {
+    fn new(inventory: &Inventory, namespace: Option<&str>) -> Self {
         let mut listing = Listing {
             snapshots: inventory.typed(),
             entries: inventory.typed(),
@@ -102,7 +98,7 @@ impl Data {
         let policies = inventory.typed();
         let schedules = inventory.typed();
         let restores = inventory.typed();
-        let status = status::Report::new(inventory, clock::now());
+        let status = Report::new(inventory, clock::now());
         Self {
             locations,
             restores,

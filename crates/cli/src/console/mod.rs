@@ -35,6 +35,7 @@ use tokio::task::{LocalSet, spawn_local};
 
 use crate::client::connect::{self, Connection, RequestInfo, scoped};
 use crate::client::{failure, objects};
+use crate::diagnosis::operator::OperatorArgs;
 use crate::terminal::output::print;
 use http::{Params, Reply};
 use render::Page;
@@ -53,11 +54,14 @@ pub struct Args {
     /// Port to listen on. 0 selects a free port.
     #[arg(long, default_value_t = 0)]
     port: u16,
+    #[command(flatten)]
+    operator: OperatorArgs,
 }
 
 /// The state of one run of the console.
 struct Console {
     connection: Connection,
+    operator_namespace: String,
     /// Whether the user may list all namespaces.
     cluster_wide: bool,
     /// The first segment of every path.
@@ -73,7 +77,10 @@ struct Console {
 
 /// Runs `ui` until the process is interrupted.
 pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
-    let console = Rc::new(Console::new(flags.connect()?, flags.flags()).await?);
+    let console = Rc::new(Console {
+        operator_namespace: args.operator.operator_namespace.clone(),
+        ..Console::new(flags.connect()?, flags.flags()).await?
+    });
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, args.port))
         .await
         .with_context(|| format!("cannot listen on port {}: choose another with --port", args.port))?;
@@ -128,6 +135,7 @@ impl Console {
             .map_err(|_| anyhow!("cannot generate a random token"))?;
         Ok(Self {
             connection,
+            operator_namespace: holdfast_api::names::OPERATOR_NAMESPACE.to_owned(),
             cluster_wide,
             token: digest(&random)[..32].to_owned(),
             templates: render::environment(flags)?,

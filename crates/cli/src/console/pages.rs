@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, conditions};
-use holdfast_core::reasons::Reason;
+use holdfast_core::command::Operand as _;
+use holdfast_core::reasons::{Reason, Remedy};
 use kube::ResourceExt as _;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -19,49 +20,82 @@ use crate::backups::deletions::{Deletion, State};
 use crate::backups::retention::SAFETY_BACKUP_RETENTION;
 use crate::backups::runs::{self, Run as _};
 use crate::backups::snapshots::{self, size};
-use crate::commands::status::PolicyRow;
+use crate::client::text::first_sentence;
 use crate::commands::{protect, undelete};
-use crate::diagnosis::{Finding, Severity, first_sentence};
+use crate::diagnosis::Finding;
+use crate::diagnosis::health::{self, Tone};
+use crate::diagnosis::report::PvcRow;
 use crate::protection::schedule;
-use crate::recovery::missing::MissingPvc;
 use crate::terminal::findings;
 
 /// Maximum problems on a page.
 const PROBLEMS: usize = 20;
 
-/// A finding of `doctor`, with the object and the policy that it concerns.
-#[derive(Clone, Serialize)]
+/// A finding of `doctor`, as the templates show it.
+#[derive(Serialize)]
 struct Problem<'a> {
     finding: &'a Finding,
     /// The first sentence of the message.
     title: &'a str,
-    rest: String,
-    /// In lowercase, as in kubectl's arguments.
-    kind: &'a str,
-    name: &'a str,
-    namespace: Option<&'a str>,
-    /// The namespace and name of each policy that the problem affects.
-    #[serde(skip)]
-    policies: BTreeSet<(&'a str, &'a str)>,
+    rest: &'a str,
+    object: String,
+    commands: Vec<String>,
     /// The line that names the other affected objects.
     affected: Option<String>,
+    /// The namespace whose missing PVCs a recovery would restore.
+    recover: Option<&'a str>,
     needs_quota: bool,
 }
 
-impl Problem<'_> {
-    /// Whether the problem affects the policy, and is not one of another of its PVCs.
-    fn concerns(&self, namespace: Option<&str>, policy: Option<&str>, pvc: Option<&str>) -> bool {
-        let mut affected = self.policies.iter();
-        affected.any(|one| (Some(one.0), Some(one.1)) == (namespace, policy))
-            && (self.kind != "pvc" || Some(self.name) == pvc)
+impl<'a> Problem<'a> {
+    fn new(finding: &'a Finding) -> Self {
+        let (title, rest) = first_sentence(&finding.message);
+        Self {
+            finding,
+            title: title.trim_end_matches('.'),
+            rest,
+            object: finding.object.arguments(),
+            commands: finding.commands.iter().map(ToString::to_string).collect(),
+            affected: findings::affected(finding, false),
+            recover: if finding.reason.is(Reason::PvcMissing) {
+                finding.namespace()
+            } else {
+                None
+            },
+            needs_quota: finding.cause == Some(Reason::QuotaExceeded),
+        }
     }
 }
 
-/// The kind and the name in a finding's `kind.group/name -n namespace`.
-fn kind_and_name(finding: &Finding) -> (&str, &str) {
-    let object = finding.object.split(' ').next().unwrap_or_default();
-    let (kind, name) = object.split_once('/').unwrap_or_default();
-    (kind.split('.').next().unwrap_or_default(), name)
+/// The findings about a PVC, and those about its policy as a whole.
+fn findings_of<'a>(
+    data: &'a Data,
+    namespace: &str,
+    policy: Option<&str>,
+    pvc: Option<&str>,
+) -> Vec<&'a Finding> {
+    let concerns = |one: &Finding| {
+        one.namespace() == Some(namespace)
+            && match (&one.related.pvc, &one.related.policy) {
+                (Some(own), _) => Some(own.name.as_str()) == pvc,
+                (None, Some(own)) => Some(own.name.as_str()) == policy,
+                (None, None) => false,
+            }
+    };
+    data.status
+        .problems
+        .iter()
+        .filter(|finding| finding.with_affected().any(concerns))
+        .collect()
+}
+
+fn first_problems<'a>(findings: &[&'a Finding]) -> Vec<Problem<'a>> {
+    findings
+        .iter()
+        .copied()
+        .take(PROBLEMS)
+        .map(Problem::new)
+        .collect()
 }
 
 /// A PVC in the overview.
@@ -69,11 +103,9 @@ struct Volume<'a> {
     namespace: &'a str,
     pvc: &'a str,
     policy: Option<&'a str>,
-    state: &'a str,
-    /// `None` if no policy backs up the PVC.
-    protected: Option<&'a PolicyRow>,
-    /// Set if the PVC does not exist and no policy names it.
-    missing: Option<&'a MissingPvc>,
+    state: health::State,
+    /// `None` for an unprotected PVC without a problem.
+    row: Option<&'a PvcRow>,
 }
 
 /// Whether `undelete` would bring the backup back when it is given a policy or `--all`.
@@ -81,125 +113,62 @@ fn can_undelete(one: &Deletion) -> bool {
     undelete::is_unusual(one) && one.state != State::Undeleting
 }
 
-/// Whether a finding reports deletions that wait for approval. Such a finding's reason is the type of its condition.
-fn is_deletion_hold(reason: &str) -> bool {
-    [
-        conditions::MASS_DELETION_HELD.name,
-        conditions::EXPIRY_HELD.name,
-        conditions::DELETION_HELD.name,
-    ]
-    .contains(&reason)
-}
-
-fn problems(data: &Data) -> Vec<Problem<'_>> {
-    let policies: BTreeMap<_, _> = data
-        .listing
-        .snapshots
-        .iter()
-        .map(|s| {
-            (
-                (s.metadata.namespace.as_deref(), s.metadata.name.as_deref()),
-                snapshots::policy(s),
-            )
-        })
-        .collect();
-    let rows = data.status.policies.iter();
-    let by_pvc: BTreeMap<_, _> = rows
-        .map(|row| ((row.namespace.as_deref(), row.pvc.as_str()), row.name.as_str()))
-        .collect();
-    let described = data.status.problems.iter().map(|finding| {
-        let (kind, name) = kind_and_name(finding);
-        let policies = finding.with_affected().filter_map(|one| {
-            let policy = match kind_and_name(one) {
-                ("snapshotpolicy", name) => name,
-                ("snapshot", name) => (*policies.get(&(one.namespace(), Some(name)))?)?,
-                ("pvc", name) if one.severity == Severity::Error => *by_pvc.get(&(one.namespace(), name))?,
-                _ => return None,
-            };
-            Some((one.namespace()?, policy))
-        });
-        let message = finding.message_above_commands();
-        Problem {
-            finding,
-            title: finding.summary().trim_end_matches('.'),
-            rest: first_sentence(&message).1.to_owned(),
-            kind,
-            name,
-            namespace: finding.namespace(),
-            policies: policies.collect(),
-            affected: findings::affected(finding, false),
-            needs_quota: finding.reason == Reason::QuotaExceeded,
-        }
-    });
-    described.collect()
-}
-
-/// The PVCs that policies back up, then the other missing PVCs, then the unprotected ones.
+/// Every PVC, those that need attention first and the unprotected ones last.
 fn volumes(data: &Data) -> Vec<Volume<'_>> {
-    let protected = data.status.policies.iter().map(|row| Volume {
-        namespace: row.namespace.as_deref().unwrap_or_default(),
+    let reported = data.status.pvcs.iter().map(|row| Volume {
+        namespace: &row.namespace,
         pvc: &row.pvc,
-        policy: Some(&row.name),
-        state: &row.state,
-        protected: Some(row),
-        missing: None,
+        policy: row.policy.as_deref(),
+        state: row.state.clone(),
+        row: Some(row),
     });
-    let mut all: Vec<Volume<'_>> = protected.collect();
+    let mut all: Vec<_> = reported.collect();
+    all.sort_by_key(|volume| volume.state.tone);
     let shown: BTreeSet<_> = all.iter().map(|volume| (volume.namespace, volume.pvc)).collect();
-    let missing = data.status.missing_pvcs.iter().map(|missing| Volume {
-        namespace: &missing.namespace,
-        pvc: &missing.pvc,
-        policy: missing.policy.as_deref(),
-        state: "Missing",
-        protected: None,
-        missing: Some(missing),
-    });
-    all.extend(missing.filter(|volume| !shown.contains(&(volume.namespace, volume.pvc))));
     let unprotected = data
         .status
         .uncovered_pvcs
         .iter()
         .filter_map(|pvc| pvc.split_once('/'));
-    all.extend(unprotected.map(|(namespace, pvc)| Volume {
-        namespace,
-        pvc,
-        policy: None,
-        state: "Unprotected",
-        protected: None,
-        missing: None,
-    }));
+    all.extend(
+        unprotected
+            .filter(|pvc| !shown.contains(pvc))
+            .map(|(namespace, pvc)| Volume {
+                namespace,
+                pvc,
+                policy: None,
+                state: health::State::new("Unprotected", "Unprotected", Tone::Warn),
+                row: None,
+            }),
+    );
     all
 }
 
-fn volume_row(data: &Data, volume: &Volume<'_>, problems: &[Problem<'_>]) -> Value {
+fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
     let Volume {
         namespace,
         pvc,
         policy,
-        state,
-        protected,
-        missing,
+        row,
+        ..
     } = *volume;
-    let (good, last, size) = match (protected, missing) {
-        (Some(row), _) => (row.restore_points.as_slice(), row.last_good, row.size_bytes),
-        (None, Some(missing)) => (
-            missing.restore_points.as_slice(),
-            missing.last_good,
-            missing.size_bytes,
-        ),
-        (None, None) => (&[][..], None, None),
-    };
-    let failed = protected.map_or(&[][..], |row| &row.failures);
-    let own = problems
-        .iter()
-        .filter(|one| one.concerns(Some(namespace), policy, Some(pvc)));
+    let (good, failed) = row
+        .map(|row| (&row.backups[..], &row.failures[..]))
+        .unwrap_or_default();
     json!({
-        "namespace": namespace, "pvc": pvc, "policy": policy, "state": state,
-        "last": last, "size": size, "next": protected.and_then(|row| row.next), "count": good.len(),
+        "namespace": namespace, "pvc": pvc, "policy": policy, "state": volume.state, "count": good.len(),
+        "last": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
+        "next": row.and_then(|row| row.next), "test": row.and_then(|row| row.test.as_ref()),
         "capacity": data.capacities.get(&format!("{namespace}/{pvc}")),
-        "days": plot::timeline(good, failed, data.read_at), "problems": own.count(),
-        "test": protected.and_then(|row| row.test.as_ref()),
+        "days": plot::timeline(good, failed, data.read_at),
+        "problems": findings_of(data, namespace, policy, Some(pvc)).len(),
     })
+}
+
+fn is_missing(row: &PvcRow) -> bool {
+    row.problems
+        .iter()
+        .any(|problem| problem.reason == Reason::PvcMissing)
 }
 
 /// The repositories, each with its number of backups and the logical size of the newest backup of each source.
@@ -236,36 +205,27 @@ fn repository_rows(data: &Data) -> Vec<Value> {
 pub fn overview(data: &Data, params: &Params) -> Page {
     let status = &data.status;
     let mut rows = volumes(data);
-    let healthy = rows.iter().filter(|row| row.state == "Ready").count();
-    let unprotected = status.uncovered_pvcs.len();
-    let counts = json!({ "healthy": healthy, "missing": status.missing_pvcs.len(),
-        "unprotected": unprotected, "failing": rows.len() - healthy - unprotected });
+    let count = |tone| status.pvcs.iter().filter(|row| row.state.tone == tone).count();
+    let counts = json!({
+        "healthy": count(Tone::Good), "failing": count(Tone::Bad) + count(Tone::Warn),
+        "missing": status.pvcs.iter().filter(|row| is_missing(row)).count(),
+        "unprotected": status.uncovered_pvcs.len(),
+    });
     let search = params.get("q").unwrap_or_default().to_lowercase();
     rows.retain(|row| {
         [row.namespace, row.pvc, row.policy.unwrap_or_default()]
             .iter()
             .any(|name| name.contains(&search))
     });
-    rows.sort_by_key(|row| {
-        (
-            row.state == "Unprotected",
-            row.state == "Ready",
-            row.namespace,
-            row.pvc,
-        )
-    });
-    let mut problems = problems(data);
-    let recoverable = problems
-        .iter()
-        .filter(|one| one.finding.reason == Reason::PvcRecoverable);
-    let recoverable: Vec<_> = recoverable.take(PROBLEMS).cloned().collect();
-    // The table already shows the missing and the unprotected PVCs.
-    problems.retain(|problem| problem.kind != "pvc" || !problem.policies.is_empty());
-    let volumes = paged(&rows, params, |row| volume_row(data, row, &problems));
+    let mut problems: Vec<_> = status.problems.iter().collect();
+    // The table offers to protect each PVC.
+    problems.retain(|finding| !finding.reason.is(Reason::PvcNotProtected));
+    let volumes = paged(&rows, params, |row| volume_row(data, row));
     let deletions = data.listing.deletions();
     let held = deletions.iter().filter(|one| one.state.is_held()).count();
     // The banner about held deletions leads to a page that explains them.
-    problems.retain(|problem| held == 0 || !is_deletion_hold(&problem.finding.reason));
+    problems
+        .retain(|finding| held == 0 || finding.cause.map(Reason::remedy) != Some(Remedy::DecideDeletions));
     let unmanaged = data
         .listing
         .snapshots
@@ -276,8 +236,8 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         "overview.html",
         json!({
             "volumes": volumes, "counts": counts, "read_at": data.read_at, "notes": status.notes,
-            "problems": problems.iter().take(PROBLEMS).collect::<Vec<_>>(), "problem_count": problems.len(),
-            "recoverable": recoverable, "repositories": repository_rows(data),
+            "problems": first_problems(&problems), "problem_count": problems.len(),
+            "repositories": repository_rows(data),
             "repository_count": status.repositories.len(),
             "running": status.running.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
             "held": held, "deleted": deletions.iter().filter(|one| can_undelete(one)).count(),
@@ -290,7 +250,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
 /// Renders the backups of one PVC of a policy. If the request names no policy, renders the backups that no policy
 /// manages.
 pub fn history(data: &Data, params: &Params) -> Result<Page> {
-    params.get("ns").context("choose a namespace first")?;
+    let namespace = params.get("ns").context("choose a namespace first")?;
     let name = params.get("policy");
     let policy = data
         .policies
@@ -311,8 +271,8 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         Some(_) | None => snapshots::policy(s) == name,
     });
     let own: Vec<_> = own.collect();
-    let mut rows = data.status.policies.iter();
-    let row = rows.find(|row| Some(row.name.as_str()) == name && Some(row.pvc.as_str()) == pvc);
+    let mut rows = data.status.pvcs.iter();
+    let row = rows.find(|row| row.policy.as_deref() == name && Some(row.pvc.as_str()) == pvc);
     let good: Vec<_> = own
         .iter()
         .copied()
@@ -327,8 +287,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
                 .collect::<Vec<_>>(),
         )
     };
-    let mut problems = problems(data);
-    problems.retain(|problem| problem.concerns(params.get("ns"), name, pvc));
+    let problems = findings_of(data, namespace, name, pvc);
     let details = policy.map(|policy| {
         let schedules = data
             .schedules
@@ -371,7 +330,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             "repositories": policy.spec.repository_refs().map(|one| &one.name).collect::<Vec<_>>(),
             "schedules": schedules.collect::<Vec<_>>(),
             "keep": keep.collect::<Vec<_>>(),
-            "state": row.map(|row| &row.state), "next": row.and_then(|row| row.next),
+            "next": row.and_then(|row| row.next),
             "last_good": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
             "verified": row.and_then(|row| row.last_verified), "test": row.and_then(|row| row.test.as_ref()),
             "verification_failed": verified.is_some_and(|condition| condition.status == "False"),
@@ -398,9 +357,10 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         "history.html",
         json!({
             "deleted": deleted.len(), "restored": restored,
+            "state": row.map(|row| &row.state), "missing": row.is_some_and(is_missing),
             "running": data.status.running.iter().filter(|run| run.pvc.as_deref() == pvc).collect::<Vec<_>>(),
             "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
-            "problems": problems.iter().take(PROBLEMS).collect::<Vec<_>>(),
+            "problems": first_problems(&problems),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
             "newest": good.iter().find(|s| snapshots::is_default_candidate(s)).map(|s| s.name_any()),
             "backups": paged(&own, params, |snapshot| backup_row(snapshot)),

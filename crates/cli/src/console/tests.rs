@@ -262,6 +262,10 @@ async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
     assert!(browser.writes().is_empty());
     let history = browser.get("history?ns=a&pvc=wiki").await;
     assert!(
+        history.contains("button primary\" href=\"recovery?ns=a"),
+        "{history}"
+    );
+    assert!(
         history.contains("wiki-1\">Browse files") && history.contains("Safety backup"),
         "{history}"
     );
@@ -399,7 +403,7 @@ async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
         browser.env.put(key, json!({ "status": value }));
     }
     let text = browser.get("?ns=a").await;
-    for part in ["Secret a/x does not exist", "IdentityChangeHeld · "] {
+    for part in ["Secret a/x does not exist", "starts a separate history"] {
         assert!(text.contains(part), "{part}: {text}");
     }
 }

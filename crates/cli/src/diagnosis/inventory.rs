@@ -15,18 +15,20 @@ use kube::api::ListParams;
 use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
 
+use super::health;
+use super::operator::Operator;
 use crate::backups::quota::Limit;
 use crate::client::any_object::{AnyObject, Typed};
 use crate::client::budget::Budget;
+use crate::client::clock;
 use crate::client::connect::{Connection, RequestInfo, scoped};
 use crate::client::failure;
 use crate::client::kinds::KINDS;
+use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Object, Scope};
-use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::pages::Pages;
 use crate::client::text::word;
 use crate::protection::restore_test::{self, RestoreTest};
-use crate::recovery::missing::{self, MissingPvc};
 use crate::rollbacks::rollback_state::Unfinished;
 use crate::workloads::application::Application;
 
@@ -36,6 +38,10 @@ const CONCURRENT_GETS: usize = 16;
 /// The objects in the selected namespaces.
 #[derive(Debug, Default)]
 pub struct Inventory {
+    /// The selected namespace; `None` for all.
+    pub namespace: Option<String>,
+    /// Whether a label selector hides some policies.
+    pub has_selector: bool,
     /// Holdfast's objects. For one namespace, this has only the ClusterRepositories that its objects refer to.
     pub objects: Vec<AnyObject>,
     /// The other ClusterRepositories that the namespace may use.
@@ -49,11 +55,10 @@ pub struct Inventory {
     pub restore_tests: Vec<RestoreTest>,
     /// The workloads whose rollback is unfinished.
     pub rollbacks: Vec<Unfinished>,
-    /// The password Secrets that [`Self::read_passwords`] found missing.
+    /// The password Secrets that [`Self::read_for_report`] found missing.
     pub missing_passwords: Vec<MissingPassword>,
     pub quotas: Vec<ResourceQuota>,
-    /// The Helm value `quota.enforcement`; `None` unless the operator's Deployment was read.
-    pub quota_enforced: Option<bool>,
+    pub operator: Operator,
     /// Messages about objects that could not be read.
     pub notes: Vec<String>,
     /// The limit that applied while the objects were read.
@@ -63,8 +68,7 @@ pub struct Inventory {
 /// A ready repository whose password Secret does not exist.
 #[derive(Debug)]
 pub struct MissingPassword {
-    /// The repository as kubectl arguments.
-    pub repository: String,
+    pub repository: ObjectName,
     pub namespace: String,
     pub secret: String,
     pub key: String,
@@ -79,13 +83,42 @@ impl Inventory {
     /// Lists the objects. The label selector picks SnapshotPolicies, with their Snapshots and schedules.
     ///
     /// # Errors
-    /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
+    /// Fails if Holdfast is not installed, the namespace is unknown, or Holdfast's namespaced kinds cannot be
     /// listed.
     pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
         Self::read_with(connection, scope, Budget::default(), |this, object| {
             this.objects.push(object)
         })
         .await
+    }
+
+    /// Like [`Self::read`], with the state of the operator and of the password Secrets, which a report of health needs.
+    pub async fn read_for_report(
+        connection: &Connection,
+        scope: &Scope,
+        operator_namespace: &str,
+    ) -> Result<Self> {
+        let mut this = Self::read(connection, scope).await?;
+        this.read_passwords(connection).await;
+        this.operator = Operator::read(connection, operator_namespace).await?;
+        Ok(this)
+    }
+
+    /// Like [`Self::read_for_report`], but gives the operator a moment to publish the effect of a change that has just
+    /// happened, so that `backup` followed by `doctor` reports on that backup.
+    pub async fn read_settled(
+        connection: &Connection,
+        scope: &Scope,
+        operator_namespace: &str,
+    ) -> Result<Self> {
+        let read = || Self::read_for_report(connection, scope, operator_namespace);
+        let first = read().await?;
+        if !health::may_lag(&first, clock::now()) {
+            return Ok(first);
+        }
+        drop(first);
+        tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+        read().await
     }
 
     /// Like [`Self::read`], but within a budget. `add` stores or omits each of Holdfast's objects, and charges the budget.
@@ -97,6 +130,8 @@ impl Inventory {
     ) -> Result<Self> {
         let mut this = Self {
             budget,
+            namespace: scope.namespace(connection).map(str::to_owned),
+            has_selector: scope.selector.is_some(),
             ..Self::default()
         };
         let mut installed = false;
@@ -143,7 +178,7 @@ impl Inventory {
         let namespaces: Api<Namespace> = Api::all(connection.client.clone());
         if let Some(name) = scope.namespace(connection) {
             let found = namespaces.get_opt(name).await;
-            if matches!(found, Ok(None)) {
+            if matches!(found, Ok(None)) && health::missing_namespaces(&this).next().is_none() {
                 bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
             }
             // The operator's namespace runs the Jobs of every ClusterRepository.
@@ -203,7 +238,7 @@ impl Inventory {
             let has_rollback = workload.annotations().contains_key(names::ROLLBACK);
             has_rollback || !scope.all_namespaces || tested.contains(&workload.namespace())
         };
-        let kind = K::kind(&()).to_lowercase();
+        let kind = K::kind(&());
         for found in self.optional_where(connection, scope, is_needed).await? {
             self.rollbacks
                 .extend(Unfinished::of(&kind, found.meta(), replicas(&found)));
@@ -212,21 +247,9 @@ impl Inventory {
         Ok(())
     }
 
-    /// Gets the operator's Deployment, and notes whether it enforces the quota.
-    pub async fn read_operator(
-        &mut self,
-        connection: &Connection,
-        namespace: &str,
-    ) -> Result<Option<Deployment>, kube::Error> {
-        let api = scoped::<Deployment>(connection, Some(namespace));
-        let deployment = api.get_opt(DEPLOYMENT).await?;
-        self.quota_enforced = deployment.as_ref().map(enforces_quota);
-        Ok(deployment)
-    }
-
     /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
     /// data, and skips the Secrets that the user may not get.
-    pub async fn read_passwords(&mut self, connection: &Connection) {
+    async fn read_passwords(&mut self, connection: &Connection) {
         let mut requests = Vec::new();
         for object in &self.objects {
             let Some(spec) = object.repository_spec() else {
@@ -243,7 +266,7 @@ impl Inventory {
             }
             let api = scoped::<Secret>(connection, Some(namespace));
             let password = MissingPassword {
-                repository: object.argument(),
+                repository: object.object_name(),
                 namespace: namespace.clone(),
                 secret: secret.to_owned(),
                 key: reference.key.clone(),
@@ -298,10 +321,12 @@ impl Inventory {
         let listed = self
             .iter::<SnapshotPolicy>()
             .flat_map(|policy| &policy.spec.repositories);
+        let lost = health::missing_namespaces(self).map(|(repository, _)| repository.name_any());
         let used: BTreeSet<String> = single
             .chain(listed)
             .filter(|reference| reference.kind == RepositoryKind::ClusterRepository)
             .map(|reference| reference.name.clone())
+            .chain(lost)
             .collect();
         let may_use = |repository: &ClusterRepository| {
             let allowed = &repository.spec.allowed_namespaces;
@@ -340,9 +365,9 @@ impl Inventory {
         self.iter().cloned().collect()
     }
 
-    /// The PVCs that no policy backs up, as `namespace/name`. Repository volumes are left out, and so are those
+    /// The PVCs that no policy backs up. Repository volumes are left out, and so are those
     /// that fail [`needs_backups`].
-    pub fn uncovered_pvcs(&self) -> Vec<String> {
+    pub fn unprotected_pvcs(&self) -> Vec<&PersistentVolumeClaim> {
         let mut covered = BTreeSet::new();
         for policy in self.iter::<SnapshotPolicy>() {
             let pvcs = policy.reported_pvcs().into_iter();
@@ -365,8 +390,13 @@ impl Inventory {
                 .any(|namespace| covered.contains(&(namespace, pvc.name_any())));
             !known && needs_backups(pvc)
         });
-        uncovered
-            .map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))
+        uncovered.collect()
+    }
+
+    /// The [`Self::unprotected_pvcs`], as `namespace/name`.
+    pub fn uncovered_pvcs(&self) -> Vec<String> {
+        let all = self.unprotected_pvcs().into_iter();
+        all.map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))
             .collect()
     }
 
@@ -377,12 +407,13 @@ impl Inventory {
         })
     }
 
-    /// The PVCs that have backups and are known not to exist.
-    pub fn missing_pvcs(&self) -> Vec<MissingPvc> {
-        match self.has_all_pvcs {
-            true => missing::find(&self.typed(), &self.pvcs),
-            false => Vec::new(),
-        }
+    /// Whether the PVCs of this namespace that have no policy are selected.
+    pub fn includes(&self, namespace: &str) -> bool {
+        !self.has_selector
+            && self
+                .namespace
+                .as_ref()
+                .is_none_or(|selected| selected == namespace)
     }
 
     /// The backup limits of all ResourceQuotas.
@@ -493,9 +524,20 @@ pub mod tests {
 
         /// Adds policy `app`, which backs up the PVCs to repository `vault`.
         pub fn insert_policy(&mut self, pvcs: &[&str]) {
+            self.insert_policy_with(pvcs, &[]);
+        }
+
+        /// Like [`Self::insert_policy`], and each PVC has an error with each of these reasons and causes.
+        pub fn insert_policy_with(&mut self, pvcs: &[&str], problems: &[(&str, &str)]) {
+            let problem = |(reason, cause): &(&str, &str)| json!({ "reason": reason, "cause": cause, "severity": "Error", "since": now(), "message": "No space." });
+            let problems: Vec<_> = problems.iter().map(problem).collect();
+            let entry =
+                |pvc| json!({ "namespace": "shop", "pvc": pvc, "repository": "vault", "problems": problems });
+            let health = json!({ "summary": "", "pvcs": pvcs.iter().map(entry).collect::<Vec<_>>() });
             let sources: Vec<_> = pvcs.iter().map(|pvc| json!({ "pvc": { "name": pvc } })).collect();
             let spec = json!({ "repository": { "name": "vault" }, "sources": sources });
-            let status = json!({ "conditions": [condition("Ready", "True", "AsExpected", "")] });
+            let status =
+                json!({ "conditions": [condition("Ready", "True", "AsExpected", "")], "health": health });
             self.insert("SnapshotPolicy", "app", 1, spec, status);
         }
 

@@ -1,20 +1,22 @@
 //! `kubectl holdfast doctor -f`: validates manifest files against the CRDs' rules, without a cluster.
 
-use holdfast_core::reasons::Reason;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::{manifest, names};
+use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
 use serde_json::Value;
 
-use super::{Finding, Severity};
+use super::{Finding, Severity, Step};
 use crate::client::kinds::Kind;
+use crate::client::object_name::ObjectName;
 
 /// The file name of standard input in findings.
 const STDIN: &str = "stdin";
 
-const RENDER_FLUX: &str = "kubectl kustomize DIRECTORY | flux envsubst | kubectl holdfast doctor -f -";
+const RENDER_FLUX: &str = "kubectl kustomize DIRECTORY | flux envsubst";
 
 #[derive(Default)]
 struct Checker {
@@ -84,11 +86,14 @@ impl Checker {
                     "{}. Render templates first.",
                     error.lines().next().unwrap_or_default()
                 );
-                let mut finding = Finding::new(Severity::Error, file, Reason::InvalidSpec, &message);
-                finding.commands.extend(edit(file));
-                let render =
-                    "helm template CHART | kubectl holdfast doctor -f -  # if the input is a template";
-                self.findings.push(finding.command(render.to_owned()));
+                let finding = Finding::new(
+                    Severity::Error,
+                    &ObjectName::file(file),
+                    Reason::InvalidSpec,
+                    &message,
+                );
+                let render = check_output("helm template CHART", "if the input is a template");
+                self.findings.push(finding.with(edit(file)).with([render]));
             }
         }
     }
@@ -110,25 +115,35 @@ impl Checker {
         };
         let [kind, name] =
             [&object["kind"], &object["metadata"]["name"]].map(|field| field.as_str().unwrap_or("?"));
-        let title = format!("{file}: {kind} {name}");
+        let finding = |severity, reason: Reason, message: &str| {
+            Finding::new(
+                severity,
+                &ObjectName::file(file),
+                reason,
+                &format!("{kind} {name}: {message}"),
+            )
+        };
+        let steps = || edit(file).into_iter().chain([explain(kind)]);
         let has_variables = object["spec"].to_string().contains("${");
         for message in &messages {
-            let mut finding = Finding::new(Severity::Error, &title, Reason::InvalidSpec, message);
-            if has_variables {
-                finding
-                    .message
-                    .push_str(". The spec contains ${...} variables: substitute them first.");
-                finding.commands.push(RENDER_FLUX.to_owned());
-            }
-            finding.commands.extend(edit(file));
-            self.findings.push(finding.command(explain(kind)));
+            let render = has_variables
+                .then(|| check_output(RENDER_FLUX, "substitutes the ${...} variables of the spec first"));
+            self.findings.push(
+                finding(Severity::Error, Reason::InvalidSpec, message)
+                    .with(render)
+                    .with(steps()),
+            );
         }
         for message in kopiur_differences(kind, &object["spec"]) {
-            let mut finding = Finding::new(Severity::Warning, &title, "DiffersFromKopiur", message);
-            finding.commands.extend(edit(file));
-            self.findings.push(finding.command(explain(kind)));
+            self.findings
+                .push(finding(Severity::Warning, Reason::DiffersFromKopiur, message).with(steps()));
         }
     }
+}
+
+/// The command that checks the manifests which the command `render` prints.
+fn check_output(render: &str, note: &str) -> Step {
+    Step::new(format!("{render} | {}", Command::new("doctor -f -")), note)
 }
 
 /// Explains each part of a spec that is accepted, but means something else in Kopiur (`docs/reference/kopiur-differences.md`).
@@ -168,7 +183,7 @@ fn kopiur_differences(kind: &str, spec: &Value) -> Vec<&'static str> {
 }
 
 /// The command that opens the file. File names in a shared Git repository are untrusted.
-fn edit(file: &str) -> Option<String> {
+fn edit(file: &str) -> Option<Step> {
     let is_plain = file
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
@@ -177,21 +192,22 @@ fn edit(file: &str) -> Option<String> {
     } else {
         "FILE"
     };
-    (file != STDIN).then(|| format!("${{EDITOR:-vi}} {path}"))
+    (file != STDIN).then(|| Step::new(format!("${{EDITOR:-vi}} {path}"), ""))
 }
 
 /// The command that lists the fields of a kind's spec.
-fn explain(kind: &str) -> String {
-    let Ok(kind) = Kind::named(kind) else {
-        return format!(
-            "kubectl api-resources --api-group={}  # lists the supported kinds",
-            names::GROUP
+fn explain(kind: &str) -> Step {
+    let Ok(Kind { resource, .. }) = Kind::named(kind) else {
+        return Step::new(
+            format!("kubectl api-resources --api-group={}", names::GROUP),
+            "lists the supported kinds",
         );
     };
-    format!(
-        "kubectl explain {}.spec --api-version={} --recursive  # lists the fields, once Holdfast is installed",
-        kind.resource.plural, kind.resource.api_version
-    )
+    let line = format!(
+        "kubectl explain {}.spec --api-version={} --recursive",
+        resource.plural, resource.api_version
+    );
+    Step::new(line, "lists the fields, once Holdfast is installed")
 }
 
 #[cfg(test)]
@@ -223,16 +239,20 @@ mod tests {
         assert_eq!(
             messages,
             [
-                "spec.pinn is not a field of Snapshot",
-                "this release has no kind SnapshotReplication: use a RepositoryReplication, or a policy's spec.repositories"
+                "Snapshot x: spec.pinn is not a field of Snapshot",
+                "SnapshotReplication x: this release has no kind SnapshotReplication: use a RepositoryReplication, or a policy's spec.repositories"
             ]
         );
         assert_eq!(checker.objects, 3);
         let unknown_field = &checker.findings[0].commands;
         let unknown_kind = &checker.findings[1].commands;
-        assert_eq!(unknown_field[0], "${EDITOR:-vi} a.yaml");
-        assert!(unknown_field[1].starts_with("kubectl explain snapshots.spec --api-version="));
-        assert!(unknown_kind[1].starts_with("kubectl api-resources "));
+        assert_eq!(unknown_field[0].line, "${EDITOR:-vi} a.yaml");
+        assert!(
+            unknown_field[1]
+                .line
+                .starts_with("kubectl explain snapshots.spec --api-version=")
+        );
+        assert!(unknown_kind[1].line.starts_with("kubectl api-resources "));
     }
 
     fn findings(kind: &str, spec: &Value) -> Vec<Finding> {
@@ -279,15 +299,15 @@ mod tests {
             "mover": { "securityContext": { "runAsUser": "${PUID:=1000}" } },
         });
         let found = findings("SnapshotPolicy", &spec);
-        assert_eq!(found[0].commands[0], RENDER_FLUX, "{found:?}");
+        assert!(found[0].commands[0].line.starts_with(RENDER_FLUX), "{found:?}");
     }
 
     #[test]
     fn commands_contain_no_untrusted_text() {
         assert_eq!(edit(STDIN), None);
         for file in ["a;evil.yaml", "$(evil).yaml", "+!evil.yaml", "-evil.yaml"] {
-            assert_eq!(edit(file).unwrap(), "${EDITOR:-vi} FILE");
+            assert_eq!(edit(file).unwrap().line, "${EDITOR:-vi} FILE");
         }
-        assert!(!explain("SnapshotPolicy.$(evil)").contains("evil"));
+        assert!(!explain("SnapshotPolicy.$(evil)").line.contains("evil"));
     }
 }

@@ -124,6 +124,28 @@ pub fn quota_remedy(
         .split_once("failed quota: ")?
         .1
         .split_once("must specify ")?;
+    supply(|key| missing.contains(key), repository, quotas)
+}
+
+/// Like [`quota_remedy`], for every compute resource that the quotas limit. A LimitRange can make it unnecessary.
+pub fn required_by(repository: Option<&RepositorySpec>, quotas: &[&ResourceQuota]) -> Option<MergePatch> {
+    let limits = quotas
+        .iter()
+        .filter_map(|quota| quota.spec.as_ref()?.hard.as_ref());
+    let keys: Vec<_> = limits.flat_map(|hard| hard.keys()).collect();
+    supply(
+        |key| keys.iter().any(|limited| limited.ends_with(key)),
+        repository,
+        quotas,
+    )
+}
+
+/// `is_required` is asked about a resource, such as `cpu`, and about its limit, such as `limits.cpu`.
+fn supply(
+    is_required: impl Fn(&str) -> bool,
+    repository: Option<&RepositorySpec>,
+    quotas: &[&ResourceQuota],
+) -> Option<MergePatch> {
     let current = repository
         .and_then(|spec| spec.mover_defaults.as_ref()?.resources.clone())
         .unwrap_or_default();
@@ -132,10 +154,7 @@ pub fn quota_remedy(
         current.limits.unwrap_or_default(),
     );
     let mut resources = MoverResources::default();
-    for resource in RESOURCES
-        .iter()
-        .filter(|resource| missing.contains(resource.name))
-    {
+    for resource in RESOURCES.iter().filter(|resource| is_required(resource.name)) {
         let request = match current_requests.get(resource.name) {
             Some(IntOrString::String(text)) => resource.amount(text),
             Some(IntOrString::Int(number)) => resource.amount(&number.to_string()),
@@ -145,9 +164,7 @@ pub fn quota_remedy(
                 None
             }
         };
-        if missing.contains(&format!("limits.{}", resource.name))
-            && !current_limits.contains_key(resource.name)
-        {
+        if is_required(&format!("limits.{}", resource.name)) && !current_limits.contains_key(resource.name) {
             let limit = resource.limit_within(quotas).max(request.unwrap_or(0));
             let limits = resources.limits.get_or_insert_default();
             limits.insert(resource.name.to_owned(), resource.quantity(limit));
@@ -159,9 +176,6 @@ pub fn quota_remedy(
         })
     })
 }
-
-/// The comment of the command that applies a [`quota_remedy`].
-pub const QUOTA_NOTE: &str = "sets spec.moverDefaults.resources, as the ResourceQuota requires";
 
 #[cfg(test)]
 mod tests {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::source::Selection;
 use crate::client::clock;
+use crate::client::object_name::ObjectName;
 
 /// The value of the annotation [`names::ROLLBACK`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -95,8 +96,7 @@ impl RollbackRun {
 /// A workload whose rollback has not finished. Something else may have started it on partly restored data.
 #[derive(Debug)]
 pub struct Unfinished {
-    /// The workload as kubectl arguments.
-    pub workload: String,
+    pub workload: ObjectName,
     pub is_running: bool,
     pub namespace: String,
     pub run: RollbackRun,
@@ -110,7 +110,7 @@ impl Unfinished {
         let name = metadata.name.as_ref()?;
         let namespace = metadata.namespace.as_ref()?;
         Some(Self {
-            workload: format!("{kind}/{name} -n {namespace}"),
+            workload: ObjectName::with_kind(kind, "apps", Some(namespace), name),
             is_running: replicas != Some(0),
             namespace: namespace.clone(),
             run,

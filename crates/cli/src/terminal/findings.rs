@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_core::command::Operand as _;
 use holdfast_core::units;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use crate::client::text::printable;
+use crate::client::text::{first_sentence, printable, some_of};
 use crate::diagnosis::{Finding, Severity};
 use crate::terminal::style::Style;
 
@@ -22,14 +24,17 @@ pub fn headline(finding: &Finding, style: Style) -> String {
     } else {
         format!(" (and {} more)", finding.similar)
     };
-    // Only commands need the API group.
-    let object = finding
-        .object
-        .replacen(&format!(".{}/", holdfast_api::names::GROUP), "/", 1);
+    // The reason of a PVC's problem does not say why its backups fail or wait.
+    let cause = match finding.cause {
+        Some(cause) if finding.object.is::<PersistentVolumeClaim>() && !finding.reason.is(cause) => {
+            format!(" ({cause})")
+        }
+        Some(_) | None => String::new(),
+    };
     format!(
-        "{label} {}{more}: {}",
-        printable(&object),
-        printable(&finding.reason)
+        "{label} {}{more}: {}{cause}",
+        printable(&finding.object.arguments()),
+        printable(&finding.reason.to_string())
     )
 }
 
@@ -40,11 +45,14 @@ pub fn affected(finding: &Finding, is_complete: bool) -> Option<String> {
     Some(format!("  Also affects: {names}"))
 }
 
-/// Groups findings by their reason, in the order of each reason's first finding.
+/// Groups findings by their reason and severity, in the order of each reason's first finding.
 pub fn by_reason<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Vec<&'a Finding>> {
     let mut groups = Vec::<Vec<&Finding>>::new();
     for finding in findings {
-        match groups.iter_mut().find(|group| group[0].reason == finding.reason) {
+        match groups
+            .iter_mut()
+            .find(|group| (&group[0].reason, group[0].severity) == (&finding.reason, finding.severity))
+        {
             Some(group) => group.push(finding),
             None => groups.push(vec![finding]),
         }
@@ -58,8 +66,9 @@ pub fn summary(group: &[&Finding], style: Style) -> Vec<String> {
         return Vec::new();
     };
     let mut lines = vec![headline(first, style)];
-    if !first.summary().is_empty() {
-        lines.push(format!("  {}", printable(first.summary())));
+    let (sentence, _) = first_sentence(&first.message);
+    if !sentence.is_empty() {
+        lines.push(format!("  {}", printable(sentence)));
     }
     lines.extend(affected(first, false));
     lines.extend(
@@ -79,18 +88,15 @@ fn other_objects<'a>(
         .into_iter()
         .filter(|one| seen.insert(&one.object))
         .collect();
-    let names = others.iter().take(limit).map(|one| match one.namespace() {
-        Some(namespace) if first.namespace() != Some(namespace) => {
-            format!("{} -n {namespace}", one.short_name())
+    let name = |one: &&Finding| {
+        if one.namespace() == first.namespace() {
+            one.object.kind_and_name()
+        } else {
+            one.object.arguments()
         }
-        Some(_) | None => one.short_name(),
-    });
-    let names = printable(&names.collect::<Vec<_>>().join(", "));
-    match others.len() {
-        0 => None,
-        total if total > limit => Some(format!("{names} and {} more", total - limit)),
-        _ => Some(names),
-    }
+    };
+    let names: Vec<_> = others.iter().map(name).collect();
+    (!names.is_empty()).then(|| printable(&some_of(&names, limit)))
 }
 
 /// For example, `1 error, 2 warnings`.

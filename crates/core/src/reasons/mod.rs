@@ -96,6 +96,8 @@ pub enum Remedy {
     FixRepositoryRef,
     /// Keep only one Maintenance.
     RemoveMaintenance,
+    /// Allow root in the namespace, and back up as root.
+    BackUpAsRoot,
     /// Remove the privileges, or allow them in the namespace.
     DecidePrivileges,
     /// Return to the previous identity, or approve the new one.

@@ -44,7 +44,6 @@ macro_rules! reasons {
 }
 
 const DESCRIBE: Remedy = Run(&["kubectl describe {this}"]);
-const LIST_DELETIONS: Remedy = Run(&["kubectl holdfast deletions {scope}"]);
 const CHECK_BACKEND: Remedy = Run(&[
     "kubectl holdfast logs {repository}",
     "kubectl edit {repository}  # only if the message names a field",
@@ -61,6 +60,10 @@ const CHECK_REPOSITORY: Remedy = Run(&["kubectl describe {repository}  # fix the
 const CHOOSE_BACKUP: Remedy = Run(&[
     "kubectl holdfast snapshots -n {namespace}  # choose an existing backup",
     "kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}",
+]);
+const FIND_SLOTS: Remedy = Run(&[
+    "kubectl holdfast status -A  # lists the backups and restores that have the slots",
+    "kubectl edit {repository}  # or raise the limit that the message names",
 ]);
 const SET_USER: Remedy = Edit(JobSettings, "set spec.mover.securityContext.runAsUser");
 const SEPARATE_STORAGE: Remedy = Edit(
@@ -109,7 +112,7 @@ reasons! {
         SecurityContextNotInherited: Error, SET_USER, "`inheritSecurityContextFrom` finds no user. Start the workload, or set `spec.mover.securityContext.runAsUser`.";
         JobNamespaceUnavailable: Error, CHECK_NAMESPACE, "The namespace of the Job is terminating or missing. A deleted Snapshot keeps its data in this case.";
         RepositoryBusy: Normal, NoCommand, "The operation waits for a backup, deletion, pin, scan or maintenance run in the same repository.";
-        ConcurrencyLimitReached: Normal, NoCommand, "A limit on simultaneous Jobs is reached, which the message names. The Job starts when another one finishes.";
+        ConcurrencyLimitReached: Normal, FIND_SLOTS, "A limit on simultaneous Jobs is reached, which the message names. The Job starts when another one finishes.";
         PodNotStarted: Transient, CHECK_EVENTS, "The pod has not started, or did not start before its deadline. The message gives the cause.";
         JobInterrupted: Transient, CHECK_EVENTS, "The Job's pod was evicted, deleted or killed. Another Job continues its work.";
         JobStalled: Error, ReadLogs, "The Job [made no progress](limits.md#stalls) and ended itself, usually because the storage, the network or a volume stopped responding. The operator retries.";
@@ -160,7 +163,6 @@ reasons! {
         NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";
         RestoreIncomplete: Error, NoCommand, "A restore into the PVC failed, was deleted or is being retried, so files may be missing or partly written. Let the Restore finish, or roll the PVC back again.";
         PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
-        PvcRecoverable: Warning, Run(&["kubectl holdfast restore --all -n {namespace}"]), "A PVC does not exist, but it has backups. Only `kubectl holdfast doctor` and `status` report this.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
         AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
@@ -181,12 +183,12 @@ reasons! {
     }
     "Backups" {
         SnapshotCreated: Normal, NoCommand, "The snapshot is in the repository.";
-        SnapshotFailed: Error, ReadLogs, "The backup failed without creating a snapshot. `status.failure.kopiaErrorClass` has another reason from this page. `kubectl holdfast doctor` also reports this while a backup is [retried](../schedules.md#retries). The next scheduled backup is not affected.";
+        SnapshotFailed: Error, ReadLogs, "The backup failed without creating a snapshot. `status.failure.kopiaErrorClass` has another reason from this page. The next scheduled backup is not affected.";
         SnapshotSplit: Normal, NoCommand, "The Snapshot was replaced by one for each source and repository of its policy.";
         SourceNotInPolicy: Error, NewBackup, "The SnapshotPolicy does not list `spec.pvc` or `spec.repository`. Create a new Snapshot.";
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
-        SourceUnreadable: Error, Edit(JobSettings, "set the field in the message"), "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
+        SourceUnreadable: Error, BackUpAsRoot, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
         WaitingForRestore: Warning, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
@@ -207,8 +209,8 @@ reasons! {
         PinJobFailed: Error, ReadLogs, "The Job that adds or removes the pin failed. The operator retries.";
     }
     "Snapshot deletion" {
-        MassDeletionBreaker: Error, LIST_DELETIONS, "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold ends when a user runs the approval command in the message, the Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no longer deletes data, or every affected repository object has `threshold: 0`. Raising the threshold does not end the hold.";
-        SnapshotDeletionHeld: Error, LIST_DELETIONS, "The event for a Snapshot that [`MassDeletionBreaker`](#massdeletionbreaker) holds.";
+        MassDeletionBreaker: Error, DecideDeletions, "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold ends when a user runs the approval command in the message, the Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no longer deletes data, or every affected repository object has `threshold: 0`. Raising the threshold does not end the hold.";
+        SnapshotDeletionHeld: Error, DecideDeletions, "The event for a Snapshot that [`MassDeletionBreaker`](#massdeletionbreaker) holds.";
         ThresholdExceeded: Error, DecideDeletions, "The deletions in a repository reached a threshold and need approval.";
         BelowThreshold: Normal, NoCommand, "The count is below its threshold, or the threshold is 0.";
         Acknowledged: Normal, NoCommand, "A user approved the deletion, or accepted an incomplete journal.";
@@ -289,7 +291,8 @@ reasons! {
         BucketVersioningEnabled: Warning, NoCommand, "The bucket keeps old object versions, which listings do not see and the quota does not count.";
     }
     "Findings of kubectl holdfast doctor" {
-        OperatorUnavailable: Error, NoCommand, "The operator has no available replica, so no backup or restore starts. If it is installed in another namespace, pass `--operator-namespace`.";
+        OperatorUnavailable: Error, NoCommand, "The operator is not running, so no backup or restore starts and every status may be out of date. If it is installed in another namespace, pass `--operator-namespace`.";
+        DiffersFromKopiur: Warning, NoCommand, "A manifest is valid, but [means something else in Kopiur](kopiur-differences.md).";
         NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";
         RestoreTestOverdue: Error, NoCommand, "A restore test has no result a day after its scheduled time.";

@@ -4,7 +4,8 @@ use holdfast_core::command::Command;
 fn namespace_and_comment_come_last() {
     let command = Command::new("restore")
         .comment("restores it")
-        .object("snapshot/a -n shop")
+        .namespace("shop")
+        .arg("snapshot/a")
         .flag_if("--privileged", false)
         .options("--to", Some("copy"));
     assert_eq!(

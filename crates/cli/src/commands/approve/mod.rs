@@ -6,13 +6,13 @@ mod pending;
 use anyhow::{Result, bail};
 use holdfast_api::{ClusterRepository, Repository, conditions, names};
 use holdfast_cache::views::RepositoryView;
-use holdfast_core::command::Command;
+use holdfast_core::command::{Command, Operand as _};
 use holdfast_core::deletion::RepositoryKey;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use crate::backups::approval::{self, Review};
-use crate::backups::deletions::{Listing, argument};
+use crate::backups::deletions::Listing;
 use crate::backups::policy_target::PolicyTarget;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::kinds::Kind;
@@ -120,7 +120,7 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
             .any(|kind| conditions::is_true(&view.status.conditions, kind))
     });
     if all.len() > 1 {
-        let names: Vec<_> = all.iter().map(|view| argument(&view.key)).collect();
+        let names: Vec<_> = all.iter().map(|view| view.key.arguments()).collect();
         bail!(
             "several repositories have held deletions; specify one of: {}",
             names.join(", ")
@@ -154,7 +154,7 @@ fn render(held: &Review, key: &RepositoryKey, listing: &Listing, style: Style) -
     }
     text + &format!(
         "\nTo keep them instead: {}\n",
-        Command::new("undelete").object(&argument(key))
+        Command::new("undelete").object(key)
     )
 }
 

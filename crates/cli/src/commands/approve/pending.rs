@@ -25,7 +25,7 @@ pub async fn run(
     output: Output,
 ) -> Result<Option<String>> {
     let object = kind.object(connection, name).await?;
-    let this = object.argument();
+    let this = object.object_name().to_string();
     let last_run = object
         .get::<RepositoryReplication>()
         .and_then(|replication| replication.status.as_ref()?.last_run.as_ref());

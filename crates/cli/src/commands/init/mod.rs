@@ -31,8 +31,8 @@ use kube::api::ObjectMeta;
 use crate::backups::runs::{self, Run};
 use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::client::kinds::kubectl_argument;
 use crate::client::manifest::Manifest;
+use crate::client::object_name::ObjectName;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
@@ -223,7 +223,7 @@ async fn report(
     if let Some(risk) = at_risk.filter(|risk| risk.status == "True") {
         flags.say(&format!("Warning: {}\n", printable(&risk.message)))?;
     }
-    let argument = target.object(&repository)?.argument();
+    let argument = target.object(&repository)?.object_name();
     if let Some(note) = foreign_owner(repository.conditions(), &argument) {
         flags.say(&note)?;
     }
@@ -252,8 +252,8 @@ async fn report(
     Ok(String::new())
 }
 
-/// Names the other client that owns the maintenance of `repository`, which is given as kubectl arguments.
-fn foreign_owner(all: &[Condition], repository: &str) -> Option<String> {
+/// Names the other client that owns the maintenance of `repository`.
+fn foreign_owner(all: &[Condition], repository: &ObjectName) -> Option<String> {
     let found = conditions::get(all, conditions::MAINTENANCE_CONFIGURED)?;
     (found.reason == Reason::MaintainedElsewhere || found.reason == Reason::TakeoverRequired).then(|| {
         format!(
@@ -585,7 +585,7 @@ fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
     let quotas: Vec<_> = quotas.iter().collect();
     if let Some(patch) = mover_resources::quota_remedy(&message, Some(&repository.spec), &quotas) {
         let namespace = repository.namespace();
-        let object = kubectl_argument(kind, names::GROUP, &name, namespace.as_deref());
+        let object = ObjectName::with_kind(kind, names::GROUP, namespace.as_deref(), &name);
         return format!(
             "{kind} {name} at {at} is not ready: {}.\nSet spec.moverDefaults.resources as the ResourceQuota \
              requires, and run init again:\n    kubectl patch {object} --type=merge -p '{patch}'",

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use holdfast_api::Snapshot;
+use holdfast_core::command::Operand as _;
 use holdfast_core::reasons::Reason;
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +15,8 @@ use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
 use crate::client::text::printable;
-use crate::diagnosis::failed_backup::ATTEMPT_REASONS;
 use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::operator::Operator;
 use crate::diagnosis::{Finding, Severity, checks};
 
 /// The time limit of one check. Two checks and the deliveries must fit in the deadline of the chart's Job.
@@ -38,16 +40,20 @@ pub struct ErrorKey {
 
 impl ErrorKey {
     fn of(namespace: Option<String>, finding: &Finding) -> Self {
-        let subject = finding.source.clone().unwrap_or_else(|| finding.short_name());
-        // A backup that meets an obstacle, is retried and then fails is one error.
-        let is_attempt =
-            finding.source.is_some() && ATTEMPT_REASONS.iter().any(|reason| finding.reason == *reason);
-        let reason = if is_attempt {
-            Reason::SnapshotFailed.as_str()
+        // Unlike the name of a Snapshot, its PVC or policy is the same for every run.
+        let Finding {
+            object,
+            related,
+            reason,
+            ..
+        } = finding;
+        let source = related.pvc.as_ref().or(related.policy.as_ref());
+        let subject = if object.is::<Snapshot>() {
+            source.unwrap_or(object)
         } else {
-            &finding.reason
+            object
         };
-        let title = line(&format!("{reason}: {subject}"));
+        let title = line(&format!("{reason}: {}", subject.kind_and_name()));
         Self { namespace, title }
     }
 }
@@ -87,20 +93,14 @@ impl Check {
         let budget = Budget::per_namespace(NAMESPACE_LIMIT);
         let mut inventory = Inventory::read_with(connection, &scope, budget, add).await?;
         ensure!(inventory.notes.is_empty(), "{}", inventory.notes.join(" "));
-        let operator = inventory.read_operator(connection, &connection.namespace).await?;
-        let operator = checks::operator(operator.as_ref(), &connection.namespace);
+        inventory.operator = Operator::read(connection, &connection.namespace).await?;
         for namespace in inventory.budget.exceeded() {
             self.fail(
                 namespace,
                 "The namespace's objects are too many or too large to check. Delete those that are not needed.",
             );
         }
-        self.add_all(&checks::all_with(
-            operator,
-            &inventory,
-            &connection.namespace,
-            clock::now(),
-        ));
+        self.add_all(&checks::all(&inventory, clock::now()));
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl Check {
     pub fn add_all(&mut self, findings: &[Finding]) {
         for finding in findings {
             let is_of_cluster =
-                finding.namespace().is_none() || finding.reason == Reason::OperatorUnavailable;
+                finding.namespace().is_none() || finding.reason.is(Reason::OperatorUnavailable);
             let mut sent = BTreeMap::<_, ErrorKey>::new();
             for one in finding
                 .with_affected()

@@ -1,34 +1,29 @@
 //! Limits the memory of a check, by keeping only the objects that can change its errors.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use kube::Resource as _;
 use serde_json::json;
 
-use crate::backups::backup_source::BackupSource;
 use crate::backups::choice;
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
+use crate::diagnosis::index::pvc_of;
 use crate::diagnosis::inventory::Inventory;
-use crate::diagnosis::losses;
 
 /// Fills an [`Inventory`], keeping only the newest of the Snapshots or bin entries with the same source and state.
 #[derive(Default)]
 pub struct Compactor {
     /// The index in [`Inventory::objects`] for each [`group`].
     indexes: BTreeMap<String, usize>,
-    /// The IDs of the backups that show a loss, which are all kept. Policies are listed before Snapshots.
-    before_loss: BTreeSet<String>,
 }
 
 impl Compactor {
     /// Stores the object, unless a newer one represents it or it exceeds the inventory's budget.
     pub fn add(&mut self, inventory: &mut Inventory, object: AnyObject) {
         let Inventory { objects, budget, .. } = inventory;
-        let id = object.get().and_then(snapshots::id);
-        let shows_loss = id.is_some_and(|id| self.before_loss.contains(id));
-        let group = if shows_loss { None } else { group(&object) };
+        let group = group(&object);
         let index = group.as_ref().and_then(|group| self.indexes.get(group)).copied();
         if index.is_some_and(|index| objects[index].started() >= object.started()) {
             return;
@@ -36,8 +31,6 @@ impl Compactor {
         let Some(object) = budget.admit(object) else {
             return;
         };
-        let exempt = object.get().into_iter().flat_map(losses::unrecovered);
-        self.before_loss.extend(exempt.map(|backup| backup.id.clone()));
         if let Some(index) = index {
             budget.release(&std::mem::replace(&mut objects[index], object));
         } else {
@@ -58,7 +51,7 @@ fn group(object: &AnyObject) -> Option<String> {
         object.kind.name,
         object.meta().namespace,
         object.decoding_error().is_some(),
-        snapshot.map(BackupSource::of),
+        (object.policy_name(), pvc_of(object), object.repository_ref()),
         snapshot.and_then(snapshots::path),
         snapshot.map(|s| (snapshots::is_default_candidate(s), choice::has_own_hostname(s))),
         object.snapshot_phase(),

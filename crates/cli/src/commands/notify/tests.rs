@@ -1,6 +1,7 @@
 //! Tests which messages a series of checks produces, and how deliveries fail.
 
 use holdfast_api::{Restore, names};
+use holdfast_core::reasons::Reason;
 use jiff::SignedDuration;
 use kube::api::ListParams;
 use serde_json::json;
@@ -9,7 +10,7 @@ use super::compact::Compactor;
 use super::*;
 use crate::client::budget::{Budget, Cost};
 use crate::client::connect::scoped;
-use crate::client::kinds::KINDS;
+use crate::client::object_name::ObjectName;
 use crate::client::objects::Scope;
 use crate::client::pages::Pages;
 use crate::diagnosis::inventory::Inventory;
@@ -20,7 +21,8 @@ use crate::testing::TestEnv;
 /// Checks PVC `db` after one backup a day with these results.
 fn after_backups(results: &[bool]) -> Check {
     let mut all = Inventory::default();
-    all.insert_policy(&["db"]);
+    let problem = results.ends_with(&[false]).then_some(("BackupFailed", ""));
+    all.insert_policy_with(&["db"], problem.as_slice());
     for (day, succeeded) in (1..).zip(results) {
         all.insert_backup("db", day, *succeeded);
     }
@@ -37,31 +39,18 @@ fn after_backups(results: &[bool]) -> Check {
 }
 
 #[test]
-fn loss_is_notified_although_newer_backups_succeed() {
-    use crate::diagnosis::losses::tests::{Event, after};
-    for (middle, title) in [
-        (Event::Recreate, "PvcRecreated: pvc/db"),
-        (Event::Backup(0), "SourceShrank: pvc/db"),
-    ] {
-        let mut inventory = after(&[Event::Backup(1000), middle, Event::Backup(0), Event::SafetyBackup]);
-        let mut listed = std::mem::take(&mut inventory.objects);
-        listed.sort_by_key(|object| KINDS.iter().position(|kind| kind.name == object.kind.name));
-        let mut compactor = Compactor::default();
-        for object in listed {
-            compactor.add(&mut inventory, object);
-        }
-        let titles: Vec<_> = check_of(&inventory)
-            .errors
-            .into_keys()
-            .map(|key| key.title)
-            .collect();
-        assert_eq!(titles, [title]);
-    }
+fn deleted_namespace_is_sent() {
+    let mut inventory = Inventory::default();
+    let missing = json!({ "name": "blog", "pvcCount": 1, "lastBackupTime": now(), "since": now(), "severity": "Error" });
+    let status = json!({ "pvcHealth": { "summary": "", "missingNamespaces": [missing] } });
+    inventory.insert("ClusterRepository", "shared", 1, json!({}), status);
+    let text = message_at(0, &mut State::default(), &check_of(&inventory)).unwrap();
+    assert!(text.contains("NEW NamespaceMissing: namespace/blog"), "{text}");
 }
 
 fn check_of(inventory: &Inventory) -> Check {
     let mut check = Check::default();
-    check.add_all(&checks::all(inventory, "ops", now()));
+    check.add_all(&checks::all(inventory, now()));
     check
 }
 
@@ -74,31 +63,6 @@ fn message_at(hour: i64, state: &mut State, check: &Check) -> Option<String> {
 }
 
 #[test]
-fn retried_backup_is_sent_once() {
-    let mut state = State::default();
-    let failure = json!({ "kopiaErrorClass": "PodNotStarted", "message": "No room." });
-    let retry = json!({ "jobUid": "j", "attempts": 1, "nextAttemptAt": now(), "failure": failure });
-    let steps = [
-        ("Running", "ApiRequestRejected", json!(null)),
-        ("Pending", "PodNotStarted", retry.clone()),
-        ("Running", "Running", retry),
-        ("Failed", "SnapshotFailed", json!(null)),
-    ];
-    for (hour, (phase, reason, interrupted)) in (0..).zip(steps) {
-        let mut inventory = Inventory::default();
-        inventory.insert_policy(&["db"]);
-        inventory.insert_backup("db", 1, false);
-        let conditions = [condition("Ready", "False", reason, "No room.")];
-        let status = json!({ "phase": phase, "interrupted": interrupted, "conditions": conditions });
-        let backup = inventory.objects.last_mut().unwrap();
-        backup.edit(|backup| json_patch::merge(&mut backup["status"], &status));
-        let message = message_at(hour, &mut state, &check_of(&inventory));
-        assert_eq!(message.is_some(), hour == 0, "{message:?}");
-        assert_eq!(state.errors.len(), 1);
-    }
-}
-
-#[test]
 fn failure_is_sent_once_then_daily_until_a_backup_succeeds() {
     let mut state = State::default();
     for (hour, results, expected) in [
@@ -107,7 +71,7 @@ fn failure_is_sent_once_then_daily_until_a_backup_succeeds() {
         (
             49,
             &[true, false],
-            Some("NEW [shop] SnapshotFailed: PVC db, policy app, repository vault\n  > No space."),
+            Some("NEW [shop] BackupFailed: pvc/db\n  > No space."),
         ),
         (50, &[true, false, false], None),
         (73, &[true, false, false], Some("ONGOING [shop]")),
@@ -157,7 +121,7 @@ fn held_deletions_and_failed_verifications_are_sent() {
 fn held_deletion_is_listed_once() {
     let mut inventory = Inventory::default();
     for (kind, type_) in [("Snapshot", "DeletionHeld"), ("Repository", "MassDeletionHeld")] {
-        let conditions = [condition(type_, "True", "ThresholdExceeded", "")];
+        let conditions = [condition(type_, "True", "MassDeletionBreaker", "")];
         let status = json!({ "conditions": conditions, "resolved": { "repository": { "name": "x" } } });
         inventory.insert(kind, "x", 1, json!({}), status);
         let text = message_at(0, &mut State::default(), &check_of(&inventory)).unwrap();
@@ -168,10 +132,7 @@ fn held_deletion_is_listed_once() {
 #[test]
 fn error_is_not_resolved_when_its_cause_appears() {
     let mut inventory = Inventory::default();
-    inventory.insert_policy(&["db"]);
-    inventory.insert_backup("db", 1, false);
-    let failure = json!({ "kopiaErrorClass": "BackendUnreachable", "message": "" });
-    inventory.objects[1].edit(|backup| backup["status"]["failure"] = failure);
+    inventory.insert_policy_with(&["db"], &[("BackupFailed", "BackendUnreachable")]);
     let mut state = State::default();
     message_at(0, &mut state, &check_of(&inventory));
     let conditions = [condition("Ready", "False", "BackendUnreachable", "")];
@@ -195,7 +156,7 @@ fn error_of_a_tenant_does_not_stand_for_that_of_another() {
         let added = inventory.objects.last_mut().unwrap();
         added.edit(|object| object["metadata"]["namespace"] = json!(namespace));
     }
-    assert_eq!(checks::all(&inventory, "ops", now()).len(), 1);
+    assert_eq!(checks::all(&inventory, now()).len(), 1);
     assert_eq!(check_of(&inventory).errors.len(), 2);
 }
 
@@ -238,8 +199,8 @@ fn tenant_cannot_displace_or_imitate_the_errors_of_others() {
     let error = |name: &str| {
         Finding::new(
             Severity::Error,
-            &format!("restore/{name}"),
-            "OperationFailed",
+            &ObjectName::new::<Restore>(None, name),
+            Reason::OperationFailed,
             &message,
         )
     };

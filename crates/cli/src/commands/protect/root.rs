@@ -2,7 +2,6 @@
 
 use anyhow::{Result, bail};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
-use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 
@@ -12,6 +11,7 @@ use super::{Args, update};
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
+use crate::diagnosis::{self, Step};
 use crate::terminal::namespaces::ROOT_CONSEQUENCES;
 use crate::terminal::prompt;
 
@@ -97,27 +97,22 @@ pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotP
         failure.is_some_and(|failure| failure.class == Reason::SourceUnreadable)
     });
     let not_root = policies.iter().filter(|policy| !update::is_privileged(policy));
-    let mut commands: Vec<_> = not_root
+    let (allow, mut steps): (Vec<Step>, Vec<Step>) = not_root
         .filter_map(|policy| {
             let name = policy.name_any();
             let failed = unreadable
                 .iter()
                 .find(|s| snapshots::policy(s) == Some(name.as_str()))?;
             let pvc = snapshots::pvc(failed)?;
-            let protect = Command::new("protect")
-                .arg(pvc)
-                .option("--name", &name)
-                .flag("--privileged");
-            Some(protect.namespace(namespace).to_string())
+            Some(diagnosis::back_up_as_root(namespace, &name, pvc).into())
         })
-        .collect();
-    if commands.is_empty() {
-        return None;
-    }
+        .unzip();
+    let allow = allow.first()?;
     if !state.allows_root {
-        commands.insert(0, allow_root_command(namespace));
+        steps.insert(0, allow.clone());
     }
-    Some(format!("To back up as root:\n    {}", commands.join("\n    ")))
+    let lines: Vec<_> = steps.iter().map(ToString::to_string).collect();
+    Some(format!("To back up as root:\n    {}", lines.join("\n    ")))
 }
 
 /// A warning if a backup of the `policies` can only be restored as root, which the namespace does not allow.

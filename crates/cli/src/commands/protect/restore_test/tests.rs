@@ -229,24 +229,23 @@ fn impossible_tests_are_refused() {
 }
 
 #[test]
-fn doctor_reports_failed_overdue_and_outdated_tests() {
+fn doctor_reports_overdue_and_outdated_tests() {
     // The last scheduled time was on Sunday, March 15.
-    for (day, failure, image, expected) in [
-        (15, None, "wiki:1", ""),
-        (15, Some("Exit 1."), "wiki:1", "Error RestoreTestFailed"),
-        (14, None, "wiki:1", "Error RestoreTestOverdue"),
-        (15, None, "wiki:2", "Warning RestoreTestOutdated"),
+    for (day, image, expected) in [
+        (15, "wiki:1", ""),
+        (14, "wiki:1", "Error RestoreTestOverdue"),
+        (15, "wiki:2", "Warning RestoreTestOutdated"),
     ] {
         let mut state = tested();
         deploy(&mut state, &simple_pod(image));
         let cron_job = state.inventory.restore_tests[0].cron_job.as_mut().unwrap();
         cron_job.spec.as_mut().unwrap().schedule = "0 6 * * 0".into();
         let end = format!("2026-03-{day}T08:00:00Z");
-        let run = json!({ "jobUid": "j", "endTime": end, "durationSeconds": 9, "failure": failure });
+        let run = json!({ "jobUid": "j", "endTime": end, "durationSeconds": 9 });
         state.inventory.restore_tests[0].restore.status =
             from_value(json!({ "test": { "lastRun": run } })).unwrap();
-        let mut found = checks::all(&state.inventory, "ops", now());
-        found.retain(|finding| finding.object.starts_with("snapshotpolicy"));
+        let mut found = checks::all(&state.inventory, now());
+        found.retain(|finding| finding.object.kind == "SnapshotPolicy");
         let found = found
             .iter()
             .map(|finding| format!("{:?} {}", finding.severity, finding.reason));
@@ -281,7 +280,7 @@ fn doctor_reports_a_new_pvc_that_no_test_restores() {
     pod["volumes"] = json!([claim("photos"), claim("db-1")]);
     deploy(&mut state, &pod);
     state.inventory.insert_policy(&["photos", "db-0", "db-1"]);
-    let found = checks::all(&state.inventory, "ops", now());
+    let found = checks::all(&state.inventory, now());
     assert!(
         found
             .iter()

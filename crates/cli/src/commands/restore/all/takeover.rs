@@ -80,7 +80,7 @@ pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Report) -
         recovery.say(&format!(
             "\nIf the original is permanently gone, let this cluster {effect}:\n    kubectl patch {} --type=merge -p {} \
              --field-manager={MANAGER}",
-            repository.argument(),
+            repository.object_name(),
             quote(&patch.to_string())
         ))?;
     }

@@ -18,7 +18,12 @@ struct Diagnosis {
 struct Finding {
     reason: String,
     message: String,
-    commands: Vec<String>,
+    commands: Vec<Step>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Step {
+    line: String,
 }
 
 /// Protects PVC `pages`, which has a file of 3 MB, with a repository in PVC `vault`.
@@ -58,7 +63,7 @@ async fn finding(reader: &Reader, reason: &str) -> Result<Finding> {
 async fn follow_doctor(reader: &Reader, reason: &str) -> Result<String> {
     let finding = finding(reader, reason).await?;
     for command in &finding.commands {
-        reader.run(command).await?;
+        reader.run(&command.line).await?;
     }
     Ok(finding.message)
 }
@@ -149,7 +154,7 @@ END
     } = finding(&reader, "TakeoverRequired").await?;
     ensure!(message.contains("ann@laptop"), "{message}");
     ensure!(
-        output.contains("ann@laptop") && output.contains(&commands[0]),
+        output.contains("ann@laptop") && output.contains(&commands[0].line),
         "{output}"
     );
     follow_doctor(&reader, "TakeoverRequired").await?;

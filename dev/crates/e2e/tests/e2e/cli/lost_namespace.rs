@@ -127,7 +127,7 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
         .await?;
     let listed = user.expect("snapshots", 0, "Discovered").await?;
     assert_eq!(listed.matches("SafetyBackup").count(), 2, "{listed}");
-    let findings = user.expect("doctor", 0, "restore --all").await?;
+    let findings = user.expect("doctor", 6, "restore --all").await?;
     assert!(
         !findings.contains("purge") && !findings.contains("quota"),
         "{findings}"

@@ -54,7 +54,7 @@ async fn scheduled_backup_runs_once_its_pod_has_room() -> Result<()> {
         }))
     })
     .await?;
-    user.expect("doctor", 6, "SnapshotFailed").await?;
+    user.expect("doctor", 6, "(PodNotStarted)").await?;
     scenario.kubectl("delete quota full").await?;
     scenario.succeeded(&name).await?;
     assert_eq!(scenario.snapshots().await?.len(), 1);

@@ -666,10 +666,12 @@ async fn lost_data_is_an_error_until_it_is_rolled_back_or_accepted() -> Result<(
 
     app.kubectl("delete kopiasp/app --timeout=5m").await?;
     app.tenant.expect("accept wiki", 0, "stays unprotected").await?;
-    let findings = doctor(0, "No policy manages").await?;
+    let findings = eventually("the scan", || {
+        app.tenant.expect("doctor -o wide", 0, "No policy manages")
+    })
+    .await?;
     ensure!(!findings.contains("wiki"), "{findings}");
     delete_pvc().await?;
-    paste(&doctor(0, "restore --all").await?, "holdfast accept", "").await?;
     let findings = app.tenant.expect("doctor", 0, "").await?;
     ensure!(!findings.contains("wiki"), "{findings}");
     app.scenario.end().await

@@ -183,9 +183,9 @@ async fn history_of_a_replaced_schedule_is_reported_and_adopted_again() -> Resul
         scenario.schedule("nightly", "Retain").await?;
         discovered(scenario, 12).await?;
         editor
-            .expect("doctor", 0, "No policy manages 12 restore points")
+            .expect("doctor -o wide", 0, "No policy manages 12 discovered backups")
             .await?;
-        editor.expect("status", 0, "UNMANAGED").await?;
+        editor.expect("status -o wide", 0, "DISCOVERED").await?;
 
         policies
             .patch(POLICY, &Default::default(), &adoption("Adopt"))

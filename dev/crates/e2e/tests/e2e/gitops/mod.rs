@@ -166,7 +166,7 @@ async fn pruned_application_gets_its_data_back() -> Result<()> {
     app.prune().await?;
     app.sync(&[]).await?;
     eventually("the empty PVC to be reported", || {
-        app.user.expect("status", 0, "PvcRecreated")
+        app.user.expect("status", 0, "Re-created")
     })
     .await?;
 

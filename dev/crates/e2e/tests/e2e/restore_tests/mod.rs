@@ -92,7 +92,7 @@ async fn command_runs_on_a_copy_with_config_maps_and_without_secrets() -> Result
     .await?;
     expect(
         &reader,
-        "kubectl holdfast doctor -n shop",
+        "kubectl holdfast doctor -o wide -n shop",
         &["last passed", "(took "],
     )
     .await?;
@@ -171,7 +171,7 @@ async fn each_replica_is_tested_and_a_retaining_class_keeps_no_copy() -> Result<
     .await?;
     expect(
         &reader,
-        "! kubectl holdfast doctor -n shop",
+        "! kubectl holdfast doctor -o wide -n shop",
         &["RestoreTestFailed", "restore-test last passed"],
     )
     .await?;

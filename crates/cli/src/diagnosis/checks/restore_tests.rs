@@ -1,18 +1,20 @@
-//! Finds restore tests that failed, did not run, or no longer match their application.
+//! Finds restore tests that did not run or no longer match their application, and explains those that failed.
 
-use holdfast_api::{SnapshotPolicy, names};
+use holdfast_api::health::Problem;
+use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::Timetable;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::batch::v1::CronJob;
 use kube::ResourceExt as _;
 
-use super::Finding;
-use super::Severity::{Error, Warning};
-use crate::client::kinds::kubectl_argument;
+use crate::client::object_name::ObjectName;
 use crate::client::patch::MergePatch;
-use crate::client::text::word;
+use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::remedies::kubectl;
+use crate::diagnosis::{Finding, Step};
 use crate::protection::restore_test::RestoreTest;
 
 /// The delay after a restore test's scheduled time at which `doctor` reports a missing result as overdue.
@@ -55,79 +57,95 @@ fn untested_pvc(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Findin
         .reported_pvcs()
         .into_iter()
         .find(|pvc| !tested.contains(pvc) && is_mounted(pvc))?;
-    let object = kubectl_argument("SnapshotPolicy", names::GROUP, &name, namespace);
+    let object = ObjectName::of(policy);
     let message = format!("No restore test covers PVC {pvc}.");
-    let update = Command::new("protect")
+    Some(
+        Finding::new(Warning, &object, Reason::RestoreTestOutdated, &message)
+            .with([protect(&object, pvc).into()]),
+    )
+}
+
+/// Adds the details and the commands to the finding for a PVC whose test has failed.
+pub fn explain_failure(inventory: &Inventory, finding: Finding, problem: &Problem) -> Finding {
+    let mut restores = inventory.iter::<Restore>();
+    let test = restores.find(|test| {
+        test.metadata.namespace == finding.object.namespace && test.metadata.name == problem.restore
+    });
+    let last = test.and_then(|test| test.test_status().last_run);
+    let (failure, output) = last.map(|last| (last.failure, last.output)).unwrap_or_default();
+    // The output can contain the application's data, and messages are sent to webhooks.
+    let show = output.and(test).map(|test| {
+        let line = format!(
+            "kubectl get {} -o jsonpath='{{.status.test.lastRun.output}}'",
+            ObjectName::of(test)
+        );
+        Step::new(line, "shows the end of its output")
+    });
+    let policy = finding.related.policy.iter();
+    let steps: Vec<_> = policy
+        .flat_map(|policy| [run(policy), update(policy, &finding.object.name)])
+        .collect();
+    finding.explain(failure).with(show).with(steps)
+}
+
+fn protect(policy: &ObjectName, pvc: &str) -> Command {
+    Command::new("protect")
         .arg(pvc)
-        .option("--name", &name)
+        .option("--name", &policy.name)
         .flag("--test")
-        .namespace(namespace?);
-    Some(Finding::new(Warning, &object, Reason::RestoreTestOutdated, &message).command(update))
+        .namespace(policy.namespace.as_deref().unwrap_or_default())
+}
+
+fn update(policy: &ObjectName, pvc: &str) -> Step {
+    let note =
+        "follows changes of the application; --test COMMAND changes the command, --no-test removes the test";
+    Step::new(protect(policy, pvc), note)
+}
+
+fn run(policy: &ObjectName) -> Step {
+    Step::new(Command::new("verify").object(policy), "runs the test now")
 }
 
 fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Finding> {
     let name = test.name();
-    let namespace = test.restore.namespace().unwrap_or_default();
-    let policy = word(test.policy()).unwrap_or("POLICY");
-    let pvc = test.copies().into_keys().find_map(word).unwrap_or("PVC");
-    let object = kubectl_argument("SnapshotPolicy", names::GROUP, policy, Some(&namespace));
-    let finding = |severity, reason: Reason, text: &str| Finding {
-        source: Some(format!("cronjob/{name}")),
-        ..Finding::new(severity, &object, reason, &format!("Restore test {name} {text}"))
+    let namespace = test.restore.metadata.namespace.as_deref();
+    let policy = ObjectName::new::<SnapshotPolicy>(namespace, test.policy());
+    let cron_job = ObjectName::new::<CronJob>(namespace, &name);
+    let pvc = test.copies().into_keys().next().unwrap_or("PVC");
+    let finding = |severity, reason: Reason, text: &str| {
+        Finding::new(severity, &policy, reason, &format!("Restore test {name} {text}"))
     };
-    let protect = Command::new("protect")
-        .arg(pvc)
-        .option("--name", policy)
-        .flag("--test")
-        .namespace(&namespace);
-    let update = protect.clone().comment(
-        "follows changes of the application; --test COMMAND changes the command, --no-test removes the test",
-    );
-    let run = Command::new("verify")
-        .arg(policy)
-        .namespace(&namespace)
-        .comment("runs the test now");
     let Some(spec) = test.cron_job.as_ref().and_then(|cron_job| cron_job.spec.as_ref()) else {
-        let missing = finding(
-            Error,
-            Reason::RestoreTestOverdue,
-            "never runs, because it has no CronJob.",
-        );
-        return vec![missing.command(protect.arg("COMMAND").comment("or --no-test"))];
+        let create = Step::new(protect(&policy, pvc).arg("COMMAND"), "or --no-test");
+        return vec![
+            finding(
+                Error,
+                Reason::RestoreTestOverdue,
+                "never runs, because it has no CronJob.",
+            )
+            .with([create]),
+        ];
     };
     let mut findings = Vec::new();
-    if let Some(last) = test.restore.test_status().last_run
-        && let Some(cause) = last.failure
-    {
-        // The output can contain the application's data, and messages are sent to webhooks.
-        let mut failed = finding(Error, Reason::RestoreTestFailed, &format!("failed: {cause}"));
-        failed.commands.extend(last.output.map(|_| {
-            format!("kubectl get kopiarestore {name} -n {namespace} -o jsonpath='{{.status.test.lastRun.output}}'  # shows the end of its output")
-        }));
-        findings.push(failed.command(run.clone()).command(update.clone()));
-    }
     if spec.suspend == Some(true) {
-        let patch = MergePatch::of_spec(spec, |spec| spec.suspend = Some(false));
-        let resume = format!("kubectl patch cronjob {name} -n {namespace} -p '{patch}'");
-        findings.push(finding(Warning, Reason::Suspended, "is suspended.").command(resume));
+        let resume = MergePatch::of_spec(spec, |spec| spec.suspend = Some(false));
+        findings.push(
+            finding(Warning, Reason::Suspended, "is suspended.")
+                .with([kubectl::patch(&cron_job, &resume, "")]),
+        );
     } else if let Some(due) = next_due(test).filter(|due| now.duration_since(*due) > GRACE)
         // Only a run in progress has a message. Its restores may take days.
         && test.restore.test_status().message.is_none()
     {
-        let overdue = finding(
-            Error,
-            Reason::RestoreTestOverdue,
-            &format!("was due at {due}, but has no result."),
-        );
+        let text = format!("was due at {due}, but has no result.");
         findings.push(
-            overdue
-                .command(format!("kubectl describe cronjob {name} -n {namespace}"))
-                .command(run),
+            finding(Error, Reason::RestoreTestOverdue, &text)
+                .with([kubectl::describe(&cron_job, ""), run(&policy)]),
         );
     }
     if let Some(image) = changed_image(inventory, test, pvc) {
         let text = format!("does not use the application's current image, {image}.");
-        findings.push(finding(Warning, Reason::RestoreTestOutdated, &text).command(update));
+        findings.push(finding(Warning, Reason::RestoreTestOutdated, &text).with([update(&policy, pvc)]));
     }
     findings
 }

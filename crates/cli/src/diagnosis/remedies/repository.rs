@@ -3,25 +3,28 @@
 use holdfast_api::backend::{Backend, RepositoryVolume};
 use holdfast_api::maintenance::{RepositoryMaintenance, TakeoverPolicy};
 use holdfast_api::repository::Mode;
-use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Maintenance, MaintenanceSpec, RepositorySpec, Snapshot, SnapshotPolicy};
 use holdfast_api::{conditions as c, names};
-use holdfast_core::command::{Command, quote};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kube::{Resource as _, ResourceExt as _};
 
-use super::{Fixes, Problem, edit, patch};
+use super::kubectl::{self, delete, describe, edit, patch};
+use super::{Context, word_or};
 use crate::client::any_object::AnyObject;
-use crate::client::kinds::kubectl_argument;
+use crate::client::object_name::ObjectName;
 use crate::client::patch::MergePatch;
-use crate::client::text::word;
+use crate::diagnosis::Step;
+use crate::diagnosis::inventory::Inventory;
 
 const TAKES_OVER: &str = "only if the other client no longer exists";
 
-/// The command that takes over the maintenance of `repository`, which is given as kubectl arguments.
-pub fn take_over(repository: &str) -> String {
+/// The command that takes over the maintenance of `repository`.
+pub fn take_over(repository: &ObjectName) -> Step {
     let spec = RepositorySpec {
         maintenance: Some(RepositoryMaintenance::default()),
         ..RepositorySpec::default()
@@ -44,12 +47,7 @@ fn has_failed_with(repository: &AnyObject, reason: Reason) -> bool {
 
 /// Whether `reference`, in an object of `namespace`, names the repository.
 fn refers_to(reference: &RepositoryRef, namespace: Option<&str>, repository: &AnyObject) -> bool {
-    let own = if reference.kind == RepositoryKind::ClusterRepository {
-        None
-    } else {
-        namespace
-    };
-    reference.name == repository.name_any() && own == repository.meta().namespace.as_deref()
+    ObjectName::repository(reference, namespace) == repository.object_name()
 }
 
 fn uses(policy: &AnyObject, repository: &AnyObject) -> bool {
@@ -61,98 +59,129 @@ fn uses(policy: &AnyObject, repository: &AnyObject) -> bool {
     references.any(|reference| refers_to(reference, namespace, repository))
 }
 
-fn verify(policy: &AnyObject, note: &str) -> String {
-    Command::new("verify")
-        .object(&policy.argument())
-        .comment(note)
-        .into()
+fn verify(policy: &AnyObject, note: &str) -> Step {
+    Step::new(Command::new("verify").object(&policy.object_name()), note)
 }
 
-impl<'a> Fixes<'a> {
-    fn policies_using(&self, repository: &AnyObject) -> Vec<&'a AnyObject> {
-        let all = self.referents.values().copied();
-        all.filter(|policy| uses(policy, repository)).collect()
-    }
+fn policies_using<'a>(inventory: &'a Inventory, repository: &AnyObject) -> Vec<&'a AnyObject> {
+    inventory
+        .objects
+        .iter()
+        .filter(|policy| uses(policy, repository))
+        .collect()
+}
 
-    /// The policies whose backups nobody has checked since damage was found in the repository. Without any, the
-    /// repository's `DamageFound` condition only repeats other findings.
-    pub fn unverified_policies(&self, repository: &AnyObject) -> Vec<&'a AnyObject> {
-        let found_at = damage_found_at(repository);
-        if found_at.is_none() || repository.has_failed() {
-            return Vec::new();
-        }
-        let mut policies = self.policies_using(repository);
-        policies.retain(|policy| {
-            let verified = c::get(policy.conditions(), c::VERIFIED);
-            let status = policy
-                .get::<SnapshotPolicy>()
-                .and_then(|policy| policy.status.as_ref());
-            verified.is_none_or(|verified| verified.reason != Reason::SnapshotsDamaged)
-                && status.is_some_and(|s| s.last_successful_snapshot.is_some() && s.last_verified < found_at)
+/// The policies whose backups nobody has checked since damage was found in the repository. Without any, the
+/// repository's `DamageFound` condition only repeats other findings.
+pub fn unverified_policies<'a>(inventory: &'a Inventory, repository: &AnyObject) -> Vec<&'a AnyObject> {
+    let found_at = damage_found_at(repository);
+    if found_at.is_none() || repository.has_failed() {
+        return Vec::new();
+    }
+    let mut policies = policies_using(inventory, repository);
+    policies.retain(|policy| {
+        let verified = c::get(policy.conditions(), c::VERIFIED);
+        let status = policy
+            .get::<SnapshotPolicy>()
+            .and_then(|policy| policy.status.as_ref());
+        verified.is_none_or(|verified| verified.reason != Reason::SnapshotsDamaged)
+            && status.is_some_and(|s| s.last_successful_snapshot.is_some() && s.last_verified < found_at)
+    });
+    policies
+}
+
+impl Context<'_> {
+    pub(super) fn retain_volume(&self) -> Step {
+        let (pvc, namespace) = (word_or(self.storage().pvc_name(), "NAME"), self.namespace);
+        let volume = format!("pv $(kubectl get pvc {pvc} -n {namespace} -o jsonpath={{.spec.volumeName}})");
+        let retain = MergePatch::of_spec(&PersistentVolumeSpec::default(), |spec| {
+            spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
         });
-        policies
+        patch(volume, &retain, "keeps the volume")
     }
-}
 
-impl Problem<'_> {
+    pub(super) fn enable_maintenance(&self) -> Step {
+        let enable = MergePatch::of_spec(&RepositorySpec::default(), |spec| {
+            spec.maintenance = Some(RepositoryMaintenance {
+                enabled: true,
+                ..Default::default()
+            });
+        });
+        patch(
+            &self.this,
+            &enable,
+            "only if no other client maintains the repository",
+        )
+    }
+
+    pub(super) fn remove_maintenance(&self) -> Vec<Step> {
+        let list = format!("kubectl get maintenances.{} -A", names::GROUP);
+        vec![
+            Step::new(list, "each repository needs exactly one, in its own namespace"),
+            delete(&self.this, "keeps all backups"),
+        ]
+    }
+
     /// The operator reverts a change to the Maintenance that it created, so the repository is patched instead.
-    pub(super) fn force_takeover(&self) -> String {
+    pub(super) fn force_takeover(&self) -> Step {
         let is_users_own = |object: &&AnyObject| {
             object.get::<Maintenance>().is_some_and(|maintenance| {
                 let namespace = maintenance.metadata.namespace.as_deref();
                 !maintenance.is_managed()
-                    && (object.argument() == self.this
+                    && (object.object_name() == self.this
                         || refers_to(&maintenance.spec.repository, namespace, self.object))
             })
         };
-        let Some(maintenance) = self.fixes.objects.iter().find(is_users_own) else {
-            return take_over(&self.repository());
+        let Some(maintenance) = self.index.inventory.objects.iter().find(is_users_own) else {
+            return take_over(&self.repository);
         };
         let force = MergePatch::of_spec(&MaintenanceSpec::default(), |spec| {
             spec.ownership.get_or_insert_default().takeover_policy = TakeoverPolicy::Force;
         });
-        patch(&maintenance.argument(), &force, TAKES_OVER)
+        patch(maintenance.object_name(), &force, TAKES_OVER)
     }
 
     /// Only the repository's own finding offers to start again, because the storage may be back since a run failed.
-    pub(super) fn create_repository(&self) -> Vec<String> {
-        let repository = self.repository();
+    pub(super) fn create_repository(&self) -> Vec<Step> {
+        let repository = &self.repository;
         let status = self.repository_object().and_then(AnyObject::repository_status);
         let Some(unique_id) = status.and_then(|status| status.unique_id.as_deref()) else {
             let note = "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository";
-            return vec![edit(&repository, note)];
+            return vec![edit(repository, note)];
         };
         if !self.object.is_repository() {
-            return vec![format!(
-                "kubectl describe {repository}  # fix the repository first"
-            )];
+            return vec![describe(repository, "fix the repository first")];
         }
-        let namespace = self.object.meta().namespace.as_ref();
-        let scope = namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
+        let scope = kubectl::scope(self.this.namespace.as_deref());
         let lost = format!(
             r#"kubectl get kopiasnap {scope} -o jsonpath='{{range .items[?(@.status.resolved.uniqueId=="{}")]}}{{.metadata.name}} -n {{.metadata.namespace}}{{"\n"}}{{end}}' | xargs -r -L1"#,
-            word(unique_id).unwrap_or("UNIQUE-ID")
+            word_or(Some(unique_id), "UNIQUE-ID")
         );
         let keep = MergePatch::annotation(names::SKIP_SNAPSHOT_CLEANUP, true);
+        let fresh = copy(
+            repository,
+            &MergePatch::of_spec(&RepositorySpec::default(), allow_creation),
+        );
         vec![
-            format!(
-                "{lost} kubectl patch kopiasnap --type=merge -p '{keep}'  # only if the backups are gone for good"
+            Step::new(
+                format!("{lost} kubectl patch kopiasnap --type=merge -p '{keep}'"),
+                "only if the backups are gone for good",
             ),
-            format!("{lost} kubectl delete kopiasnap  # removes their objects, and nothing from the storage"),
-            format!(
-                "{} | kubectl replace --force -f -  # starts a new repository in the same place",
-                copy(
-                    &repository,
-                    &MergePatch::of_spec(&RepositorySpec::default(), allow_creation)
-                )
+            Step::new(
+                format!("{lost} kubectl delete kopiasnap"),
+                "removes their objects, and nothing from the storage",
+            ),
+            Step::new(
+                format!("{fresh} | kubectl replace --force -f -"),
+                "starts a new repository in the same place",
             ),
         ]
     }
 
     /// A backup repairs what the PVC still has. Once that has been tried, only a new repository ends the damage.
-    pub(super) fn repair_damage(&self) -> Vec<String> {
+    pub(super) fn repair_damage(&self) -> Vec<Step> {
         if self.object.is_repository() {
-            let unverified = self.fixes.unverified_policies(self.object);
+            let unverified = unverified_policies(self.index.inventory, self.object);
             if !unverified.is_empty() {
                 let note = "reads all of its backups";
                 return unverified
@@ -160,9 +189,10 @@ impl Problem<'_> {
                     .map(|policy| verify(policy, note))
                     .collect();
             }
-            return self.start_new_repository(self.object, &self.fixes.policies_using(self.object));
+            return self
+                .start_new_repository(self.object, &policies_using(self.index.inventory, self.object));
         }
-        let Some(policy) = self.fixes.referent(&self.policy()) else {
+        let Some(policy) = self.index.get(&self.policy) else {
             return self.read_logs();
         };
         let is_beyond_repair = |repository: &&AnyObject| {
@@ -170,15 +200,18 @@ impl Problem<'_> {
                 && (has_failed_with(repository, Reason::SnapshotsDamaged)
                     || self.repair_has_failed(policy, repository))
         };
-        let mut all = self.fixes.referents.values().copied();
+        let mut all = self
+            .index
+            .inventory
+            .objects
+            .iter()
+            .filter(|object| object.is_repository());
         if let Some(repository) = all.find(is_beyond_repair) {
             return self.start_new_repository(repository, &[policy]);
         }
-        let backup = Command::new("backup").object(&policy.argument());
+        let backup = Command::new("backup").object(&policy.object_name());
         vec![
-            backup
-                .comment("uploads the damaged data that the PVC still has")
-                .into(),
+            Step::new(backup, "uploads the damaged data that the PVC still has"),
             verify(policy, "clears this error if that has repaired every backup"),
         ]
     }
@@ -192,7 +225,7 @@ impl Problem<'_> {
             .filter(|verified| verified.reason == Reason::SnapshotsDamaged)
             .map(|verified| verified.last_transition_time.0);
         let namespace = policy.meta().namespace.as_deref();
-        let mut backups = self.fixes.objects.iter().filter(|object| {
+        let mut backups = self.index.inventory.objects.iter().filter(|object| {
             object.kind.is::<Snapshot>()
                 && object.meta().namespace.as_deref() == namespace
                 && object.policy_name() == policy.meta().name.as_deref()
@@ -206,7 +239,7 @@ impl Problem<'_> {
                 .failure()
                 .is_some_and(|failure| failure.class == Reason::SnapshotsDamaged)
             {
-                return is_later || backup.argument() == self.this;
+                return is_later || backup.object_name() == self.this;
             }
             is_later
                 && backup.snapshot_phase() == Some(SnapshotPhase::Succeeded)
@@ -215,8 +248,8 @@ impl Problem<'_> {
     }
 
     /// Copies the repository object to a location next to its own, and moves the policies there.
-    fn start_new_repository(&self, old: &AnyObject, policies: &[&AnyObject]) -> Vec<String> {
-        let from = old.argument();
+    fn start_new_repository(&self, old: &AnyObject, policies: &[&AnyObject]) -> Vec<Step> {
+        let from = old.object_name();
         let (Some(spec), Some(unique_id)) = (
             old.repository_spec(),
             old.repository_status()
@@ -228,9 +261,7 @@ impl Problem<'_> {
             )];
         };
         if policies.is_empty() {
-            return vec![format!(
-                "kubectl delete {from}  # if no policy uses it. The storage keeps its data"
-            )];
+            return vec![delete(&from, "if no policy uses it. The storage keeps its data")];
         }
         // Every policy of the repository gets the same new one, and no other object has its name.
         let suffix: String = unique_id
@@ -240,7 +271,7 @@ impl Problem<'_> {
             .collect();
         let name = format!("{}-{}", old.name_any(), suffix.to_lowercase());
         let namespace = old.meta().namespace.as_deref();
-        let to = kubectl_argument(&old.kind.name, names::GROUP, &name, namespace);
+        let to = ObjectName::with_kind(&old.kind.name, names::GROUP, namespace, &name);
         let mut without_creation = spec.clone();
         without_creation.create = None;
         let changes = MergePatch::of_spec(&without_creation, |spec| {
@@ -248,16 +279,23 @@ impl Problem<'_> {
             relocate(&mut spec.backend, &suffix);
         });
         let renamed = changes.into_copy_named(&name);
-        let mut commands = vec![format!(
-            "{} | kubectl apply -f -  # starts a new repository and keeps the old one. Record the new location, because a recovery needs it",
-            copy(&from, &renamed)
+        let note = "starts a new repository and keeps the old one. Record the new location, because a recovery needs it";
+        let mut commands = vec![Step::new(
+            format!("{} | kubectl apply -f -", copy(&from, &renamed)),
+            note,
         )];
-        let once_ready = format!("kubectl wait {to} --for=condition=Ready --timeout=5m &&");
+        let once_ready = |step: Step| Step {
+            line: format!(
+                "kubectl wait {to} --for=condition=Ready --timeout=5m && {}",
+                step.line
+            ),
+            ..step
+        };
         for policy in policies {
             let Some(SnapshotPolicy { spec, .. }) = policy.get() else {
                 continue;
             };
-            let argument = policy.argument();
+            let argument = policy.object_name();
             let moved = MergePatch::of_spec(spec, |spec| {
                 for reference in spec.repository.iter_mut().chain(&mut spec.repositories) {
                     if refers_to(reference, policy.meta().namespace.as_deref(), old) {
@@ -265,26 +303,23 @@ impl Problem<'_> {
                     }
                 }
             });
-            commands.push(format!(
-                "{once_ready} kubectl patch {argument} --type=merge -p {}",
-                quote(&moved.to_string())
-            ));
+            commands.push(once_ready(patch(&argument, &moved, "")));
             commands.push(Command::new("backup").object(&argument).into());
             commands.push(verify(policy, "clears this error"));
         }
         // Other namespaces may use a ClusterRepository, and this user may not see their policies.
-        if namespace.is_some() && policies.len() == self.fixes.policies_using(old).len() {
+        if namespace.is_some() && policies.len() == policies_using(self.index.inventory, old).len() {
             let read_only =
                 MergePatch::of_spec(&RepositorySpec::default(), |spec| spec.mode = Mode::ReadOnly);
             let stop = patch(&from, &read_only, "stops the old repository's maintenance");
-            commands.push(format!("{once_ready} {stop}"));
+            commands.push(once_ready(stop));
         }
         commands
     }
 }
 
 /// The start of a pipeline that prints the object with the changes.
-fn copy(object: &str, changes: &MergePatch) -> String {
+fn copy(object: &ObjectName, changes: &MergePatch) -> String {
     format!("kubectl get {object} -o json | kubectl patch --local -f - --type=merge -p '{changes}' -o json")
 }
 
@@ -363,10 +398,11 @@ mod tests {
     }
 
     fn commands(inventory: &Inventory, reason: &str) -> String {
-        let findings = checks::all(inventory, "ops", now()).into_iter();
-        let found = findings.filter(|finding| finding.reason == reason);
+        let findings = checks::all(inventory, now()).into_iter();
+        let found = findings.filter(|finding| finding.reason.to_string() == reason);
         found
             .flat_map(|finding| finding.commands)
+            .map(|step| step.to_string())
             .collect::<Vec<_>>()
             .join("\n")
     }

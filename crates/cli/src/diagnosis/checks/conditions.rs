@@ -1,0 +1,289 @@
+//! Reports the status conditions that show a problem, unless the health of a PVC accounts for them.
+//!
+//! The tables of condition types and reasons say which conditions are problems. An unknown reason is an error.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::health::LastRestore;
+use holdfast_api::repository::Mode;
+use holdfast_api::restore::RestorePhase;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy, conditions as c};
+use holdfast_core::health::MAX_WAIT;
+use holdfast_core::reasons::{self, Reason, Remedy};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::Resource as _;
+
+use super::{GRACE, pvcs};
+use crate::client::any_object::AnyObject;
+use crate::client::object_name::ObjectName;
+use crate::client::text::first_sentence;
+use crate::diagnosis::Severity::{self, Error, Warning};
+use crate::diagnosis::health::Volume;
+use crate::diagnosis::index::Index;
+use crate::diagnosis::{Finding, FindingReason, Related, remedies};
+
+/// How long a failed Restore is an error if it changed no existing PVC.
+const HARMLESS_FAILURE: SignedDuration = SignedDuration::from_hours(24);
+/// How long a run may wait for a free slot before that is a warning. Waiting is never an error, but a late PVC is.
+const LONG_QUEUE: SignedDuration = SignedDuration::from_mins(10);
+
+/// The conditions that report the result of one backup or restore.
+const RUN_CONDITIONS: [&c::Type; 4] = [
+    c::READY,
+    c::STALLED,
+    c::HOOKS_SUCCEEDED,
+    c::SECURITY_CONTEXT_COMPATIBLE,
+];
+
+/// Ends the message about a held deletion.
+pub const DATA_IS_KEPT: &str = "No data is deleted without approval.";
+
+pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
+    let relevance = Relevance::new(index, volumes);
+    let mut newest_first: Vec<_> = index.inventory.objects.iter().collect();
+    newest_first.sort_by_cached_key(|object| Reverse(object.started()));
+    let mut groups = BTreeMap::<_, Finding>::new();
+    for object in newest_first {
+        let related = index.related(object);
+        for mut finding in of_object(&relevance, object, &related, now) {
+            // The newest Snapshot stands for those of the same PVC.
+            let own = (!object.kind.is::<Snapshot>()).then(|| finding.object.clone());
+            let key = (own, related.clone(), finding.reason.clone(), finding.severity);
+            finding.related = related.clone();
+            groups
+                .entry((finding.object.namespace.clone(), key))
+                .and_modify(|first| first.similar += 1)
+                .or_insert_with(|| remedies::add(index, finding, object));
+        }
+    }
+    groups.into_values().collect()
+}
+
+fn of_object(
+    relevance: &Relevance<'_>,
+    object: &AnyObject,
+    related: &Related,
+    now: Timestamp,
+) -> Vec<Finding> {
+    let name = object.object_name();
+    let run_matters = relevance.run_matters(object, related);
+    let undecodable = object
+        .decoding_error()
+        .map(|error| Finding::new(Error, &name, Reason::UndecodableObject, error));
+    let mut findings: Vec<_> = undecodable.into_iter().collect();
+    // The conditions of a Restore show no failure while its next attempt runs.
+    if let Some((restore, failure)) = object.get().zip(object.failure())
+        && run_matters
+        && !object.has_failed()
+    {
+        let severity = if is_minor_restore(restore, now) {
+            Warning
+        } else {
+            Error
+        };
+        findings.push(Finding::new(
+            severity,
+            &name,
+            FindingReason::parse(&failure.class),
+            &failure.message,
+        ));
+    }
+    for condition in object.conditions() {
+        let Some(&kind) = c::TYPES.iter().find(|kind| condition.type_ == **kind) else {
+            continue;
+        };
+        let Some(severity) = severity(object, kind, condition, now) else {
+            continue;
+        };
+        if (!run_matters && RUN_CONDITIONS.contains(&kind)) || relevance.is_redundant(object, condition) {
+            continue;
+        }
+        let names_problem = kind.problem == Some(true) && kind != c::STALLED;
+        let reason = if names_problem {
+            kind.into()
+        } else {
+            FindingReason::parse(&condition.reason)
+        };
+        let mut finding = Finding::new(severity, &name, reason, &message(condition));
+        finding.cause = Reason::parse(&condition.reason);
+        findings.push(finding);
+    }
+    // Of several conditions with one reason, the most severe is reported.
+    findings.sort_by_key(|finding| finding.severity);
+    let mut seen = BTreeSet::new();
+    findings
+        .retain(|finding| seen.insert(finding.cause.map_or(finding.reason.clone(), FindingReason::Known)));
+    findings
+}
+
+/// The message of a condition. For the users of plain kubectl, those of some remedies go on to a command that acts
+/// without a question. A finding has only their summary, so that its own commands, the safe one first, are the advice.
+pub fn message(condition: &Condition) -> String {
+    let (summary, _) = first_sentence(&condition.message);
+    match Reason::parse(&condition.reason).map(Reason::remedy) {
+        Some(Remedy::DecideDeletions | Remedy::DecideReplication) => format!("{summary} {DATA_IS_KEPT}"),
+        Some(Remedy::DecideJournal | Remedy::DecidePrivileges | Remedy::RetainVolume) => summary.to_owned(),
+        Some(_) | None => condition.message.clone(),
+    }
+}
+
+/// Decides which conditions add something to the published health.
+struct Relevance<'a> {
+    index: &'a Index<'a>,
+    /// The volumes of each policy.
+    policies: BTreeMap<ObjectName, Vec<&'a Volume<'a>>>,
+    /// The runs whose details are in the finding of their PVC.
+    evidence: BTreeSet<ObjectName>,
+    /// When each PVC was last restored.
+    restored: BTreeMap<ObjectName, Timestamp>,
+}
+
+impl<'a> Relevance<'a> {
+    fn new(index: &'a Index<'a>, volumes: &'a [Volume<'a>]) -> Self {
+        let mut policies = BTreeMap::<_, Vec<_>>::new();
+        let mut evidence = BTreeSet::new();
+        for volume in volumes {
+            if let Some(policy) = volume.policy {
+                policies.entry(ObjectName::of(policy)).or_default().push(volume);
+            }
+            evidence.extend(
+                volume
+                    .health
+                    .problems
+                    .iter()
+                    .filter_map(|problem| pvcs::evidence(volume, problem)),
+            );
+        }
+        // A PVC records the restore of a whole backup. A restore of some paths leaves only its Restore.
+        let pvcs = index.inventory.pvcs.iter();
+        let whole = pvcs.filter_map(|pvc| Some((ObjectName::of(pvc), LastRestore::of(&pvc.metadata)?.time)));
+        let completed = index.inventory.objects.iter().filter_map(|object| {
+            if object.restore_phase()? != RestorePhase::Completed || object.get::<Restore>()?.spec.dry_run {
+                return None;
+            }
+            index.related(object).pvc.zip(object.started())
+        });
+        let oldest_first: BTreeSet<_> = whole.chain(completed).collect();
+        Self {
+            index,
+            policies,
+            evidence,
+            restored: oldest_first.into_iter().collect(),
+        }
+    }
+
+    fn volumes_of(&self, policy: Option<&ObjectName>) -> impl Iterator<Item = &Volume<'a>> {
+        policy
+            .and_then(|name| self.policies.get(name))
+            .into_iter()
+            .flatten()
+            .copied()
+    }
+
+    /// Whether the object's [`RUN_CONDITIONS`] are still of interest.
+    fn run_matters(&self, object: &AnyObject, related: &Related) -> bool {
+        if object.meta().deletion_timestamp.is_some() || self.evidence.contains(&object.object_name()) {
+            return false;
+        }
+        if object.restore_phase() == Some(RestorePhase::Failed) {
+            let restored = related.pvc.as_ref().and_then(|pvc| self.restored.get(pvc));
+            return restored.is_none_or(|at| Some(*at) <= object.started());
+        }
+        let Some(phase) = object.snapshot_phase() else {
+            return true;
+        };
+        let mut volumes = self.volumes_of(related.policy.as_ref());
+        match phase {
+            // Only the operator decides whether a failed backup still counts.
+            _ if object.has_failed() || object.failure().is_some() => false,
+            // A flaw, such as skipped files, matters in the backup that a restore would use.
+            SnapshotPhase::Succeeded => volumes
+                .filter_map(|volume| volume.health.last_good_backup.as_ref())
+                .any(|good| object.meta().name.as_ref() == Some(&good.snapshot)),
+            SnapshotPhase::Pending => related
+                .pvc
+                .as_ref()
+                .is_none_or(|pvc| volumes.any(|volume| volume.health.pvc == pvc.name)),
+            SnapshotPhase::Running
+            | SnapshotPhase::Failed
+            | SnapshotPhase::Deleting
+            | SnapshotPhase::Discovered
+            | SnapshotPhase::Unchanged
+            | SnapshotPhase::Unknown => true,
+        }
+    }
+
+    /// Whether the condition repeats other findings, or reports something that the object does not need.
+    fn is_redundant(&self, object: &AnyObject, condition: &Condition) -> bool {
+        if condition.type_ == c::DAMAGE_FOUND {
+            remedies::unverified_policies(self.index.inventory, object).is_empty()
+        } else if condition.type_ == c::MAINTENANCE_CONFIGURED {
+            object
+                .repository_spec()
+                .is_some_and(|spec| spec.mode == Mode::ReadOnly)
+        } else if condition.reason == Reason::SourcePvcMissing {
+            object.kind.is::<Snapshot>()
+                || self
+                    .volumes_of(Some(&object.object_name()))
+                    .any(Volume::is_absent)
+        } else {
+            // A schedule summarises the health of its PVCs.
+            condition.reason == Reason::BackupFailed || condition.reason == Reason::BackupsOverdue
+        }
+    }
+}
+
+/// `None` if the condition reports no problem.
+fn severity(object: &AnyObject, kind: &c::Type, condition: &Condition, now: Timestamp) -> Option<Severity> {
+    if c::is_suspended(condition) {
+        // An object that is paused along with another one has nothing to resume.
+        return object.is_suspended().then_some(Warning);
+    }
+    if condition.status != if kind.problem? { "True" } else { "False" } {
+        return None;
+    }
+    let reason = Reason::parse(&condition.reason);
+    let has_failed = kind == c::READY && object.has_failed();
+    let waited = now.duration_since(condition.last_transition_time.0);
+    if kind == c::READY && reason == Some(Reason::ConcurrencyLimitReached) {
+        return (waited > LONG_QUEUE).then_some(Warning);
+    }
+    // A selector also matches nothing once its last PVC was retired.
+    let has_backed_up = |policy: &SnapshotPolicy| {
+        policy
+            .status
+            .iter()
+            .any(|status| status.last_successful_snapshot.is_some())
+    };
+    let is_minor = (reason == Some(Reason::SourcePvcMissing) && object.get().is_some_and(has_backed_up))
+        || object.get().is_some_and(|restore| is_minor_restore(restore, now));
+    match kind.severity.or(reason.map(Reason::severity)) {
+        Some(reasons::Severity::Normal) => None,
+        Some(reasons::Severity::Transient) if !has_failed && waited <= MAX_WAIT => {
+            (waited > GRACE).then_some(Warning)
+        }
+        Some(reasons::Severity::Warning) if !has_failed => Some(Warning),
+        Some(_) | None => Some(if is_minor { Warning } else { Error }),
+    }
+}
+
+/// Whether the problems of a Restore are only warnings, because no data is at risk.
+fn is_minor_restore(restore: &Restore, now: Timestamp) -> bool {
+    let target = &restore.spec.target;
+    // The command that creates a dry run or a browse session shows its failure.
+    if restore.spec.dry_run || target.browse.is_some() {
+        return true;
+    }
+    let Some(status) = &restore.status else {
+        return false;
+    };
+    // A user often repeats a failed restore with another target PVC. No later success then supersedes the failure, so
+    // it would remain an error for ever.
+    let changed_no_data = target.pvc.is_some() || (target.pvc_ref.is_some() && status.target_unchanged);
+    let is_old = c::get(&status.conditions, c::STALLED)
+        .is_some_and(|stalled| now.duration_since(stalled.last_transition_time.0) > HARMLESS_FAILURE);
+    changed_no_data && status.phase == Some(RestorePhase::Failed) && is_old
+}

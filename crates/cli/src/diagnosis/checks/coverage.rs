@@ -1,0 +1,107 @@
+//! Finds the PVCs that no policy backs up, and the policies that no schedule runs.
+
+use std::collections::BTreeSet;
+
+use holdfast_api::SnapshotPolicy;
+use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::{Resource as _, ResourceExt as _};
+
+use crate::client::manifest::Manifest;
+use crate::client::object_name::ObjectName;
+use crate::client::text::some_of;
+use crate::diagnosis::Severity::Warning;
+use crate::diagnosis::health::Volume;
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::{Finding, Step};
+use crate::protection::schedule;
+
+/// Maximum PVCs that a message names.
+const NAMED: usize = 4;
+
+pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
+    let schedules: Vec<_> = inventory.iter().collect();
+    let unscheduled = inventory
+        .iter()
+        .filter(|policy| !schedules.iter().any(|one| schedule::schedules(one, policy)));
+    // Protecting a PVC that has lost its data is the wrong advice, until it is restored or the loss is accepted.
+    let troubled: BTreeSet<_> = volumes.iter().map(Volume::pvc).collect();
+    let mut pvcs = inventory.unprotected_pvcs();
+    pvcs.retain(|pvc| !troubled.contains(&ObjectName::of(*pvc)));
+    unscheduled
+        .map(no_schedule)
+        .chain(unprotected(inventory, &pvcs))
+        .collect()
+}
+
+fn no_schedule(policy: &SnapshotPolicy) -> Finding {
+    let object = ObjectName::of(policy);
+    let nightly = Manifest::of(&schedule::nightly(
+        &policy.namespace().unwrap_or_default(),
+        &object.name,
+    ));
+    let create = nightly.map(|nightly| {
+        Step::new(
+            format!("echo '{nightly}' | kubectl create -f -"),
+            "backs up every night",
+        )
+    });
+    Finding::new(
+        Warning,
+        &object,
+        Reason::NoSchedule,
+        &Reason::NoSchedule.message(),
+    )
+    .with(create)
+    .with([Step::new(
+        Command::new("backup").object(&object),
+        "or backs up once",
+    )])
+}
+
+/// One finding for all the PVCs, because one command protects them.
+fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option<Finding> {
+    let first = ObjectName::of(*pvcs.first()?);
+    let share_namespace = pvcs.iter().all(|pvc| pvc.metadata.namespace == first.namespace);
+    let scope = if share_namespace {
+        first.namespace.as_deref()
+    } else {
+        None
+    };
+    let names = pvcs.iter().map(|pvc| match scope {
+        Some(_) => pvc.name_any(),
+        None => format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()),
+    });
+    let names = some_of(&names.collect::<Vec<_>>(), NAMED);
+    let (message, protect) = match pvcs.len() {
+        1 => (
+            format!("No policy backs up PVC {names}."),
+            Command::new("protect").arg(&first.name),
+        ),
+        count => (
+            format!("No policy backs up {count} PVCs: {names}."),
+            Command::new("protect --all"),
+        ),
+    };
+    let repositories = inventory
+        .all_objects()
+        .into_iter()
+        .filter(|object| object.is_repository());
+    let served: BTreeSet<_> = repositories.map(|object| &object.meta().namespace).collect();
+    let has_repository =
+        served.contains(&None) || pvcs.iter().all(|pvc| served.contains(&pvc.metadata.namespace));
+    let init = match scope {
+        Some(namespace) => Command::new("init URL").namespace(namespace),
+        None => Command::new("init URL --cluster"),
+    };
+    let accept = Step::new(
+        Command::new("accept").object(&first),
+        "or, if this PVC needs no backups",
+    );
+    let mut finding = Finding::new(Warning, &first, Reason::PvcNotProtected, &message)
+        .with((!has_repository).then(|| Step::new(init, "such as s3://BUCKET/PREFIX")))
+        .with([protect.scope(scope).into(), accept]);
+    finding.similar = pvcs.len() - 1;
+    Some(finding)
+}

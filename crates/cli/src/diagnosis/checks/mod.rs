@@ -1,0 +1,42 @@
+//! Turns an inventory into findings. Each module checks one subject, and none performs I/O.
+
+mod conditions;
+mod coverage;
+mod operator;
+mod pvcs;
+mod quota;
+mod repositories;
+mod restore_tests;
+mod rollbacks;
+#[cfg(test)]
+mod tests;
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::index::Index;
+use super::inventory::Inventory;
+use super::{Finding, causes, health};
+
+/// How long the operator may take to reconcile an object, or a pod to start.
+const GRACE: SignedDuration = SignedDuration::from_mins(2);
+
+/// One finding for each cause, errors first.
+pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
+    let index = Index::new(inventory);
+    let volumes = health::volumes(&index, now);
+    // The order is that of the report: what makes the rest doubtful, stopped applications, and then lost data.
+    let checks = [
+        operator::findings(inventory, &volumes, now),
+        rollbacks::findings(inventory, now),
+        pvcs::missing_namespaces(inventory),
+        pvcs::findings(&index, &volumes),
+        repositories::findings(inventory),
+        conditions::findings(&index, &volumes, now),
+        restore_tests::findings(inventory, now),
+        coverage::findings(inventory, &volumes),
+        quota::findings(inventory),
+    ];
+    let mut findings: Vec<_> = checks.into_iter().flatten().collect();
+    findings.sort_by_key(|finding| finding.severity);
+    causes::merge(&index, findings)
+}

@@ -1,0 +1,233 @@
+//! Presents the problems that the operator has published for PVCs and namespaces, with their details and remedies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::health::Problem;
+use holdfast_api::{Restore, Snapshot, conditions as c};
+use holdfast_core::command::Command;
+use holdfast_core::health::Kind;
+use holdfast_core::reasons::Reason;
+use holdfast_core::units;
+use k8s_openapi::api::core::v1::Namespace;
+
+use super::{conditions, restore_tests, rollbacks};
+use crate::client::any_object::AnyObject;
+use crate::client::object_name::ObjectName;
+use crate::diagnosis::health::{self, Volume};
+use crate::diagnosis::index::Index;
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::remedies::{self, kubectl};
+use crate::diagnosis::{Finding, FindingReason, Severity, Step};
+
+/// One finding for each problem, most urgent kind first.
+pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
+    let mut problems: Vec<_> = volumes
+        .iter()
+        .flat_map(|volume| {
+            volume
+                .health
+                .problems
+                .iter()
+                .map(move |problem| (volume, problem))
+        })
+        .collect();
+    problems.sort_by_key(|(_, problem)| (Severity::from(problem.severity), health::kind(problem)));
+    // Each policy and repository of a PVC reports what happened to the volume itself.
+    let mut seen = BTreeSet::new();
+    problems.retain(|(volume, problem)| {
+        let is_of_volume = problem.accept_with.is_some() || problem.reason == Reason::RestoreIncomplete;
+        !is_of_volume || seen.insert((volume.pvc(), problem.reason.clone()))
+    });
+    problems
+        .into_iter()
+        .map(|(volume, problem)| finding(index, volume, problem))
+        .collect()
+}
+
+/// The Snapshot or Restore that has the details of the problem.
+pub fn evidence(volume: &Volume<'_>, problem: &Problem) -> Option<ObjectName> {
+    let namespace = Some(volume.health.namespace.as_str());
+    let backup = problem
+        .snapshot
+        .as_ref()
+        .map(|name| ObjectName::new::<Snapshot>(namespace, name));
+    backup.or_else(|| Some(ObjectName::new::<Restore>(namespace, problem.restore.as_ref()?)))
+}
+
+fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding {
+    let reason = FindingReason::parse(&problem.reason);
+    let mut finding = Finding::new(problem.severity.into(), &volume.pvc(), reason, &problem.message);
+    finding.related = volume.related();
+    let run = evidence(volume, problem).and_then(|name| index.get(&name));
+    // Only the run has the class of its Job's failure. Without the run, the general remedy of a failed backup applies.
+    let class = run.and_then(|run| Reason::parse(&run.failure()?.class));
+    let published = health::cause(problem).filter(|cause| *cause != Reason::SnapshotFailed);
+    finding.cause = class.or(published).or(finding.cause);
+    let owner = finding
+        .related
+        .policy
+        .clone()
+        .or_else(|| volume.repository.clone());
+    let source = run.or_else(|| index.get(owner.as_ref()?));
+    let usual = |finding: Finding| {
+        source
+            .into_iter()
+            .fold(finding, |finding, object| remedies::add(index, finding, object))
+    };
+    let cause = source.map(|object| details(object, finding.cause));
+    match health::kind(problem) {
+        Some(kind @ (Kind::Missing | Kind::Recreated | Kind::Shrunk)) => finding
+            .explain(last_good(volume))
+            .with([bring_back(volume, kind)])
+            .with(accept(volume, kind)),
+        Some(Kind::HalfRestored) => match run {
+            // A Restore that is being retried continues once its obstacle is gone.
+            Some(restore) if !restore.has_failed() => usual(finding.explain(cause)),
+            Some(restore) => {
+                let again = rollbacks::repeat(index.inventory, restore);
+                finding
+                    .explain(cause)
+                    .with([again.unwrap_or_else(|| bring_back(volume, Kind::HalfRestored))])
+            }
+            None => finding
+                .explain(last_good(volume))
+                .with([bring_back(volume, Kind::HalfRestored)]),
+        },
+        Some(Kind::Held) => usual(finding.explain([conditions::DATA_IS_KEPT])),
+        Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
+        Some(Kind::Damaged | Kind::Blocked | Kind::Failing | Kind::Late | Kind::NoBackup) => {
+            let has_several = volume
+                .policy
+                .is_some_and(|policy| policy.spec.repository_refs().count() > 1);
+            let which = has_several.then(|| format!("The repository is {}.", volume.health.repository));
+            usual(finding.explain(which).explain(cause))
+        }
+        None => finding
+            .explain(["Upgrade the plugin to get the remedy."])
+            .with(owner.map(|owner| kubectl::describe(owner, ""))),
+    }
+}
+
+/// What the object says about a failure, or about a wait with this cause. Can be empty.
+fn details(object: &AnyObject, cause: Option<Reason>) -> String {
+    let with_reason = |reason: Reason| {
+        object
+            .conditions()
+            .iter()
+            .find(|condition| condition.reason == reason)
+    };
+    let Some(failure) = object.failure() else {
+        return cause
+            .and_then(with_reason)
+            .map(conditions::message)
+            .unwrap_or_default();
+    };
+    let mut parts = vec![failure.message.trim_end_matches('.')];
+    // If an `afterSnapshot` hook has failed too, the application may still be paused.
+    let hook =
+        c::get(object.conditions(), c::HOOKS_SUCCEEDED).filter(|hook| hook.reason == Reason::HookFailed);
+    parts.extend(hook.map(|hook| hook.message.trim_end_matches('.')));
+    parts.dedup();
+    if !object.has_failed() {
+        parts.push("The operator keeps trying");
+    }
+    format!("Cause: {}.", parts.join(". "))
+}
+
+fn last_good(volume: &Volume<'_>) -> Option<String> {
+    let backup = volume.health.last_good_backup.as_ref()?;
+    let size = backup
+        .size_bytes
+        .map(|bytes| format!(" and has {}", units::bytes(bytes)));
+    Some(format!(
+        "Its last good backup is from {:.0}{}.",
+        backup.start_time,
+        size.unwrap_or_default()
+    ))
+}
+
+/// The command that gives the PVC its data back. A rollback can be undone, because it takes a safety backup.
+fn bring_back(volume: &Volume<'_>, kind: Kind) -> Step {
+    let namespace = &volume.health.namespace;
+    match &volume.health.last_good_backup {
+        Some(backup) if kind != Kind::Missing => {
+            let backup = ObjectName::new::<Snapshot>(Some(namespace), &backup.snapshot);
+            Step::new(
+                Command::new("rollback").object(&backup),
+                "saves the current files, then restores the last good backup",
+            )
+        }
+        Some(_) | None => restore_all(Some(namespace)),
+    }
+}
+
+fn restore_all(namespace: Option<&str>) -> Step {
+    Step::new(
+        Command::new("restore --all").scope(namespace),
+        "shows its plan, then restores",
+    )
+}
+
+fn accept(volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
+    let mut steps = vec![accept_loss(&volume.pvc())];
+    if kind == Kind::Shrunk {
+        let always = Command::new("accept").object(&volume.pvc()).flag("--always");
+        steps.push(Step::new(always, "or, if its size varies, later drops too"));
+    }
+    steps
+}
+
+fn accept_loss(object: &ObjectName) -> Step {
+    Step::new(
+        Command::new("accept").object(object),
+        "or accepts the loss, and keeps the backups",
+    )
+}
+
+/// One finding for each deleted namespace, and one for those that a repository's status has no room for.
+pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
+    let mut all: Vec<_> = health::missing_namespaces(inventory)
+        .map(|(_, missing)| missing)
+        .collect();
+    // Of several repositories with backups of a namespace, the last in this order represents it.
+    all.sort_by_key(|missing| (missing.severity, missing.last_backup_time));
+    let by_name: BTreeMap<_, _> = all.into_iter().map(|missing| (&missing.name, missing)).collect();
+    let listed = by_name.into_iter().map(|(name, missing)| {
+        let object = ObjectName::new::<Namespace>(None, name);
+        let message = format!(
+            "Namespace {name} does not exist, but it has backups of {}. The newest is from {:.0}.",
+            units::count(missing.pvc_count as usize, "PVC"),
+            missing.last_backup_time
+        );
+        Finding::new(
+            missing.severity.into(),
+            &object,
+            Reason::NamespaceMissing,
+            &message,
+        )
+        .with([restore_all(Some(name)), accept_loss(&object)])
+    });
+    let mut findings: Vec<_> = listed.collect();
+    for (repository, health) in health::of_repositories(inventory) {
+        if let Some(count @ 1..) = health.omitted_namespaces
+            && inventory.namespace.is_none()
+        {
+            // The list starts with the latest loss, so no omitted one is more urgent than its last.
+            let severity = health
+                .missing_namespaces
+                .last()
+                .map_or(Severity::Error, |last| last.severity.into());
+            let message = format!(
+                "The repository has backups of more deleted namespaces than it can list: {count} more."
+            );
+            let finding = Finding::new(
+                severity,
+                &repository.object_name(),
+                Reason::NamespaceMissing,
+                &message,
+            );
+            findings.push(finding.with([restore_all(None)]));
+        }
+    }
+    findings
+}

@@ -1,0 +1,55 @@
+//! Finds the backup quotas that are used up.
+
+use holdfast_api::SnapshotPolicy;
+use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
+use k8s_openapi::api::core::v1::ResourceQuota;
+
+use crate::backups::quota::Limit;
+use crate::client::object_name::ObjectName;
+use crate::diagnosis::Severity::{Error, Warning};
+use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::remedies::kubectl;
+use crate::diagnosis::{Finding, Step};
+
+pub fn findings(inventory: &Inventory) -> Vec<Finding> {
+    let reached = inventory
+        .limits()
+        .into_iter()
+        .filter(|limit| limit.used >= Some(limit.hard));
+    reached.map(|limit| finding(inventory, &limit)).collect()
+}
+
+fn finding(inventory: &Inventory, limit: &Limit) -> Finding {
+    let object = ObjectName::new::<ResourceQuota>(Some(&limit.namespace), &limit.name);
+    let has_policy = inventory
+        .iter::<SnapshotPolicy>()
+        .any(|policy| policy.metadata.namespace == object.namespace);
+    let (severity, effect) = match inventory.operator.enforces_quota {
+        Some(false) => (
+            Warning,
+            "Backups still run, because the Helm value quota.enforcement is false.",
+        ),
+        // Retention can keep a policy running at the limit. A PVC whose backups are blocked has an error of its own.
+        Some(true) | None if has_policy => (
+            Warning,
+            "Backups still run if retention prunes an older backup in exchange, or if they fit without the recycle bin.",
+        ),
+        Some(true) => (
+            Error,
+            "The quota is enforced, so backups that add to the usage do not run.",
+        ),
+        None => (
+            Error,
+            "If the quota is enforced, backups that add to the usage do not run.",
+        ),
+    };
+    let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
+    Finding::new(severity, &object, Reason::QuotaExceeded, &message).with([
+        Step::new(
+            Command::new("quota").namespace(&limit.namespace),
+            "shows how to free space",
+        ),
+        kubectl::edit(&object, "or raise the limit"),
+    ])
+}

@@ -1,0 +1,74 @@
+//! Looks up the objects of an inventory by name, and follows their references.
+
+use std::collections::BTreeMap;
+
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::Resource as _;
+
+use super::finding::Related;
+use super::inventory::Inventory;
+use crate::backups::snapshots;
+use crate::client::any_object::AnyObject;
+use crate::client::object_name::ObjectName;
+
+/// An inventory, with Holdfast's objects by name.
+pub struct Index<'a> {
+    pub inventory: &'a Inventory,
+    objects: BTreeMap<ObjectName, &'a AnyObject>,
+}
+
+impl<'a> Index<'a> {
+    pub fn new(inventory: &'a Inventory) -> Self {
+        let objects = inventory
+            .objects
+            .iter()
+            .map(|object| (object.object_name(), object));
+        Self {
+            inventory,
+            objects: objects.collect(),
+        }
+    }
+
+    /// The object, if it exists and the user may read it.
+    pub fn get(&self, name: &ObjectName) -> Option<&'a AnyObject> {
+        self.objects.get(name).copied()
+    }
+
+    /// The policy, the PVC and the repository that `object` is or refers to.
+    pub fn related(&self, object: &AnyObject) -> Related {
+        let namespace = object.meta().namespace.as_deref();
+        let restore = object.get::<Restore>().map(|restore| &restore.spec);
+        let policy = if object.kind.is::<SnapshotPolicy>() {
+            Some(object.object_name())
+        } else {
+            let source = restore.and_then(|spec| spec.source.from_policy.as_ref());
+            let name = object.policy_name().or(source.map(|policy| policy.name.as_str()));
+            name.map(|name| ObjectName::new::<SnapshotPolicy>(namespace, name))
+        };
+        let repository = if object.is_repository() {
+            Some(object.object_name())
+        } else {
+            let of_policy = || self.get(policy.as_ref()?)?.repository_ref();
+            let reference = object.repository_ref().or_else(of_policy);
+            reference.map(|reference| ObjectName::repository(reference, namespace))
+        };
+        let pvc = pvc_of(object).map(|name| ObjectName::new::<PersistentVolumeClaim>(namespace, name));
+        Related {
+            policy,
+            pvc,
+            repository,
+        }
+    }
+}
+
+/// The PVC that a Snapshot reads or a Restore writes. A Snapshot that has not started may name none.
+pub fn pvc_of(object: &AnyObject) -> Option<&str> {
+    if let Some(snapshot) = object.get::<Snapshot>() {
+        let requested = snapshot.spec.pvc.as_ref().map(|pvc| pvc.name.as_str());
+        return snapshots::pvc(snapshot).or(requested);
+    }
+    let target = &object.get::<Restore>()?.spec.target;
+    let new = target.pvc.as_ref().map(|pvc| pvc.name.as_str());
+    new.or(target.pvc_ref.as_ref().map(|pvc| pvc.name.as_str()))
+}

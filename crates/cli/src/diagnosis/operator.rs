@@ -1,0 +1,150 @@
+//! Finds out whether the operator is running, because the statuses that a stopped one has left can look healthy.
+
+use anyhow::Result;
+use holdfast_api::names;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::coordination::v1::Lease;
+
+use crate::client::clock;
+use crate::client::connect::Connection;
+use crate::client::operator::{DEPLOYMENT, enforces_quota, is_paused};
+use crate::client::{failure, objects};
+
+/// How far this computer's clock may be ahead of the cluster's.
+const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(2);
+
+/// The flag that says where the operator is installed.
+#[derive(Debug, Clone, clap::Args)]
+pub struct OperatorArgs {
+    /// Namespace of the operator.
+    #[arg(long, value_name = "NAMESPACE", default_value = names::OPERATOR_NAMESPACE)]
+    pub operator_namespace: String,
+}
+
+/// Whether the operator keeps statuses up to date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Liveness {
+    Running,
+    Stopped,
+    /// The user can read neither the Deployment nor the leader's Lease.
+    Unknown,
+}
+
+/// What the user can see of the operator.
+#[derive(Debug)]
+pub struct Operator {
+    pub namespace: String,
+    /// `None` until [`Self::read`].
+    pub liveness: Option<Liveness>,
+    /// The Helm value `deletions.paused`, if the Deployment is readable.
+    pub pauses_deletions: bool,
+    /// The Helm value `quota.enforcement`, if the Deployment is readable.
+    pub enforces_quota: Option<bool>,
+}
+
+impl Default for Operator {
+    fn default() -> Self {
+        Self {
+            namespace: names::OPERATOR_NAMESPACE.to_owned(),
+            liveness: None,
+            pauses_deletions: false,
+            enforces_quota: None,
+        }
+    }
+}
+
+impl Operator {
+    /// Gets the Deployment and the leader's Lease in `namespace`. The chart lets every user get the Lease.
+    ///
+    /// # Errors
+    /// If a request fails for another reason than a missing permission.
+    pub async fn read(connection: &Connection, namespace: &str) -> Result<Self> {
+        let connection = connection.in_namespace(namespace);
+        let deployment = if_permitted(objects::find::<Deployment>(&connection, DEPLOYMENT).await)?;
+        let lease = if_permitted(objects::find::<Lease>(&connection, names::LEADER_LEASE).await)?;
+        let available = |found: &Deployment| found.status.as_ref()?.available_replicas;
+        let has_replica = deployment
+            .as_ref()
+            .map(|found| found.as_ref().and_then(available) > Some(0));
+        let deployment = deployment.flatten();
+        Ok(Self {
+            namespace: namespace.to_owned(),
+            liveness: Some(liveness(has_replica, lease.flatten(), clock::now())),
+            pauses_deletions: deployment.as_ref().is_some_and(is_paused),
+            enforces_quota: deployment.as_ref().map(enforces_quota),
+        })
+    }
+
+    /// Whether the statuses that the operator writes may be out of date.
+    pub fn may_be_stopped(&self) -> bool {
+        matches!(self.liveness, Some(Liveness::Stopped | Liveness::Unknown))
+    }
+}
+
+fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if failure::is_forbidden(&error) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The Lease is the better evidence, because a replica is also available while it cannot become the leader.
+fn liveness(has_replica: Option<bool>, lease: Option<Lease>, now: Timestamp) -> Liveness {
+    let has_leader = lease.and_then(|lease| lease.spec).map(|lease| {
+        let skew = if has_replica == Some(false) {
+            SignedDuration::ZERO
+        } else {
+            CLOCK_SKEW
+        };
+        let valid_for = SignedDuration::from_secs(lease.lease_duration_seconds.unwrap_or(0).into()) + skew;
+        // An available replica takes over a released Lease within seconds.
+        let is_held =
+            lease.holder_identity.is_some_and(|holder| !holder.is_empty()) || has_replica == Some(true);
+        is_held
+            && lease
+                .renew_time
+                .is_some_and(|at| now.duration_since(at.0) <= valid_for)
+    });
+    match has_leader.or(has_replica) {
+        Some(true) => Liveness::Running,
+        Some(false) => Liveness::Stopped,
+        None => Liveness::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Liveness::{Running, Stopped, Unknown};
+    use super::*;
+
+    #[test]
+    fn operator_runs_only_while_a_leader_renews_its_lease() {
+        for (has_replica, lease, expected) in [
+            (None, Some(("a", 60)), Running),
+            (None, Some(("a", 600)), Stopped),
+            (None, Some(("", 1)), Stopped),
+            (None, None, Unknown),
+            (Some(true), Some(("", 1)), Running),
+            (Some(true), Some(("a", 600)), Stopped),
+            (Some(false), Some(("a", 60)), Stopped),
+            (Some(false), None, Stopped),
+        ] {
+            let object = lease.map(|(holder, _)| {
+                let spec = serde_json::json!({
+                    "holderIdentity": holder, "leaseDurationSeconds": 15, "renewTime": Timestamp::UNIX_EPOCH,
+                });
+                Lease {
+                    spec: serde_json::from_value(spec).unwrap(),
+                    ..Lease::default()
+                }
+            });
+            let now = Timestamp::from_second(lease.map_or(0, |(_, age)| age)).unwrap();
+            assert_eq!(
+                liveness(has_replica, object, now),
+                expected,
+                "{has_replica:?} {lease:?}"
+            );
+        }
+    }
+}

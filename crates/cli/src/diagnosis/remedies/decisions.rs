@@ -1,0 +1,166 @@
+//! The commands for a problem that needs a user's decision, because a way to end it deletes data or widens access.
+
+use holdfast_api::approval::Approval;
+use holdfast_api::{Maintenance, Snapshot};
+use holdfast_core::command::{Command, Operand as _};
+use holdfast_core::reasons::Target;
+
+use super::Context;
+use super::kubectl::{self, delete, describe, edit};
+use crate::backups::restore_user::allow_root_command;
+use crate::diagnosis::Step;
+
+/// The commands that review and resume paused deletions.
+pub fn resume_deletions(operator_namespace: &str) -> Vec<Step> {
+    let note = "resumes the pending deletions";
+    vec![
+        Step::new(
+            Command::new("deletions").all_namespaces(),
+            "lists the pending deletions",
+        ),
+        kubectl::helm_upgrade(operator_namespace, "--set deletions.paused=false", note).deletes_data(),
+    ]
+}
+
+/// The commands with which the backups of a policy can read every file of its PVC.
+pub fn back_up_as_root(namespace: &str, policy: &str, pvc: &str) -> [Step; 2] {
+    let protect = Command::new("protect")
+        .arg(pvc)
+        .option("--name", policy)
+        .flag("--privileged")
+        .namespace(namespace);
+    [allow_root(namespace), protect.into()]
+}
+
+fn allow_root(namespace: &str) -> Step {
+    Step::new(
+        allow_root_command(namespace),
+        "lets the namespace's Jobs run as root",
+    )
+    .widens_access()
+}
+
+impl Context<'_> {
+    pub(super) fn read_all_files(&self) -> Vec<Step> {
+        let is_root = self
+            .policy_object()
+            .and_then(|policy| policy.spec.mover.as_ref()?.privileged_mode);
+        match &self.pvc {
+            Some(pvc) if is_root != Some(true) => {
+                back_up_as_root(self.namespace, &self.policy.name, &pvc.name).into()
+            }
+            // Even root cannot read some files, as on an NFS export with root_squash.
+            Some(_) | None => vec![self.edit(Target::JobSettings, "set the field in the message")],
+        }
+    }
+
+    pub(super) fn decide_privileges(&self) -> Vec<Step> {
+        let remove = self.edit(
+            Target::JobSettings,
+            "remove the privileges from spec.mover, or else:",
+        );
+        vec![remove, allow_root(self.namespace)]
+    }
+
+    pub(super) fn enable_feature(&self) -> Step {
+        let (feature, note) = if self.object.has_central_movers() {
+            (
+                "centralMovers",
+                "lets the operator copy tenants' volumes; only if the message names this value",
+            )
+        } else if self.is::<Snapshot>() || self.pvc.is_some() {
+            (
+                "hooks",
+                "lets policies run commands in pods; see also features.hooks.namespaces",
+            )
+        } else {
+            (
+                "kopiaUi",
+                "lets repositories serve their backups in kopia's web UI",
+            )
+        };
+        self.upgrade(&format!("--set features.{feature}.enabled=true"), note)
+            .widens_access()
+    }
+
+    pub(super) fn fix_repository_ref(&self) -> Vec<Step> {
+        if self.is::<Maintenance>() {
+            return self.remove_maintenance();
+        }
+        let note = "refer to an existing repository that this namespace may use";
+        let mut steps = vec![self.edit(Target::JobSettings, note)];
+        if self.uses_cluster_repository() && self.repository_object().is_some() {
+            let note = format!(
+                "or add {} to spec.allowedNamespaces, if you trust that namespace",
+                self.namespace
+            );
+            steps.push(edit(&self.repository, &note).widens_access());
+        }
+        steps
+    }
+
+    pub(super) fn free_name(&self) -> Vec<Step> {
+        let object = format!("KIND/NAME -n {}", self.namespace);
+        vec![
+            describe(&object, "check that the object in the message is not needed"),
+            delete(&object, "removes that object").deletes_data(),
+        ]
+    }
+
+    pub(super) fn decide_identity(&self) -> Vec<Step> {
+        let keep = edit(
+            &self.this,
+            "keeps the history if you set spec.identity to the existing identity",
+        );
+        vec![keep, self.approve(Approval::IdentityChange)]
+    }
+
+    pub(super) fn decide_empty_restore(&self) -> Vec<Step> {
+        let correct = edit(&self.policy, "set spec.identity to the identity in the message");
+        vec![correct, self.approve(Approval::EmptyRestore)]
+    }
+
+    pub(super) fn decide_deletions(&self) -> Vec<Step> {
+        let mut undelete = Command::new("undelete").object(&self.repository);
+        // A tenant of a ClusterRepository can undelete only in its own namespace.
+        if let Some(namespace) = self
+            .this
+            .namespace()
+            .or(self.index.inventory.namespace.as_deref())
+        {
+            undelete = undelete.namespace(namespace);
+        }
+        let approve = Command::new("approve").object(&self.repository);
+        vec![
+            Step::new(
+                undelete,
+                "gets the backups back. After a retention edit, correct the policy first",
+            ),
+            Step::new(approve, "approves the deletion, after a review").deletes_data(),
+        ]
+    }
+
+    pub(super) fn decide_journal(&self) -> Vec<Step> {
+        vec![
+            kubectl::scan(&self.repository),
+            self.approve(Approval::IncompleteJournal).deletes_data(),
+        ]
+    }
+
+    pub(super) fn decide_replication(&self) -> Vec<Step> {
+        vec![
+            Step::new(
+                Command::new("suspend").object(&self.this),
+                "keeps the copies while you check the source",
+            ),
+            self.approve(Approval::DestinationDeletion).deletes_data(),
+        ]
+    }
+
+    fn approve(&self, approval: Approval) -> Step {
+        Step::new(
+            Command::new("approve").object(&self.this),
+            &format!("or {}", approval.effect()),
+        )
+    }
+}

@@ -1,0 +1,231 @@
+//! The state of all backups, as `status` and the console show it.
+//!
+//! A PVC gets a row for each policy and repository, so that a good backup in one cannot hide failures in another.
+
+use std::collections::BTreeMap;
+
+use holdfast_api::health::Problem;
+use holdfast_api::repository::StoredSize;
+use holdfast_api::restore_test::TestStatus;
+use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+use serde::Serialize;
+
+use super::health::{self, State, Volume};
+use super::index::Index;
+use super::inventory::Inventory;
+use super::{Finding, checks};
+use crate::backups::progress::Running;
+use crate::backups::quota::Limit;
+use crate::backups::stored_size::Growth;
+use crate::backups::{choice, snapshots};
+use crate::client::any_object::AnyObject;
+use crate::protection::restore_test::RestoreTest;
+use crate::protection::schedule;
+
+/// `status -o json` prints this as it is.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    pub repositories: Vec<RepositoryRow>,
+    pub running: Vec<Running>,
+    pub pvcs: Vec<PvcRow>,
+    pub quotas: Vec<Limit>,
+    /// The PVCs that no policy backs up, as `namespace/name`.
+    pub uncovered_pvcs: Vec<String>,
+    pub problems: Vec<Finding>,
+    pub notes: Vec<String>,
+}
+
+impl Report {
+    pub fn new(inventory: &Inventory, now: Timestamp) -> Self {
+        let index = Index::new(inventory);
+        let backups = inventory.typed::<Snapshot>();
+        let growth = Growth::new(&backups, &inventory.typed());
+        let repositories = inventory
+            .objects
+            .iter()
+            .filter(|object| object.is_repository() || object.kind.is::<RepositoryReplication>());
+        let mut histories = BTreeMap::<_, Vec<_>>::new();
+        for object in inventory
+            .objects
+            .iter()
+            .filter(|object| object.kind.is::<Snapshot>())
+        {
+            histories
+                .entry(index.related(object).pvc)
+                .or_default()
+                .push(object);
+        }
+        let schedules: Vec<_> = inventory.iter().collect();
+        let pvcs = health::volumes(&index, now).into_iter().map(|volume| {
+            let history = histories.get(&Some(volume.pvc())).map_or(&[][..], Vec::as_slice);
+            PvcRow::new(&index, volume, &schedules).with_history(history)
+        });
+        Self {
+            repositories: repositories
+                .map(|object| RepositoryRow::new(inventory, object, &growth, now))
+                .collect(),
+            running: Running::list(&backups, &inventory.typed()),
+            pvcs: pvcs.collect(),
+            quotas: inventory.limits(),
+            uncovered_pvcs: inventory.uncovered_pvcs(),
+            problems: checks::all(inventory, now),
+            notes: inventory.notes.clone(),
+        }
+    }
+}
+
+/// A Repository, a ClusterRepository or a RepositoryReplication.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RepositoryRow {
+    pub kind: String,
+    pub namespace: Option<String>,
+    pub name: String,
+    pub state: String,
+    pub backend: Option<String>,
+    /// Number of backups in the recycle bin.
+    pub binned: i64,
+    /// The estimated bytes in storage now.
+    pub stored_bytes: Option<i64>,
+    /// The measurement on which `stored_bytes` is based.
+    pub measured: Option<StoredSize>,
+}
+
+impl RepositoryRow {
+    fn new(inventory: &Inventory, object: &AnyObject, growth: &Growth, now: Timestamp) -> Self {
+        let status = object.repository_status().cloned().unwrap_or_default();
+        let unique_id = status.unique_id.unwrap_or_default();
+        let bin = status.deletion_protection.and_then(|protection| protection.bin);
+        Self {
+            kind: object.kind.name.clone(),
+            namespace: object.namespace(),
+            name: object.name_any(),
+            state: repository_state(inventory, object)
+                .unwrap_or("Unknown")
+                .to_owned(),
+            backend: status.backend,
+            binned: bin.map_or(0, |bin| bin.snapshots),
+            stored_bytes: status
+                .stored_size
+                .and_then(|size| growth.estimate(&unique_id, size, now)),
+            measured: status.stored_size,
+        }
+    }
+}
+
+/// `Ready`, or the hold or failure that needs attention. `None` if that is unknown.
+fn repository_state<'a>(inventory: &Inventory, object: &'a AnyObject) -> Option<&'a str> {
+    if inventory.operator.may_be_stopped() {
+        return None;
+    }
+    let list = object.conditions();
+    let ready = conditions::get(list, conditions::READY)?;
+    let holds = [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD];
+    Some(if ready.status != "True" || conditions::is_suspended(ready) {
+        &ready.reason
+    } else if holds.into_iter().any(|hold| conditions::is_true(list, hold)) {
+        conditions::DELETION_HELD.name
+    } else {
+        conditions::READY.name
+    })
+}
+
+/// The backups of one PVC in one repository.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PvcRow {
+    pub namespace: String,
+    pub pvc: String,
+    pub policy: Option<String>,
+    pub repository: String,
+    #[serde(flatten)]
+    pub state: State,
+    /// The open problems, as the operator last published them.
+    pub problems: Vec<Problem>,
+    /// The start and the logical size of the last good backup.
+    pub last_good: Option<Timestamp>,
+    pub size_bytes: Option<i64>,
+    pub last_verified: Option<Timestamp>,
+    /// The results of the PVC's restore test, if it has one.
+    pub test: Option<TestStatus>,
+    /// The next scheduled backup.
+    pub next: Option<Timestamp>,
+    /// The starts of the backups that can be restored, oldest first, and of those that failed.
+    pub backups: Vec<Timestamp>,
+    pub failures: Vec<Timestamp>,
+    /// Number of the backups that no policy manages.
+    pub discovered: usize,
+}
+
+impl PvcRow {
+    fn new(index: &Index<'_>, volume: Volume<'_>, schedules: &[&SnapshotSchedule]) -> Self {
+        let state = volume.state(index);
+        let test = index
+            .inventory
+            .restore_tests
+            .iter()
+            .find(|test| restores(test, &volume));
+        let Volume { health, policy, .. } = volume;
+        let last_good = health.last_good_backup.as_ref();
+        Self {
+            policy: policy.map(|policy| policy.name_any()),
+            state,
+            last_good: last_good.map(|backup| backup.start_time),
+            size_bytes: last_good.and_then(|backup| backup.size_bytes),
+            last_verified: policy.and_then(|policy| policy.status.as_ref()?.last_verified),
+            test: test.map(|test| test.restore.test_status()),
+            next: policy.and_then(|policy| next_run(policy, schedules)),
+            namespace: health.namespace,
+            pvc: health.pvc,
+            repository: health.repository,
+            problems: health.problems,
+            backups: Vec::new(),
+            failures: Vec::new(),
+            discovered: 0,
+        }
+    }
+
+    /// Fills the timeline from the Snapshots of the row's PVC.
+    fn with_history(mut self, history: &[&AnyObject]) -> Self {
+        for object in history {
+            let Some(snapshot) = object.get() else { continue };
+            let policy = snapshots::policy(snapshot);
+            let is_own =
+                policy == self.policy.as_deref() || (policy.is_none() && choice::has_own_hostname(snapshot));
+            if !is_own || snapshots::repository(snapshot).is_some_and(|name| name != self.repository) {
+                continue;
+            }
+            if snapshots::is_restore_point(snapshot) {
+                self.backups.extend(object.started());
+                self.discovered += usize::from(policy.is_none());
+            } else if object.has_failed() || object.failure().is_some() {
+                self.failures.extend(object.started());
+            }
+        }
+        self.backups.sort();
+        self
+    }
+}
+
+fn next_run(policy: &SnapshotPolicy, schedules: &[&SnapshotSchedule]) -> Option<Timestamp> {
+    let active = schedules
+        .iter()
+        .filter(|one| schedule::schedules(one, policy) && !one.spec.schedule.suspend && !policy.spec.suspend);
+    active
+        .filter_map(|one| Some(one.status.as_ref()?.next_schedule.as_ref()?.at))
+        .min()
+}
+
+/// Whether the test restores the volume's PVC from the volume's repository.
+fn restores(test: &RestoreTest, volume: &Volume<'_>) -> bool {
+    let mut repository = test.restore.spec.repository.iter();
+    test.restore.metadata.namespace.as_ref() == Some(&volume.health.namespace)
+        && volume
+            .policy
+            .is_some_and(|policy| policy.name_any() == test.policy())
+        && repository.all(|own| own.name == volume.health.repository)
+        && test.copies().contains_key(volume.health.pvc.as_str())
+}
