@@ -106,7 +106,8 @@ pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
 
 /// Whether a user has accepted that the PVC of the backup is gone.
 pub fn is_retired(snapshot: &Snapshot) -> bool {
-    snapshot.annotations().contains_key(names::LOSS_ACCEPTED)
+    // The backups of a PVC that still exists can have an acceptance that covers only earlier ones.
+    holdfast_api::health::accepted_before(&snapshot.metadata) > started(snapshot)
 }
 
 /// Whether the backup is of a volume whose restore was unfinished.

@@ -387,3 +387,14 @@ async fn pvc_is_blocked_by_quota() {
     );
     assert_snapshot!("quota", session(&env, &["status", "doctor"]).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_restore_test_is_explained() {
+    let env = TestEnv::protected().await;
+    env.set_fault(
+        Op::Test,
+        Fault::Fail(FailureClass::OperationFailed, "no such table"),
+    );
+    env.run("protect deployment/wiki --test check").await;
+    assert_snapshot!("failed_test", env.run("doctor").await);
+}

@@ -1,72 +1,50 @@
-//! Finds the PVCs that have backups but do not exist, for which `init`, `doctor` and the console offer a recovery.
+//! Finds the PVCs for which `init` offers a recovery, before the operator has published their health.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use holdfast_api::Snapshot;
-use jiff::Timestamp;
+use holdfast_cache::health;
+use holdfast_cache::keys::ObjectKey;
+use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use serde::Serialize;
 
 use crate::backups::snapshots;
+use crate::client::clock;
+use crate::client::text::some_of;
 
 /// Maximum names in one sentence.
 const NAMED: usize = 8;
 
-/// A PVC that `restore --all` can bring back.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct MissingPvc {
-    pub namespace: String,
-    pub pvc: String,
-    /// The policy, the start and the logical size of the newest backup.
-    pub policy: Option<String>,
-    pub last_good: Option<Timestamp>,
-    pub size_bytes: Option<i64>,
-    pub restore_points: Vec<Timestamp>,
-}
-
-/// The missing PVCs that no user has retired, sorted by namespace and name.
-pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<MissingPvc> {
-    let existing: BTreeSet<_> = existing
-        .iter()
-        .map(|pvc| (pvc.namespace(), pvc.name_any()))
-        .collect();
-    let mut backups = BTreeMap::<_, Vec<&Snapshot>>::new();
-    for snapshot in all.iter().filter(|s| snapshots::is_default_candidate(s)) {
-        let key = snapshots::pvc(snapshot).map(|pvc| (snapshot.namespace(), pvc.to_owned()));
-        if let Some(key) = key.filter(|key| !existing.contains(key)) {
-            backups.entry(key).or_default().push(snapshot);
+/// The names of the missing PVCs whose loss no user has accepted, sorted by namespace and name.
+pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<String> {
+    let mut histories = BTreeMap::<_, Vec<_>>::new();
+    for snapshot in all {
+        if let Some((namespace, pvc)) = snapshot.namespace().zip(snapshots::pvc(snapshot)) {
+            let history = histories.entry(ObjectKey::new(namespace, pvc)).or_default();
+            history.extend(snapshots::view_of(snapshot).map(Arc::new));
         }
     }
-    let missing = backups.into_iter().filter_map(|((namespace, pvc), mut found)| {
-        found.sort_by_key(|snapshot| snapshots::started(snapshot));
-        let newest = *found.last().filter(|newest| !snapshots::is_retired(newest))?;
-        Some(MissingPvc {
-            namespace: namespace?,
-            pvc,
-            policy: snapshots::policy(newest).map(str::to_owned),
-            last_good: snapshots::started(newest),
-            size_bytes: snapshots::size(newest),
-            restore_points: found.into_iter().filter_map(snapshots::started).collect(),
-        })
+    for pvc in existing {
+        histories.remove(&ObjectKey::new(
+            pvc.namespace().unwrap_or_default(),
+            pvc.name_any(),
+        ));
+    }
+    histories.retain(|key, views| {
+        health::of_pvc(key, None, views, clock::now())
+            .problem(Reason::PvcMissing)
+            .is_some()
     });
-    missing.collect()
+    histories.into_keys().map(|key| key.name).collect()
 }
 
 /// A sentence that names the missing PVCs of one namespace.
-pub fn describe(missing: &[MissingPvc]) -> String {
-    let names = missing
-        .iter()
-        .take(NAMED)
-        .map(|one| one.pvc.as_str())
-        .collect::<Vec<_>>()
-        .join(", ");
+pub fn describe(missing: &[String]) -> String {
+    let names = some_of(missing, NAMED);
     match missing.len() {
         1 => format!("PVC {names} does not exist, but it has backups."),
-        count if count > NAMED => {
-            format!("{count} PVCs do not exist, but they have backups: {names} and others.")
-        }
         count => format!("{count} PVCs do not exist, but they have backups: {names}."),
     }
 }

@@ -4,8 +4,8 @@
 
 #[macro_use]
 pub mod terminal;
-mod published_health;
 mod properties;
+mod published_health;
 mod restores;
 mod sessions;
 

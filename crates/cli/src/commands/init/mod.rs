@@ -38,7 +38,7 @@ use crate::client::patch::MergePatch;
 use crate::client::text::printable;
 use crate::diagnosis;
 use crate::protection::mover_resources;
-use crate::recovery::{self, missing::MissingPvc};
+use crate::recovery;
 use crate::terminal::submit::Flags;
 use target::Target;
 
@@ -603,7 +603,7 @@ fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
     )
 }
 
-fn next_step(repository: &Repository, missing: &[MissingPvc]) -> String {
+fn next_step(repository: &Repository, missing: &[String]) -> String {
     let namespace = repository.namespace().unwrap_or_default();
     let stats = repository
         .status
