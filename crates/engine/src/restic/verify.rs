@@ -139,7 +139,12 @@ impl Verifier {
             }
         }
         for id in self.unread.within_budget() {
-            self.indexed.cat_blob(BlobType::Data, id.to_hex().as_str())?;
+            let read = self.indexed.cat_blob(BlobType::Data, id.to_hex().as_str());
+            if read.as_ref().is_err_and(|error| convert::is_damage(error)) {
+                let pack: Id = *self.indexed.get_index_entry(&id)?.pack;
+                return Ok(Some(format!("pack {pack} is corrupt")));
+            }
+            read?;
         }
         Ok(None)
     }

@@ -4,31 +4,14 @@ use crate::bucket::Bucket;
 use crate::known_damage::{assert_restorable, corrupt, with_large_file};
 use crate::privileged::walk;
 use crate::restores::{restore_item, result};
-use crate::support::{Fixture, Run, random_bytes};
+use crate::support::{Fixture, Run, on_both_engines, random_bytes};
 use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem, RestoreResult};
 use holdfast_protocol::work::{EngineKind, Operation};
 use std::fs;
 
-macro_rules! on_both_engines {
-    ($($case:ident $(: $restic:literal)?, $kopia:literal;)*) => {$(
-        mod $case {
-            #[test]
-            $(#[ignore = $restic])?
-            fn restic() {
-                super::$case(super::EngineKind::Restic);
-            }
-
-            #[test]
-            #[ignore = $kopia]
-            fn kopia() {
-                super::$case(super::EngineKind::Kopia);
-            }
-        }
-    )*};
-}
-
 on_both_engines! {
+    |engine| engine;
     missing_pack_refuses_the_rollback_and_is_not_reused_by_the_safety_backup, "needs kopia";
     damage_refuses_only_the_restores_that_need_the_data: "slow", "slow, needs kopia";
     archived_data_is_a_permanent_error_and_rejected_credentials_are_not, "slow, needs kopia";

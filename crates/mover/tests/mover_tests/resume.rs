@@ -3,7 +3,7 @@
 use crate::bucket::Bucket;
 use crate::privileged::walk;
 use crate::restores::{restore_item, result};
-use crate::support::{Fixture, Run, random_bytes};
+use crate::support::{Fixture, Run, on_both_engines, random_bytes};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{DataCheck, Existing, Rejection, RestoreItem, RestoreResult, Unrestored};
@@ -17,27 +17,8 @@ use std::process::{Command, Stdio};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant, SystemTime};
 
-macro_rules! on_both_engines {
-    ($($case:ident $(: $restic:literal)?, $kopia:literal;)*) => {$(
-        mod $case {
-            use super::{EngineKind, Scenario};
-
-            #[test]
-            $(#[ignore = $restic])?
-            fn restic() {
-                super::$case(&Scenario::new(EngineKind::Restic));
-            }
-
-            #[test]
-            #[ignore = $kopia]
-            fn kopia() {
-                super::$case(&Scenario::new(EngineKind::Kopia));
-            }
-        }
-    )*};
-}
-
 on_both_engines! {
+    |engine| &Scenario::new(engine);
     killed_restore_downloads_only_the_remaining_files, "needs kopia";
     old_files_with_the_size_and_time_of_the_snapshot_are_replaced, "needs kopia";
     resumed_merge_keeps_other_files_and_leaves_none_of_its_own, "needs kopia";

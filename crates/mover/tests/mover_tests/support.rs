@@ -17,6 +17,31 @@ use tempfile::TempDir;
 pub const PASSWORD: &str = "correct horse battery staple";
 pub const CLUSTER: &str = "0c9e7f3a-cluster";
 
+/// Defines two tests for each case, with their tiers and prerequisites. The closure builds the argument of a case.
+macro_rules! on_both_engines {
+    (|$engine:ident| $argument:expr; $($case:ident $(: $restic:literal)?, $kopia:literal;)*) => {$(
+        mod $case {
+            use super::*;
+
+            #[test]
+            $(#[ignore = $restic])?
+            fn restic() {
+                let $engine = EngineKind::Restic;
+                super::$case($argument);
+            }
+
+            #[test]
+            #[ignore = $kopia]
+            fn kopia() {
+                let $engine = EngineKind::Kopia;
+                super::$case($argument);
+            }
+        }
+    )*};
+}
+
+pub(crate) use on_both_engines;
+
 /// Temporary repository, source, Secret and token.
 pub struct Fixture {
     pub dir: TempDir,

@@ -141,11 +141,10 @@ async fn of_one_run(
         // A StatefulSet may have gained replicas since. The confirmation names their PVCs.
         let claims =
             objects::list::<PersistentVolumeClaim>(connection, Some(&connection.namespace), None).await?;
-        // Creation times have whole seconds.
         let is_new = |claim: &&PersistentVolumeClaim| {
             claim
                 .creation_timestamp()
-                .is_some_and(|time| time.0.as_second() >= newest.start.as_second())
+                .is_some_and(|time| time.0 > newest.start)
         };
         let mut existed = pvcs.clone();
         existed.retain(|pvc| {

@@ -216,6 +216,27 @@ async fn dry_run_checks_the_backup_although_it_cannot_mount_the_volume() {
 }
 
 #[tokio::test]
+async fn only_a_backup_that_failed_verification_is_read_in_full_before_the_restore() {
+    for (damaged, expected) in [("s", json!("ReadAll")), ("other", Value::Null)] {
+        let fixture = Fixture::new(10);
+        fixture.run("a");
+        fixture.restore_of(json!({}));
+        let time = "2026-01-01T00:00:00Z";
+        fixture.server.edit(&repository_path(), |repository| {
+            repository["status"]["conditions"] = json!([{
+                "type": "DamageFound", "status": "True", "reason": "SnapshotsDamaged", "message": "", "lastTransitionTime": time,
+            }]);
+        });
+        fixture.server.edit(&policy_path(), |policy| {
+            policy["status"]["quickVerification"] =
+                json!({ "finishedAt": time, "jobUid": "j", "damagedIds": [damaged] });
+        });
+        let job = select(&fixture, json!({})).await.unwrap();
+        assert_eq!(work(&job)["operation"]["restore"]["item"]["dataCheck"], expected);
+    }
+}
+
+#[tokio::test]
 async fn snapshot_tag_never_grants_user_or_group_0() {
     let fixture = Fixture::new(10);
     fixture.restore_of(json!({}));
