@@ -493,3 +493,80 @@ async fn flux_is_refused_only_while_it_would_correct_the_replicas() {
         env.run(ROLLBACK).await.assert_has(text);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_rollback_is_finished_with_its_own_backups_and_not_with_newer_ones() {
+    for has_two_pvcs in [false, true] {
+        let env = if has_two_pvcs {
+            two_pvcs().await
+        } else {
+            changed().await
+        };
+        env.set_files("data", &[("corrupt", 1 << 30)]);
+        kill_during(&env, "backup").await;
+        env.ok("backup wiki").await;
+        let repeated = env.run("rollback wiki --yes").await;
+        repeated.assert_has("taken during an unfinished rollback");
+        let finish = repeated.command("rollback");
+        env.run("doctor").await.assert_has(&finish);
+        env.ok(&format!("{finish} --yes")).await;
+        assert_eq!(contents(&env), "v1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_that_was_added_after_the_backup_is_named_and_keeps_its_data() {
+    let env = TestEnv::protected().await;
+    let mut spec = env.get("deployments/wiki")["spec"].take();
+    spec["selector"]["matchLabels"]["app"] = json!("db");
+    spec["template"]["metadata"]["labels"]["app"] = json!("db");
+    spec["template"]["spec"]["volumes"] = json!([]);
+    let claim =
+        json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } });
+    spec["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data" }, "spec": claim }]);
+    env.put("statefulsets/db", json!({ "spec": spec }));
+    env.settle().await;
+    env.ok("protect statefulset/db --schedule @yearly").await;
+    env.advance("2h").await;
+    env.put("statefulsets/db", json!({ "spec": { "replicas": 3 } }));
+    env.settle().await;
+    let pvcs = ["data-db-0", "data-db-1", "data-db-2"];
+    for pvc in pvcs {
+        env.set_files(pvc, &[("new", 1)]);
+    }
+    env.ok("backup db").await;
+    env.take_steps();
+
+    let output = env.answer("rollback db --at 1h", &["yes"]).await;
+    output.assert_has("Roll back data-db-0, data-db-1, and keep the current data of data-db-2?");
+    assert_eq!(
+        env.take_steps(),
+        "check, check, scale 0, backup, backup, restore, restore, scale 3"
+    );
+    assert_eq!(
+        pvcs.map(|pvc| env.files(pvc).contains_key("new")),
+        [false, false, true]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn backups_in_a_former_repository_are_restored_through_the_policy() {
+    let env = changed().await;
+    env.advance("2h").await;
+    let mut spec = env.get("repositories/nas")["spec"].take();
+    spec["backend"]["s3"]["bucket"] = json!("second");
+    spec["create"] = json!({ "enabled": true });
+    env.put("repositories/second", json!({ "spec": spec }));
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "repository": { "name": "second" } } }),
+    );
+    env.settle().await;
+    env.ok("restore wiki --to copy").await;
+    assert!(env.files("copy").contains_key("v1"));
+    env.ok("backup wiki").await;
+    for (flags, expected) in [("--at 1h", "v1"), ("", "v2"), ("--repository nas", "v1")] {
+        env.ok(&format!("rollback wiki --yes {flags}")).await;
+        assert_eq!(contents(&env), expected, "{flags}");
+    }
+}
