@@ -16,7 +16,7 @@ use crate::client::connect::{Connection, RequestInfo};
 use crate::client::failure::is_forbidden;
 use crate::client::kinds::Kind;
 use crate::client::patch::MergePatch;
-use crate::client::{objects, target};
+use crate::client::{arguments, objects};
 
 /// Everything that one value of the annotation approves.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Review {
 
 /// Gets `repository/NAME` or `clusterrepository/NAME`, if it exists.
 pub async fn find_repository(connection: &Connection, object: &str) -> Result<Option<RepositoryView>> {
-    let key = target::repository(object, &connection.namespace)?;
+    let key = arguments::repository(object, &connection.namespace)?;
     let client = connection.client.clone();
     let failed = |error| RequestInfo::get_repository(&key).failed(error);
     Ok(match &key {
@@ -168,7 +168,7 @@ mod tests {
     use crate::fixtures::{listing, of_pvc};
 
     fn key(object: &str) -> RepositoryKey {
-        target::repository(object, "a").unwrap()
+        arguments::repository(object, "a").unwrap()
     }
 
     #[test]

@@ -1,19 +1,17 @@
-//! Chooses among Snapshots with the rule that the mover applies to a repository, [`choose`].
+//! Chooses among Snapshots with the rule that the mover applies to a repository, [`holdfast_core::restore::choose`].
 
 use anyhow::{Result, ensure};
-use holdfast_api::restore::{RestoreSource, SnapshotRef};
-use holdfast_api::shared::{Origin, RepositoryKind, RepositoryRef};
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy};
-use holdfast_core::restore::{Backup, Chosen, choose};
+use holdfast_core::restore::{Backup, Chosen};
 use jiff::Timestamp;
 use kube::{Api, ResourceExt as _};
 
 use crate::backups::catalog::{catalog, imminent_request};
 use crate::backups::snapshots;
-use crate::backups::source::{SelectedBackup, Selection};
+use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::client::kinds::Kind;
 use crate::client::objects;
 
 /// The Snapshots that may be chosen without being named: no safety backups and no inconsistent ones. They must be of
@@ -48,17 +46,18 @@ pub fn former_repository<'a>(snapshot: &'a Snapshot, policy: &SnapshotPolicy) ->
     })
 }
 
-/// The Snapshots among which `selection` chooses a backup of the policy: those in its first repository and in its former
+/// The Snapshots among which a backup of the policy is chosen: those in its first repository and in its former
 /// ones, or in the one that `--repository` names. A discovered Snapshot in a current repository is included, because it
 /// may be a newer backup of the policy.
 pub async fn history(
     connection: &Connection,
     policy: &SnapshotPolicy,
-    selection: &Selection,
+    pvc: Option<&str>,
+    repository_name: Option<&str>,
 ) -> Result<Vec<Snapshot>> {
     let name = policy.name_any();
     let first = policy.spec.repository_refs().next().map(|first| &first.name);
-    let current = selection.repository.as_ref().or(first).map(String::as_str);
+    let current = repository_name.or(first.map(String::as_str));
     let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
     let mut former = Vec::new();
     all.retain(|snapshot| {
@@ -67,7 +66,7 @@ pub async fn history(
             return snapshots::repository(snapshot) == current && owner.is_none_or(|owner| owner == name);
         };
         let owner = owner.or_else(|| Some(&snapshots::identity(snapshot)?.username));
-        let is_selected = owner == Some(&name) && selection.matches(snapshot);
+        let is_selected = owner == Some(&name) && snapshots::is_of(snapshot, pvc, repository_name);
         if is_selected && !former.contains(repository) {
             former.push(repository.clone());
         }
@@ -94,62 +93,19 @@ async fn is_deleted(connection: &Connection, repository: &RepositoryRef) -> bool
     matches!(api.get_opt(&repository.name).await, Ok(None))
 }
 
-/// Replaces a source that the repository would be searched for by the Snapshot that the search would find, if this
-/// cluster took that backup. The operator then needs no Job to look it up.
-///
-/// # Errors
-/// As [`check_chosen`].
-pub async fn prefer_snapshot(
-    connection: &Connection,
-    selection: &Selection,
-    source: &mut SelectedBackup,
-) -> Result<()> {
-    let (Some(from), Some(policy), Some(pvc)) =
-        (&source.spec.source.from_policy, &source.policy, &source.pvc)
-    else {
-        return Ok(());
-    };
-    let all = history(connection, policy, selection).await.unwrap_or_default();
-    let backups = candidates(&all);
-    let Some(chosen) = choose(&backups, &[pvc], selection.at, 0).and_then(|mut chosen| chosen.pop()) else {
-        return Ok(());
-    };
-    let snapshot = chosen.backup.item;
-    let origin = snapshot.status.as_ref().and_then(|status| status.origin);
-    // A run can start before the time, and this PVC's backup after it.
-    let is_in_time = selection.at.is_none_or(|at| chosen.backup.start <= at);
-    if !is_in_time || !matches!(origin, Some(Origin::Scheduled | Origin::Manual)) {
-        return Ok(());
-    }
-    if awaits_scan(connection, snapshot).await {
-        return Ok(());
-    }
-    check_chosen(&chosen, selection)?;
-    source.spec.source = RestoreSource {
-        snapshot_ref: Some(SnapshotRef {
-            name: snapshot.name_any(),
-            namespace: from.namespace.clone(),
-        }),
-        ..RestoreSource::default()
-    };
-    source.spec.repository = None;
-    source.selection = Selection::of_snapshot(snapshot);
-    Ok(())
-}
-
 /// Whether the Snapshot's repository is known to be due for a scan, and can therefore have backups without a Snapshot.
-async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
+pub async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
     let view = snapshots::view_of(snapshot).ok();
     let Some(key) = view.and_then(|view| view.recorded_repository()) else {
         return false;
     };
-    let repository = Kind::get(connection, &format!("{}/{}", key.kind(), key.name())).await;
+    let repository = AnyObject::named(connection, &format!("{}/{}", key.kind(), key.name())).await;
     repository.is_ok_and(|repository| imminent_request(&catalog(&repository), clock::now()).is_some())
 }
 
 /// Applies [`check_shrinkage`], unless the user has chosen a time.
-pub fn check_chosen(chosen: &Chosen<'_, &Snapshot>, selection: &Selection) -> Result<()> {
-    match (chosen.larger, selection.at) {
+pub fn check_chosen(chosen: &Chosen<'_, &Snapshot>, at: Option<Timestamp>) -> Result<()> {
+    match (chosen.larger, at) {
         (Some(larger), None) => check_shrinkage(
             chosen.backup.volume,
             chosen.backup.size_bytes == Some(0),

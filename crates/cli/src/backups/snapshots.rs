@@ -134,3 +134,9 @@ pub fn view_of(snapshot: &Snapshot) -> Result<SnapshotView> {
         .and_then(serde_json::from_value)
         .context("cannot decode a Snapshot; check that the plugin and the operator have the same version")
 }
+
+/// Whether the backup is of this PVC and in this repository. `None` matches any.
+pub fn is_of(snapshot: &Snapshot, pvc_name: Option<&str>, repository_name: Option<&str>) -> bool {
+    (pvc_name.is_none() || pvc_name == pvc(snapshot))
+        && (repository_name.is_none() || repository_name == repository(snapshot))
+}

@@ -20,6 +20,7 @@ use kube::{Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::object_name::ObjectName;
 
@@ -121,6 +122,17 @@ struct CommonStatus {
 }
 
 impl AnyObject {
+    /// Gets the object `KIND/NAME`. A name alone means a SnapshotPolicy.
+    pub async fn named(connection: &Connection, argument: &str) -> anyhow::Result<Self> {
+        let (kind, name) = argument.split_once('/').unwrap_or(("policy", argument));
+        Self::read(connection, Kind::named(kind)?, name).await
+    }
+
+    /// Gets an object. Fails if it does not exist.
+    pub async fn read(connection: &Connection, kind: &'static Kind, name: &str) -> anyhow::Result<Self> {
+        Ok(Self::decode(kind, kind.stored(connection, name).await?))
+    }
+
     /// Decodes an object of `kind`. If that fails, [`Self::decoding_error`] says why.
     pub fn decode(kind: &'static Kind, object: DynamicObject) -> Self {
         let content = Content::decode(kind, &object).unwrap_or_else(|error| {

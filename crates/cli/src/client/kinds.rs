@@ -7,7 +7,6 @@ use holdfast_api::{crd, names};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource};
 
-use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
@@ -58,18 +57,7 @@ impl Kind {
             })
     }
 
-    /// Gets the object `KIND/NAME`. A name alone means a SnapshotPolicy.
-    pub async fn get(connection: &Connection, argument: &str) -> Result<AnyObject> {
-        let (kind, name) = argument.split_once('/').unwrap_or(("policy", argument));
-        Self::named(kind)?.object(connection, name).await
-    }
-
-    /// Gets an object of this kind. Fails if it does not exist.
-    pub async fn object(&'static self, connection: &Connection, name: &str) -> Result<AnyObject> {
-        Ok(AnyObject::decode(self, self.stored(connection, name).await?))
-    }
-
-    /// Like [`Self::object`], but returns all fields as they are stored, also those that the plugin does not know.
+    /// Gets an object of this kind with all its fields, also those that the plugin does not know.
     pub async fn stored(&self, connection: &Connection, name: &str) -> Result<DynamicObject> {
         let namespace = self.namespaced.then_some(connection.namespace.as_str());
         let found = self.api(connection, namespace).get_opt(name).await;

@@ -1,6 +1,7 @@
 //! Accesses the cluster with the user's credentials: the kubeconfig, the proxy, paged lists, patches and errors.
 
 pub mod any_object;
+pub mod arguments;
 pub mod budget;
 pub mod clock;
 pub mod connect;
@@ -14,7 +15,6 @@ pub mod operator;
 pub mod pages;
 pub mod patch;
 mod proxy;
-pub mod target;
 pub mod text;
 
 use std::sync::OnceLock;

@@ -15,12 +15,12 @@ use tokio::time::Instant;
 
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
+use crate::client::arguments;
 use crate::client::clock;
 use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::MergePatch;
-use crate::client::target;
 use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
@@ -54,7 +54,7 @@ pub struct Args {
 /// not respond.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     match args.object.split_once('/').unwrap_or(("pvc", &args.object)) {
-        (kind, name) if target::is_pvc(kind) => accept_pvc(connection, name, args.always).await,
+        (kind, name) if arguments::is_pvc(kind) => accept_pvc(connection, name, args.always).await,
         ("ns" | "namespace" | "namespaces", name) => {
             ensure!(!args.always, "--always applies only to a PVC: remove it");
             accept_namespace(connection, name).await

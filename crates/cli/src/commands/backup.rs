@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicy;
 
-use crate::backups::policy_target::PolicyTarget;
+use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
 use crate::terminal::backup::{BackupOptions, back_up};
@@ -37,7 +37,7 @@ pub struct Args {
 /// Succeeds only if every source was backed up to every repository.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let target = match &args.policy {
-        Some(argument) => Some(PolicyTarget::get(connection, argument).await?),
+        Some(argument) => Some(SelectedPolicy::get(connection, argument).await?),
         None => None,
     };
     let policies: Vec<SnapshotPolicy> = match &target {
@@ -50,7 +50,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         args.scope.describe(connection)
     );
     let options = BackupOptions {
-        pvc: target.as_ref().and_then(PolicyTarget::single_pvc),
+        pvc: target.as_ref().and_then(SelectedPolicy::single_pvc),
         pin: args.pin,
         description: args.description.as_deref(),
     };

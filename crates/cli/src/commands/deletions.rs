@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use crate::backups::deletions::{Deletion, Listing, State};
-use crate::backups::policy_target::BackupFilter;
+use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::terminal::output::{Output, cell, table, wrap};

@@ -7,8 +7,8 @@ use holdfast_api::policy::Retention;
 use jiff::Timestamp;
 use serde_json::json;
 
-use crate::backups::policy_target::PolicyTarget;
 use crate::backups::retention;
+use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -73,7 +73,7 @@ impl Edit {
 }
 
 pub async fn run(connection: &Connection, Command::Retention(args): &Command) -> Result<String> {
-    let mut target = PolicyTarget::get(connection, &args.policy).await?;
+    let mut target = SelectedPolicy::get(connection, &args.policy).await?;
     let spec = &mut target.policy.spec;
     spec.retention = args.edit.retention().or(spec.retention.take());
     if let Some(violation) = holdfast_api::validate::policy(spec).first() {
@@ -83,7 +83,7 @@ pub async fn run(connection: &Connection, Command::Retention(args): &Command) ->
     render(&target, &snapshots, args.output, clock::now())
 }
 
-fn render(target: &PolicyTarget, snapshots: &[Snapshot], output: Output, now: Timestamp) -> Result<String> {
+fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: Timestamp) -> Result<String> {
     let policy = &target.policy;
     let mut outcomes = retention::preview(policy, snapshots, now);
     outcomes.retain(|outcome| target.selects(outcome.pvc.as_deref()));
@@ -149,7 +149,7 @@ mod tests {
                 })
             })
             .collect();
-        let mut target = PolicyTarget { policy, pvcs: None };
+        let mut target = SelectedPolicy { policy, pvcs: None };
         assert_eq!(
             lines(&render(&target, &snapshots, Output::Table, now()).unwrap()),
             [

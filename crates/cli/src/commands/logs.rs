@@ -8,10 +8,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::LogParams;
 
-use crate::backups::policy_target::{BackupFilter, PolicyTarget};
+use crate::backups::selected_policy::{BackupFilter, SelectedPolicy};
 use crate::backups::snapshots;
+use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
-use crate::client::kinds::Kind;
 use crate::client::objects;
 use crate::client::text::printable;
 use crate::terminal::output::print;
@@ -36,19 +36,19 @@ pub struct Args {
 }
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let mut found = Kind::get(connection, &args.object).await;
+    let mut found = AnyObject::named(connection, &args.object).await;
     for kind in ["snapshot", "restore"] {
         if found.is_err() && !args.object.contains('/') {
-            found = Kind::get(connection, &format!("{kind}/{}", args.object))
+            found = AnyObject::named(connection, &format!("{kind}/{}", args.object))
                 .await
                 .or(found);
         }
     }
     let mut filter = None;
     if found.is_err()
-        && let Some(target) = PolicyTarget::through_pvcs(connection, &args.object).await?
+        && let Some(target) = SelectedPolicy::through_pvcs(connection, &args.object).await?
     {
-        found = Kind::get(connection, &target.policy.name_any()).await;
+        found = AnyObject::named(connection, &target.policy.name_any()).await;
         filter = Some(BackupFilter::from(target));
     }
     let object = found?;

@@ -12,8 +12,8 @@ use serde_json::json;
 use crate::backups::approval;
 use crate::backups::deletions::{self, Deletion, Listing, State};
 use crate::backups::snapshots::view_of;
+use crate::client::arguments;
 use crate::client::connect::Connection;
-use crate::client::target;
 use crate::terminal::output::Output;
 use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};
@@ -40,7 +40,7 @@ pub struct Args {
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let namespace = connection.namespace.as_str();
     let listing = Listing::read(connection, Some(namespace)).await?;
-    let named = args.object.iter().map(|object| target::any_snapshot(object));
+    let named = args.object.iter().map(|object| arguments::any_snapshot(object));
     let named = named.collect::<Result<BTreeSet<_>>>()?;
     let selected = named
         .iter()

@@ -6,7 +6,7 @@ use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
-use crate::backups::policy_target::BackupFilter;
+use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
     is_incomplete, is_inconsistent, is_safety_backup, policy, pvc, repository, started,
 };

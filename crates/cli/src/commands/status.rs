@@ -4,8 +4,8 @@ use anyhow::Result;
 use holdfast_core::command::Command;
 use jiff::Timestamp;
 
-use crate::backups::progress::Running;
 use crate::backups::quota::Limit;
+use crate::backups::running::Running;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;

@@ -8,7 +8,7 @@ use holdfast_api::{
 use kube::api::ListParams;
 use kube::{Resource as _, ResourceExt as _};
 
-use crate::backups::policy_target::PolicyTarget;
+use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
@@ -68,11 +68,11 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
 
 /// The named object, or else the policy of the named PVC or workload.
 async fn named(connection: &Connection, argument: &str) -> Result<AnyObject> {
-    let found = Kind::get(connection, argument).await;
+    let found = AnyObject::named(connection, argument).await;
     if found.is_err()
-        && let Some(target) = PolicyTarget::through_pvcs(connection, argument).await?
+        && let Some(target) = SelectedPolicy::through_pvcs(connection, argument).await?
     {
-        return Kind::get(connection, &target.whole()?.name_any()).await;
+        return AnyObject::named(connection, &target.whole()?.name_any()).await;
     }
     found
 }

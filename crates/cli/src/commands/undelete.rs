@@ -17,13 +17,13 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::backups::deletions::{Deletion, Listing, State};
-use crate::backups::policy_target::{BackupFilter, PolicyTarget};
 use crate::backups::quota::Limit;
+use crate::backups::selected_policy::{BackupFilter, SelectedPolicy};
 use crate::backups::{quota, snapshots};
+use crate::client::arguments;
 use crate::client::connect::{Connection, scoped};
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
-use crate::client::target;
 use crate::client::text::printable;
 use crate::terminal::output::{Output, print};
 use crate::terminal::{prompt, submit, transcript};
@@ -260,7 +260,7 @@ async fn request(connection: &Connection, one: &Deletion) -> Result<()> {
 async fn read<'a>(connection: &'a Connection, args: &Args) -> Result<(Option<&'a str>, Listing)> {
     let here = connection.namespace.as_str();
     let is_shared =
-        |object: &String| target::repository(object, here).is_ok_and(|key| key.namespace().is_none());
+        |object: &String| arguments::repository(object, here).is_ok_and(|key| key.namespace().is_none());
     if args.all_namespaces || args.object.iter().any(is_shared) {
         match Listing::read(connection, None).await {
             Err(error) if is_forbidden(&error) && !args.all_namespaces => {
@@ -283,7 +283,7 @@ async fn select_by_pvcs<'a>(
     all: &'a [Deletion],
     object: &str,
 ) -> Result<Option<Vec<&'a Deletion>>> {
-    let Some(target) = PolicyTarget::through_pvcs(connection, object).await? else {
+    let Some(target) = SelectedPolicy::through_pvcs(connection, object).await? else {
         return Ok(None);
     };
     let wanted = BackupFilter::from(target);
@@ -296,7 +296,7 @@ async fn select_by_pvcs<'a>(
 
 /// The deletions that one argument names. A name alone means a policy if one has deletions, and else a snapshot.
 fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<&'a Deletion>> {
-    if let Ok(key) = target::repository(object, namespace) {
+    if let Ok(key) = arguments::repository(object, namespace) {
         let waits = |one: &&Deletion| one.state.is_held() || one.state == State::Undeleting;
         return Ok(all
             .iter()
@@ -304,7 +304,7 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
             .filter(waits)
             .collect());
     }
-    if let Ok(policy) = target::policy(object) {
+    if let Ok(policy) = arguments::policy(object) {
         let own: Vec<_> = all
             .iter()
             .filter(|one| one.policy.as_ref() == Some(&policy))
@@ -313,7 +313,7 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
             return Ok(own.into_iter().filter(|one| is_unusual(one)).collect());
         }
     }
-    let name = target::any_snapshot(object)?;
+    let name = arguments::any_snapshot(object)?;
     let mut found: Vec<_> = all.iter().filter(|one| one.name == name).collect();
     if found.is_empty() {
         found.extend(all.iter().filter(|one| one.snapshot == name));

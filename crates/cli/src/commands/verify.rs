@@ -10,7 +10,7 @@ use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
-use crate::backups::policy_target::PolicyTarget;
+use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -31,7 +31,7 @@ pub struct Args {
 
 /// Runs the policy's checks and then its restore tests. Fails unless all of them pass.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let target = PolicyTarget::get(connection, &args.policy).await?;
+    let target = SelectedPolicy::get(connection, &args.policy).await?;
     let deadline = args.timeout.and_then(submit::deadline);
     check_backups(connection, &target, deadline).await?;
     let pvcs = target.pvcs.as_deref();
@@ -44,7 +44,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 /// Fails if a check finds damage or cannot run, if a PVC has no backup, or if `deadline` passes.
 async fn check_backups(
     connection: &Connection,
-    target: &PolicyTarget,
+    target: &SelectedPolicy,
     deadline: Option<Instant>,
 ) -> Result<()> {
     let name = target.policy.name_any();
@@ -59,7 +59,7 @@ async fn check_backups(
 }
 
 /// Waits until the operator has handled a newer request than that of `target`. Another user may have made that request.
-async fn wait(connection: &Connection, target: &PolicyTarget, deadline: Option<Instant>) -> Result<Report> {
+async fn wait(connection: &Connection, target: &SelectedPolicy, deadline: Option<Instant>) -> Result<Report> {
     let before = &target.policy;
     let name = before.name_any();
     let mut errors = submit::PollErrors::default();

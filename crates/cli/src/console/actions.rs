@@ -18,7 +18,7 @@ use super::http::{Params, Reply};
 use super::render::{Page, paged};
 use super::task::Task;
 use crate::backups::runs;
-use crate::backups::source::Selection;
+use crate::backups::selection::Selection;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::{failure, objects};

@@ -17,7 +17,7 @@ use super::render::{PAGE_SIZE, Page, paged};
 use super::task::Task;
 use crate::backups::browse::protocol::{Client, Sink, Versions, path_of};
 use crate::backups::browse::session::Sessions;
-use crate::backups::source::Selection;
+use crate::backups::selection::Selection;
 use crate::commands::browse::render::{change_row, kind};
 use crate::terminal::transcript;
 

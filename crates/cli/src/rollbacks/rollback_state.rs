@@ -11,7 +11,7 @@ use kube::api::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::restore_user::RestoreUser;
-use crate::backups::source::Selection;
+use crate::backups::selection::Selection;
 use crate::client::clock;
 use crate::client::object_name::ObjectName;
 

@@ -10,7 +10,7 @@ use kube::api::ObjectMeta;
 use tokio::time::Instant;
 
 use crate::backups::runs::{self, Run};
-use crate::backups::source::SelectedBackup;
+use crate::backups::selection::SelectedBackup;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 use crate::client::text::printable;

@@ -68,7 +68,7 @@ pub async fn wait_for(
             has_waited = true;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        repository = kind.object(connection, &name).await?;
+        repository = AnyObject::read(connection, kind, &name).await?;
     }
 }
 
@@ -108,7 +108,7 @@ pub async fn request(
             kind.name
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
-        current = kind.object(connection, &name).await?;
+        current = AnyObject::read(connection, kind, &name).await?;
     }
 }
 

@@ -10,9 +10,9 @@ use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 
+use crate::client::arguments;
 use crate::client::connect::Connection;
 use crate::client::objects::{find, get, list};
-use crate::client::target;
 
 /// Whether the policy names or selects the PVC.
 pub fn backs_up(policy: &SnapshotPolicySpec, pvc: &PersistentVolumeClaim) -> bool {
@@ -139,7 +139,7 @@ pub async fn find_group(
     all: &[PersistentVolumeClaim],
 ) -> Result<Option<Group>> {
     let group = match kind.to_lowercase().trim_end_matches(".apps") {
-        kind if target::is_pvc(kind) => Group::of_pvc(name),
+        kind if arguments::is_pvc(kind) => Group::of_pvc(name),
         "deploy" | "deployment" | "deployments" => {
             let spec = get::<Deployment>(connection, name).await?.spec;
             Group::of_pod(name, spec.and_then(|spec| spec.template.spec))

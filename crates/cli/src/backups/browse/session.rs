@@ -19,7 +19,7 @@ use kube::api::{DeleteParams, PostParams};
 
 use super::protocol::{Client, Disconnected};
 use crate::backups::runs::{self, Run as _};
-use crate::backups::source::SelectedBackup;
+use crate::backups::selection::SelectedBackup;
 use crate::client::clock;
 use crate::client::connect::{Connection, RequestInfo, scoped};
 use crate::client::{MANAGER, objects};

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::backups::approval::{self, Review};
 use crate::backups::deletions::Listing;
-use crate::backups::policy_target::PolicyTarget;
+use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::kinds::Kind;
 use crate::client::objects;
@@ -45,7 +45,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if let Some(object) = &args.object
         && let Some((kind, name)) = object.split_once('/')
     {
-        let (kind, name) = match PolicyTarget::through_pvcs(connection, object).await? {
+        let (kind, name) = match SelectedPolicy::through_pvcs(connection, object).await? {
             Some(target) => (Kind::named("policy")?, target.whole()?.name_any()),
             None => (Kind::named(kind)?, name.to_owned()),
         };
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn review_shows_what_is_deleted_and_what_remains_of_each_pvc() {
-        let key = crate::client::target::repository("repository/main", "a").unwrap();
+        let key = crate::client::arguments::repository("repository/main", "a").unwrap();
         let listing = listing();
         let review = Review::new(&key, None, &listing).unwrap();
         assert_eq!(

@@ -6,6 +6,7 @@ use holdfast_api::{RepositoryReplication, conditions};
 use kube::ResourceExt as _;
 use serde_json::json;
 
+use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
@@ -24,7 +25,7 @@ pub async fn run(
     yes: bool,
     output: Output,
 ) -> Result<Option<String>> {
-    let object = kind.object(connection, name).await?;
+    let object = AnyObject::read(connection, kind, name).await?;
     let this = object.object_name().to_string();
     let last_run = object
         .get::<RepositoryReplication>()

@@ -20,8 +20,8 @@ use kube::ResourceExt as _;
 use crate::backups::browse::download::Download;
 use crate::backups::browse::protocol::{Client, Missing, Sink, Versions};
 use crate::backups::browse::session::{self, Sessions};
-use crate::backups::policy_target::PolicyTarget;
-use crate::backups::source::{SelectedBackup, Selection, parse_at};
+use crate::backups::selected_policy::SelectedPolicy;
+use crate::backups::selection::{SelectedBackup, Selection, parse_at};
 use crate::backups::{policy_runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure, is_forbidden};
@@ -385,7 +385,7 @@ async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Ve
 async fn pvcs_to_search(connection: &Connection, backup: &Selection) -> Vec<Option<String>> {
     // An argument without a policy may still be a Snapshot or a PVC. If it is neither, opening it says so.
     if backup.pvc.is_none()
-        && let Ok(target) = PolicyTarget::get(connection, &backup.source).await
+        && let Ok(target) = SelectedPolicy::get(connection, &backup.source).await
     {
         let all = target.policy.reported_pvcs().into_iter();
         let pvcs: BTreeSet<_> = all.filter(|pvc| target.selects(Some(pvc))).collect();
@@ -500,9 +500,7 @@ async fn in_former_repositories(
     let Some(policy) = &opened.policy else {
         return Vec::new();
     };
-    let mut all = policy_runs::history(connection, policy, selection)
-        .await
-        .unwrap_or_default();
+    let mut all = selection.history(connection, policy).await.unwrap_or_default();
     all.retain(|snapshot| {
         snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_default_candidate(snapshot)
     });

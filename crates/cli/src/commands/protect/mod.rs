@@ -21,6 +21,7 @@ use holdfast_api::policy::CopyMethod;
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
+use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::protection::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
@@ -216,7 +217,7 @@ async fn wait_for_earlier_backups(
         return Ok(false);
     };
     // A scan may have been requested or completed while the Snapshots were listed.
-    let current = seen.kind.object(connection, &seen.name_any()).await?;
+    let current = AnyObject::read(connection, seen.kind, &seen.name_any()).await?;
     // A repository that has never connected may not do so for long, and the policy can wait for it.
     if current
         .repository_status()

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
 use super::Args;
-use crate::backups::source::SelectedBackup;
+use crate::backups::selection::SelectedBackup;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::rollbacks::rollback_state::RollbackRun;

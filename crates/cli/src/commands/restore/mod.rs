@@ -15,10 +15,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use self::existing::{ExistingPvc, WriteMode};
-use crate::backups::policy_runs;
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::runs;
-use crate::backups::source::{SelectedBackup, Selection};
+use crate::backups::selection::{SelectedBackup, Selection, prefer_snapshot};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::recovery::protection::Setting;
@@ -181,7 +180,7 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
     let needs_policy = namespace.is_some_and(|namespace| namespace != connection.namespace)
         && namespaced_repository(&source.spec, source.policy.as_ref()).is_some();
     if args.path.is_empty() && args.flags.dry_run.is_none() && !needs_policy {
-        policy_runs::prefer_snapshot(connection, &args.backup, &mut source).await?;
+        prefer_snapshot(connection, &args.backup, &mut source).await?;
     }
     Ok(source)
 }

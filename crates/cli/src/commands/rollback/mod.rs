@@ -28,7 +28,7 @@ use self::plan::VolumePlan;
 use self::select::Volume;
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::runs;
-use crate::backups::source::Selection;
+use crate::backups::selection::Selection;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::rollbacks::rollback_state::RollbackRun;

@@ -14,11 +14,11 @@ use kube::ResourceExt as _;
 
 use crate::backups::policy_runs;
 use crate::backups::runs::Run as _;
+use crate::backups::selection::{SelectedBackup, Selection, prefer_snapshot};
 use crate::backups::snapshots;
-use crate::backups::source::{SelectedBackup, Selection};
 use crate::client::connect::Connection;
 use crate::client::text::printable;
-use crate::client::{objects, target};
+use crate::client::{arguments, objects};
 use crate::terminal::transcript;
 
 /// An existing PVC and the backup that it returns to.
@@ -95,7 +95,7 @@ pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<V
 
 async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<SelectedBackup>> {
     let selection = &selection.without_workload(connection).await?;
-    let policy = match target::policy(&selection.source) {
+    let policy = match arguments::policy(&selection.source) {
         Ok(name) if selection.pvc.is_none() => objects::find::<SnapshotPolicy>(connection, &name).await?,
         Ok(_) | Err(_) => None,
     };
@@ -103,7 +103,7 @@ async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<S
         return of_one_run(connection, &policy, selection).await;
     }
     let mut source = selection.resolve(connection).await?;
-    policy_runs::prefer_snapshot(connection, selection, &mut source).await?;
+    prefer_snapshot(connection, selection, &mut source).await?;
     with_other_safety_backups(connection, source).await
 }
 
@@ -115,7 +115,7 @@ async fn of_one_run(
 ) -> Result<Vec<SelectedBackup>> {
     let name = policy.name_any();
     let pvcs = policy.reported_pvcs();
-    let all = policy_runs::history(connection, policy, selection).await?;
+    let all = selection.history(connection, policy).await?;
     let mut backups = policy_runs::candidates(&all);
     backups.retain(|backup| snapshots::policy(backup.item).is_some() && pvcs.contains(&backup.volume));
     let by = selection.at.map(|at| format!(" by {at:.0}")).unwrap_or_default();
@@ -165,7 +165,7 @@ async fn of_one_run(
     let mut sources = Vec::new();
     for chosen in &run {
         let snapshot = chosen.backup.item;
-        policy_runs::check_chosen(chosen, selection)?;
+        policy_runs::check_chosen(chosen, selection.at)?;
         warn_about_member(chosen.backup.volume, snapshot, selection.at);
         sources.push(SelectedBackup::read(connection, snapshot).await?);
     }

@@ -13,7 +13,7 @@ use super::Recovery;
 use super::questions::DECLINED;
 use super::tally::Subject;
 use crate::backups::choice::{self, Choice};
-use crate::backups::source::SelectedBackup;
+use crate::backups::selection::SelectedBackup;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::commands::rollback;

@@ -91,7 +91,7 @@ impl Backups {
             let connection = connection.in_namespace(&repository.namespace().unwrap_or_default());
             let has_waited = scan::wait_for(&connection, repository.clone(), args.flags.deadline()).await?;
             repositories.push(match has_waited {
-                true => repository.kind.object(&connection, &name).await?,
+                true => AnyObject::read(&connection, repository.kind, &name).await?,
                 false => repository,
             });
         }

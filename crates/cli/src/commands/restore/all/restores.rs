@@ -12,7 +12,7 @@ use kube::ResourceExt as _;
 
 use super::Recovery;
 use crate::backups::choice::Choice;
-use crate::backups::source::SelectedBackup;
+use crate::backups::selection::SelectedBackup;
 use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;

@@ -7,7 +7,7 @@ use holdfast_api::mover::{InheritSecurityContext, MoverCache, MoverSpec};
 use holdfast_api::restore::{
     FromIdentity, FromPolicy, OnMissingSnapshot, ResolvedRestore, RestorePolicy, RestoreSource, SnapshotRef,
 };
-use holdfast_api::shared::{Identity, ProjectionUse};
+use holdfast_api::shared::{Identity, Origin, ProjectionUse};
 use holdfast_api::{ClusterRepository, DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, conditions};
 use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
@@ -19,13 +19,13 @@ use jiff::{Span, Timestamp};
 use kube::{Api, ResourceExt as _};
 
 use crate::backups::choice;
-use crate::backups::policy_target::PolicyTarget;
 use crate::backups::runs::Run as _;
+use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::{deletions, policy_runs, snapshots};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
-use crate::client::{objects, target};
+use crate::client::{arguments, objects};
 
 /// Flags that select a backup.
 #[derive(Debug, Clone, clap::Args)]
@@ -173,7 +173,7 @@ impl Selection {
         if !self.source.contains('/') || self.source.starts_with("pvc/") {
             return Ok(self.clone());
         }
-        let Some(target) = PolicyTarget::through_pvcs(connection, &self.source).await? else {
+        let Some(target) = SelectedPolicy::through_pvcs(connection, &self.source).await? else {
             return Ok(self.clone());
         };
         let pvc = self.pvc.clone().or(target.single_pvc().map(str::to_owned));
@@ -203,7 +203,7 @@ impl Selection {
             return self.of_pvc(connection, pvc).await;
         }
         if name.contains('/') {
-            if let Ok(name) = target::policy(name) {
+            if let Ok(name) = arguments::policy(name) {
                 return self
                     .in_history(connection, &objects::get(connection, &name).await?)
                     .await;
@@ -211,7 +211,7 @@ impl Selection {
         } else if let Some(policy) = objects::find(connection, name).await? {
             return self.in_history(connection, &policy).await;
         }
-        let name = &target::any_snapshot(name)?;
+        let name = &arguments::any_snapshot(name)?;
         let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
             SelectedBackup::read(connection, &snapshot).await?
         } else if let Some(entry) = deletions::find_entry(connection, name).await? {
@@ -242,7 +242,7 @@ impl Selection {
         let policies: BTreeSet<_> = all.iter().filter_map(snapshots::policy).collect();
         if is_pvc && policies.len() > 1 {
             // Fails if several policies still back up the PVC, because they can store different files.
-            PolicyTarget::through_pvcs(connection, name).await?;
+            SelectedPolicy::through_pvcs(connection, name).await?;
         }
         let pvcs: BTreeSet<_> = all.iter().filter_map(snapshots::pvc).collect();
         let pvcs: Vec<_> = pvcs.into_iter().collect();
@@ -270,9 +270,18 @@ impl Selection {
 
     /// Whether `--pvc` and `--repository` allow the Snapshot.
     pub fn matches(&self, snapshot: &Snapshot) -> bool {
-        let allows = |flag: &Option<String>, value| flag.is_none() || flag.as_deref() == value;
-        allows(&self.pvc, snapshots::pvc(snapshot))
-            && allows(&self.repository, snapshots::repository(snapshot))
+        snapshots::is_of(snapshot, self.pvc.as_deref(), self.repository.as_deref())
+    }
+
+    /// The [`policy_runs::history`] for these flags.
+    pub async fn history(&self, connection: &Connection, policy: &SnapshotPolicy) -> Result<Vec<Snapshot>> {
+        policy_runs::history(
+            connection,
+            policy,
+            self.pvc.as_deref(),
+            self.repository.as_deref(),
+        )
+        .await
     }
 
     /// Selects among the backups of a policy, including those of a repository or a PVC that it no longer names. The
@@ -284,14 +293,12 @@ impl Selection {
             .as_deref()
             .map_or_else(|| policy.reported_pvcs(), |pvc| vec![pvc]);
         // A user who may not list Snapshots can still restore from the policy.
-        let all = policy_runs::history(connection, policy, self)
-            .await
-            .unwrap_or_default();
+        let all = self.history(connection, policy).await.unwrap_or_default();
         if let Some([chosen]) = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0).as_deref()
             && let snapshot = chosen.backup.item
             && (current.is_err() || policy_runs::former_repository(snapshot, policy).is_some())
         {
-            policy_runs::check_chosen(chosen, self)?;
+            policy_runs::check_chosen(chosen, self.at)?;
             return SelectedBackup::read(connection, snapshot).await;
         }
         current
@@ -462,6 +469,49 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
         "use a time such as 2026-03-01T12:00:00Z, a date such as 2026-03-01, or an age such as 3h or 2d",
     )?;
     Ok(now.to_zoned(TimeZone::UTC).checked_sub(age.abs())?.timestamp())
+}
+
+/// Replaces a source that the repository would be searched for by the Snapshot that the search would find, if this
+/// cluster took that backup. The operator then needs no Job to look it up.
+///
+/// # Errors
+/// As [`policy_runs::check_chosen`].
+pub async fn prefer_snapshot(
+    connection: &Connection,
+    selection: &Selection,
+    source: &mut SelectedBackup,
+) -> Result<()> {
+    let (Some(from), Some(policy), Some(pvc)) =
+        (&source.spec.source.from_policy, &source.policy, &source.pvc)
+    else {
+        return Ok(());
+    };
+    let all = selection.history(connection, policy).await.unwrap_or_default();
+    let backups = policy_runs::candidates(&all);
+    let Some(chosen) = choose(&backups, &[pvc], selection.at, 0).and_then(|mut chosen| chosen.pop()) else {
+        return Ok(());
+    };
+    let snapshot = chosen.backup.item;
+    let origin = snapshot.status.as_ref().and_then(|status| status.origin);
+    // A run can start before the time, and this PVC's backup after it.
+    let is_in_time = selection.at.is_none_or(|at| chosen.backup.start <= at);
+    if !is_in_time || !matches!(origin, Some(Origin::Scheduled | Origin::Manual)) {
+        return Ok(());
+    }
+    if policy_runs::awaits_scan(connection, snapshot).await {
+        return Ok(());
+    }
+    policy_runs::check_chosen(&chosen, selection.at)?;
+    source.spec.source = RestoreSource {
+        snapshot_ref: Some(SnapshotRef {
+            name: snapshot.name_any(),
+            namespace: from.namespace.clone(),
+        }),
+        ..RestoreSource::default()
+    };
+    source.spec.repository = None;
+    source.selection = Selection::of_snapshot(snapshot);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -9,25 +9,25 @@ use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
-use crate::client::{objects, target};
+use crate::client::{arguments, objects};
 use crate::workloads::pvc_group;
 
 /// A policy, and the part of it that an argument selects.
 #[derive(Debug)]
-pub struct PolicyTarget {
+pub struct SelectedPolicy {
     pub policy: SnapshotPolicy,
     /// The selected PVCs; `None` for all of the policy's.
     pub pvcs: Option<Vec<String>>,
 }
 
-impl PolicyTarget {
+impl SelectedPolicy {
     /// Resolves `NAME`, `policy/NAME`, `pvc/NAME` or a workload as `KIND/NAME`. A name alone means a policy if there is
     /// one, and otherwise a PVC.
     ///
     /// # Errors
     /// If no policy or several policies match.
     pub async fn get(connection: &Connection, argument: &str) -> Result<Self> {
-        if let Ok(name) = target::policy(argument)
+        if let Ok(name) = arguments::policy(argument)
             && let Some(policy) = objects::find(connection, &name).await?
         {
             return Ok(Self { policy, pvcs: None });
@@ -36,7 +36,7 @@ impl PolicyTarget {
             return Ok(found);
         }
         // This fails with a message that lists the alternatives.
-        let policy = objects::get(connection, &target::policy(argument)?).await?;
+        let policy = objects::get(connection, &arguments::policy(argument)?).await?;
         Ok(Self { policy, pvcs: None })
     }
 
@@ -131,7 +131,7 @@ pub struct BackupFilter {
 }
 
 impl BackupFilter {
-    /// Resolves an argument as [`PolicyTarget::get`] does. `recorded` are the policy names that the backups have, which
+    /// Resolves an argument as [`SelectedPolicy::get`] does. `recorded` are the policy names that the backups have, which
     /// take precedence over the names of PVCs.
     pub async fn new<'a>(
         connection: &Connection,
@@ -139,12 +139,12 @@ impl BackupFilter {
         mut recorded: impl Iterator<Item = &'a str>,
     ) -> Result<Self> {
         if !recorded.any(|name| name == argument)
-            && let Some(found) = PolicyTarget::through_pvcs(connection, argument).await?
+            && let Some(found) = SelectedPolicy::through_pvcs(connection, argument).await?
         {
             return Ok(found.into());
         }
         Ok(Self {
-            policy: target::policy(argument)?,
+            policy: arguments::policy(argument)?,
             pvcs: None,
         })
     }
@@ -155,8 +155,8 @@ impl BackupFilter {
     }
 }
 
-impl From<PolicyTarget> for BackupFilter {
-    fn from(target: PolicyTarget) -> Self {
+impl From<SelectedPolicy> for BackupFilter {
+    fn from(target: SelectedPolicy) -> Self {
         Self {
             policy: target.policy.name_any(),
             pvcs: target.pvcs,
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn choose(pvcs: &[&str]) -> Result<Option<PolicyTarget>> {
+    fn choose(pvcs: &[&str]) -> Result<Option<SelectedPolicy>> {
         let policies = [
             ("wiki", ["index", "pages"]),
             ("first", ["a", "shared"]),
@@ -180,7 +180,7 @@ mod tests {
             SnapshotPolicy::new(name, serde_json::from_value(spec).unwrap())
         });
         let pvcs: Vec<String> = pvcs.iter().map(|pvc| (*pvc).to_owned()).collect();
-        PolicyTarget::choose("x", &pvcs, policies.into())
+        SelectedPolicy::choose("x", &pvcs, policies.into())
     }
 
     #[test]
