@@ -13,6 +13,7 @@ use tokio::process::Child;
 use super::{User, plugin};
 
 const ROLL_BACK: &str = "rollback app --yes --timeout 10m";
+const LOSE_PACK: &str = "find . -type f -size +1000k -exec rm -f {} +";
 
 /// A Deployment and a policy, both named `app`, and a user with the role `edit`.
 struct App {
@@ -371,7 +372,6 @@ async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
 async fn missing_pack_neither_breaks_the_undo_nor_stops_the_application() -> Result<()> {
-    const LOSE_PACK: &str = "find . -type f -size +1000k -exec rm -f {} +";
     let app = App::new("missing-pack", &["wiki"]).await?;
     app.exec("echo old > wiki/page").await?;
     app.tenant
@@ -393,6 +393,24 @@ async fn missing_pack_neither_breaks_the_undo_nor_stops_the_application() -> Res
     let refusal = app.refused(ROLL_BACK).await?;
     assert!(refusal.contains("damaged"), "{refusal}");
     assert_eq!(app.exec("md5sum wiki/*").await?, files);
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn missing_pack_is_found_while_the_application_has_its_volume_exclusively() -> Result<()> {
+    let app = App::new("one-pod", &["wiki"]).await?;
+    app.exec("head -c 3000000 /dev/urandom > wiki/large").await?;
+    app.back_up().await?;
+    app.kubectl("delete deployment/app pvc/wiki --timeout=5m").await?;
+    let mut pvc = objects::pvc(&app.scenario.namespace, "wiki");
+    pvc["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+    app.scenario.lab.create(pvc).await?;
+    app.deploy().await?;
+    app.exec("true").await?;
+    app.on_repository(LOSE_PACK).await?;
+    let refusal = app.refused(ROLL_BACK).await?;
+    assert!(refusal.contains("damaged"), "{refusal}");
     app.scenario.end().await
 }
 
