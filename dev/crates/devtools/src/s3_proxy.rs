@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub enum Mode {
     Healthy,
     /// Delays writes and reads of file contents until the mode changes, which keeps Jobs in mid-operation.
     Stalled,
-    /// Delays large responses until the mode changes, which stops restores but not backups. The responses are lost
+    /// Delays large responses until the mode changes (see [`Proxy::stall_large_downloads`]). The responses are lost
     /// unless the new mode is [`Self::Healthy`].
     LargeDownloadsStalled,
     /// Executes each request, but closes the connection in the middle of the response.
@@ -63,9 +63,12 @@ impl Request {
     }
 }
 
+type BucketFilter = Box<dyn Fn(&str) -> bool + Send>;
+
 #[derive(Default)]
 struct State {
     mode: Mode,
+    stalls_bucket: Option<BucketFilter>,
     affected: BTreeSet<Request>,
     latency: Duration,
     count: u32,
@@ -114,6 +117,12 @@ impl Proxy {
         state.affected.clear();
     }
 
+    /// Sets [`Mode::LargeDownloadsStalled`] for each bucket whose name `applies` accepts when the response arrives.
+    pub fn stall_large_downloads(&self, applies: impl Fn(&str) -> bool + Send + 'static) {
+        self.state().stalls_bucket = Some(Box::new(applies));
+        self.set(Mode::LargeDownloadsStalled);
+    }
+
     /// The requests that the current mode has delayed, broken or rejected.
     pub fn affected(&self) -> BTreeSet<Request> {
         self.state().affected.clone()
@@ -152,21 +161,29 @@ impl Proxy {
     fn serve(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
+        // A Job uses only one bucket.
+        let bucket = OnceLock::new();
         thread::scope(|scope| {
             scope.spawn(|| {
-                self.forward_responses(server, client)
+                self.forward_responses(server, client, &bucket)
                     .and(client.shutdown(Shutdown::Both))
             });
-            self.forward_requests(client, server)
+            self.forward_requests(client, server, &bucket)
                 .and(server.shutdown(Shutdown::Both))
         })
     }
 
-    fn forward_requests(&self, mut client: &TcpStream, mut server: &TcpStream) -> io::Result<()> {
+    fn forward_requests(
+        &self,
+        mut client: &TcpStream,
+        mut server: &TcpStream,
+        bucket: &OnceLock<String>,
+    ) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 16];
         while let length @ 1.. = client.read(&mut buffer)? {
             let bytes = &buffer[..length];
-            match Request::parse(bytes).map_or(Mode::Healthy, |request| self.admit(&request)) {
+            let request = Request::parse(bytes).inspect(|request| _ = bucket.set(request.bucket.clone()));
+            match request.map_or(Mode::Healthy, |request| self.admit(&request)) {
                 Mode::Healthy | Mode::Stalled | Mode::LargeDownloadsStalled | Mode::Dropping => {
                     server.write_all(bytes)?
                 }
@@ -192,11 +209,19 @@ impl Proxy {
         Ok(())
     }
 
-    fn forward_responses(&self, mut server: &TcpStream, mut client: &TcpStream) -> io::Result<()> {
+    fn forward_responses(
+        &self,
+        mut server: &TcpStream,
+        mut client: &TcpStream,
+        bucket: &OnceLock<String>,
+    ) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 16];
         while let length @ 1.. = server.read(&mut buffer)? {
             if self.state().mode == Mode::LargeDownloadsStalled
                 && content_length(&buffer[..length]) >= Some(LARGE_BYTES)
+                && bucket
+                    .get()
+                    .is_some_and(|bucket| self.state().stalls_bucket.iter().all(|applies| applies(bucket)))
             {
                 while self.state().mode == Mode::LargeDownloadsStalled {
                     thread::sleep(Duration::from_millis(100));

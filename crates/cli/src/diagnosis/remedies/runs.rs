@@ -145,16 +145,26 @@ impl Context<'_> {
         Step::new(Command::new("backup").object(&self.policy), "takes a new backup")
     }
 
-    /// The command that restores the same source into a new PVC.
+    /// The command that restores the same backup into a new PVC.
     pub(super) fn restore(&self, privileged: bool) -> Step {
         let restore = self.object.get::<Restore>();
         let source = match restore.and_then(|restore| restore.spec.source.snapshot_ref.as_ref()) {
             Some(snapshot) => ObjectName::new::<Snapshot>(Some(self.namespace), &snapshot.name),
             None => self.policy.clone(),
         };
+        // The policy may have newer backups by now.
+        let by_policy = restore.filter(|restore| restore.spec.source.snapshot_ref.is_none());
+        let time = by_policy.and_then(|restore| {
+            let chosen = restore
+                .status
+                .as_ref()
+                .and_then(|status| status.resolved.as_ref()?.start_time);
+            chosen.or_else(|| restore.spec.source.from_policy.as_ref()?.as_of)
+        });
         let command = Command::new("restore")
             .object(&source)
             .options("--pvc", self.restored_pvc())
+            .options("--at", time)
             .flag_if("--privileged", privileged)
             .option("--to", format!("{}-copy", self.this.name));
         Step::new(command, "restores into a new PVC")

@@ -91,11 +91,18 @@ impl<'a> Applications<'a> {
     /// Changes the applications' files, starts the restores, interrupts them once they write, and checks their results.
     pub fn interrupt_restores(&self, interruption: Interruption) -> Result<()> {
         let Environment { site, proxy, .. } = self.env;
+        let mut volumes = Vec::new();
         for engine in ACTIVE {
-            damage(&self.env.volume(&self.namespace, engine)?)?;
+            let volume = self.env.volume(&self.namespace, engine)?;
+            damage(&volume)?;
+            volumes.push((format!("{}-{engine}", self.namespace), volume));
         }
-        proxy.set(Mode::LargeDownloadsStalled);
-        site.apply(&ACTIVE.map(|engine| restore_into_new_pvc(&self.namespace, engine)))?;
+        // The checks of a rollback also download data, so a bucket stalls only once its rollback writes.
+        proxy.stall_large_downloads(move |bucket| {
+            volumes
+                .iter()
+                .any(|(own, volume)| own == bucket && is_partly_restored(volume))
+        });
         let (plugin, kubeconfig) = (&self.env.plugin, &site.running.kubeconfig());
         let namespace = &self.namespace;
         let written = thread::scope(|scope| {
@@ -117,8 +124,18 @@ impl<'a> Applications<'a> {
         self.check(&written)
     }
 
-    /// Returns the volumes that the restores were writing.
+    /// Starts the restores into new PVCs, and returns the volumes that all restores were writing.
     fn interrupt(&self, interruption: Interruption) -> Result<BTreeSet<PathBuf>> {
+        for engine in ACTIVE {
+            let volume = self.env.volume(&self.namespace, engine)?;
+            eventually("the rollback is writing", || {
+                ensure!(is_partly_restored(&volume), "PVC {engine} is unchanged");
+                Ok(())
+            })?;
+        }
+        self.env
+            .site
+            .apply(&ACTIVE.map(|engine| restore_into_new_pvc(&self.namespace, engine)))?;
         let written = eventually("all restores are writing", || {
             let mut volumes = BTreeSet::new();
             for pvc in self.names("pvc")? {
