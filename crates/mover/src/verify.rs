@@ -20,7 +20,7 @@ pub(crate) fn run(
     if let Some(kopia) = repository.as_kopia() {
         kopia.tune(tuning);
     }
-    let listing = repository.list()?;
+    let listing = repository.list_source(source)?;
     let mut snapshots = listing.snapshots;
     snapshots.retain(|snapshot| snapshot.source == *source);
     snapshots.sort_by_key(|snapshot| Reverse(snapshot.start));
@@ -55,7 +55,7 @@ pub(crate) fn run(
         }
     }
     if !damage.is_empty()
-        && let Ok(now) = repository.list()
+        && let Ok(now) = repository.list_source(source)
     {
         // A long run can outlast a prune and the maintenance that frees its data. A pin changes only the ID.
         let exists = |old: &SnapshotInfo| {

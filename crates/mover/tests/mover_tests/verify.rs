@@ -3,7 +3,7 @@
 use crate::privileged::walk;
 use crate::support::{Fixture, source};
 use holdfast_protocol::outcome::{OperationResult, Verification};
-use holdfast_protocol::work::{EngineKind, Operation};
+use holdfast_protocol::work::{EngineKind, Operation, VerifyTuning};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 
@@ -25,7 +25,7 @@ fn verify(fixture: &Fixture, read_percent: u8, scratch: Option<&str>) -> (Verifi
 
 fn damaged_pack_names_affected_snapshots(engine: EngineKind) {
     let fixture = Fixture::with(engine);
-    assert_eq!(verify(&fixture, 100, None).0, Verification::default());
+    assert_eq!(verify(&fixture, 100, None).0.snapshots, 0);
     fixture.back_up(0..1);
     let random = RandomState::new();
     let noise: Vec<u8> = (0..25_000_u32)
@@ -45,6 +45,8 @@ fn damaged_pack_names_affected_snapshots(engine: EngineKind) {
         (quick.newest_id.as_ref(), quick.newest_files, quick.newest_bytes),
         (affected.first(), Some(3), Some(201_500))
     );
+    let is_kopia = engine == EngineKind::Kopia;
+    assert_eq!(quick.packs_intact, is_kopia.then_some(true));
 
     let files = walk(&fixture.path("repository")).into_iter();
     let pack = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
@@ -67,6 +69,7 @@ fn damaged_pack_names_affected_snapshots(engine: EngineKind) {
         for read_percent in [0, 100] {
             let (result, message) = verify(&fixture, read_percent, None);
             assert_eq!(result.damaged_ids, affected, "{message}");
+            assert_eq!(result.packs_intact, is_kopia.then_some(false));
             assert!(
                 message.contains("sub/moved") && message.contains("truncated"),
                 "{message}"
@@ -119,4 +122,28 @@ fn snapshot_that_is_pruned_during_the_run_is_not_damaged() {
     let run = fixture.run_wrapped(&prune, verify);
     assert!(!fixture.path("pruned").exists());
     assert_eq!(run.class(), None, "{}", run.message);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn verification_after_a_pack_check_covers_only_its_source() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    fixture.back_up(0..1);
+    let verify = Operation::Verify {
+        source: source(),
+        read_percent: 1,
+        restore_to: None,
+        tuning: VerifyTuning {
+            skip_pack_check: true,
+            ..VerifyTuning::default()
+        },
+    };
+    let run = fixture.run_wrapped(r#"case "$*" in *"content verify"*) exit 1 ;; esac"#, verify);
+    let OperationResult::Verified(result) = &run.outcome().result else {
+        panic!("{}", run.message)
+    };
+    assert_eq!(
+        (run.class(), result.snapshots, result.packs_intact),
+        (None, 1, None)
+    );
 }

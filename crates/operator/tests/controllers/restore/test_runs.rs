@@ -1,7 +1,7 @@
 //! Tests how the operator judges the runs of a restore test.
 
 use crate::backup::csi::put;
-use crate::fixture::{Fixture, JOBS};
+use crate::fixture::{Fixture, JOBS, repository_path};
 use crate::jobs::pod_fields::restore_path;
 use holdfast_api::names;
 use serde_json::{Value, json};
@@ -135,4 +135,30 @@ async fn failed_restore_fails_the_run_at_once() {
             json!({ "kopiaErrorClass": "OperationFailed", "message": "A blob is missing." });
     });
     assert_fails(&fixture, "A blob is missing.").await;
+}
+
+#[tokio::test]
+async fn run_waits_for_a_verification_without_a_time_limit() {
+    let mut fixture = run(json!({}), None);
+    fixture.run("a");
+    fixture.server.edit(&restore_path(), |r| {
+        r["spec"]["source"]["fromPolicy"]["name"] = json!("p")
+    });
+    fixture.server.edit(&repository_path(), |repository| {
+        repository["spec"]["concurrency"] = json!({ "maxConcurrentVerifications": 1 });
+    });
+    let metadata = json!({
+        "name": "verify", "namespace": "backup",
+        "labels": { names::OP_LABEL: names::OP_VERIFY, names::MANAGED_BY_LABEL: names::MANAGED_BY },
+        "annotations": { names::CONCURRENCY_SLOT: "verification/id" },
+    });
+    let job = json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata });
+    fixture.server.put(&format!("{JOBS}/verify"), job);
+    settle(&fixture).await;
+    crate::periodic::advance_clock(&mut fixture, 600);
+    let test = settle(&fixture).await;
+    assert!(
+        test["message"].to_string().contains("maxConcurrentVerifications"),
+        "{test}"
+    );
 }
