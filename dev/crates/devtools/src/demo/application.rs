@@ -65,7 +65,8 @@ impl Wiki<'_> {
                 ready.reason == Reason::QuotaExceeded
             })
             .await?;
-        say("The backup waits, until an administrator raises the limit.");
+        self.show("holdfast quota").await?;
+        say("The second backup waits, until an administrator raises the limit.");
         let raised = json!({ "spec": { "hard": { count: "10" } } });
         self.show(&format!("patch quota backups -p '{raised}'")).await?;
         during("backing up", scenario.succeeded("second")).await?;
