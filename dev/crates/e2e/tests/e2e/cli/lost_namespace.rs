@@ -210,12 +210,12 @@ async fn application_that_was_deployed_first_gets_its_data_back() -> Result<()> 
     install(&scenario, "fresh").await?;
 
     let recover = format!("restore --all -A --repository {name} --yes --original-gone --timeout 8m");
-    let refusal = user
-        .expect(&recover, 5, "0 restored, 0 already present, 2 left out")
+    user.expect(&recover, 5, "0 restored, 0 already present, 2 left out")
         .await?;
     assert_eq!(read(&scenario).await?, "fresh\nfresh");
+    let overwrite = format!("{recover} --overwrite-pvc {namespace}/index,{namespace}/pages");
     let output = user
-        .expect(&printed(&refusal, "restore")?, 0, "2 restored, 0 already present")
+        .expect(&overwrite, 0, "2 restored, 0 already present")
         .await?;
     assert_eq!(read(&scenario).await?, "good\ngood");
     user.expect(&recover, 0, "2 already present").await?;
