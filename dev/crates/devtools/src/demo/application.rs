@@ -34,7 +34,8 @@ impl Wiki<'_> {
         ] {
             lab.create(object).await?;
         }
-        self.in_volume(&format!("echo {TEXT} > {FILE}")).await.map(drop)
+        self.in_volume(&format!("echo {TEXT} > {FILE}")).await?;
+        self.set_reclaim_policy("Retain").await
     }
 
     pub async fn protect(&self) -> Result<()> {
@@ -93,12 +94,25 @@ impl Wiki<'_> {
             restores::move_pvc(lab, ns, ns, "backups"),
         )
         .await?;
+        self.set_reclaim_policy("Retain").await?;
         say("All that is left is the password, and the repository's volume in a new, empty namespace.");
         self.show(&format!("{} --existing --password-file password.txt", init()))
             .await?;
         self.show("holdfast restore --all --yes --original-gone").await?;
+        // The next run of the demo deletes the namespace, which must leave no volume behind.
+        self.set_reclaim_policy("Delete").await?;
         lab.create(deployment(ns, &lab.tools_image)).await?;
         self.check_file().await
+    }
+
+    /// Sets whether the repository's volume outlives the namespace. Does nothing while its PVC waits for a pod.
+    async fn set_reclaim_policy(&self, policy: &str) -> Result<()> {
+        let volume = self.run("get pvc backups -o jsonpath={.spec.volumeName}").await?;
+        if !volume.is_empty() {
+            let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": policy } });
+            self.run(&format!("patch pv {volume} -p '{patch}'")).await?;
+        }
+        Ok(())
     }
 
     async fn check_file(&self) -> Result<()> {
