@@ -225,6 +225,20 @@ fn rollback(env: &TestEnv, version: u32) -> String {
     )
 }
 
+/// Recovers the missing PVC. If the command doubts the newest backup, the user follows its plan.
+async fn recover(env: &TestEnv) {
+    const RECOVER: &str = "restore --all -A --yes --original-gone";
+    let output = env.run(RECOVER).await;
+    if output.code != 0 {
+        let planned = output
+            .text
+            .lines()
+            .find(|line| line.ends_with("# the backup in the plan"));
+        env.ok(planned.expect("the recovery offers a backup")).await;
+        env.ok(RECOVER).await;
+    }
+}
+
 /// Makes the event happen in a cluster that is in the state `model`.
 async fn perform(env: &TestEnv, model: &Model, event: Event) {
     if matches!(event, Event::Backup | Event::Night) && model.is_in_use() {
@@ -252,12 +266,11 @@ async fn perform(env: &TestEnv, model: &Model, event: Event) {
             env.add_application("shop", "wiki", &["data"]).await;
         }
         Event::Restore => {
-            let line = if model.exists() {
-                &rollback(env, model.version)
+            if model.exists() {
+                env.ok(&rollback(env, model.version)).await;
             } else {
-                "restore --all -A --yes"
-            };
-            env.ok(line).await;
+                recover(env).await;
+            }
             assert_eq!(
                 env.files("data").into_keys().collect::<String>(),
                 file(model.version)
@@ -365,6 +378,8 @@ async fn check(history: &[(Event, Noise)]) {
                 delete_where(&env, "snapshots", |one| one["status"]["phase"] == "Failed");
             }
         }
+        // The scan that follows the creation of a namespace starts after 45 seconds.
+        tokio::time::sleep(std::time::Duration::from_mins(1)).await;
         env.settle().await;
         assert_reports(&env, &model.errors()).await;
     }
