@@ -37,7 +37,9 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
                 volume.created_at,
                 newest.started_at.max(volume.created_at),
             ))
-        } else if larger.is_some_and(|old| !is_accepted(old) && !was_refilled_since(volume, newest, old)) {
+        } else if larger.is_some_and(|old| {
+            accepted_since_restore(facts) <= Some(old.started_at) && !was_refilled_since(volume, newest, old)
+        }) {
             let first_small = backups
                 .iter()
                 .find(|backup| backup.started_at > last_good.started_at);
@@ -132,13 +134,8 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
     sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
 
     let restored = volume.and_then(|volume| volume.restored);
-    // Data that was restored after an acceptance can be lost again.
-    let accepted = facts.accepted_before.map(|time| match restored {
-        Some(restored) if time <= restored.at => time.min(restored.backup_started_at),
-        Some(_) | None => time,
-    });
     // Accepting that every backup's data is gone does not make an empty backup the good one.
-    let accepted = accepted.filter(|time| *time <= newest.started_at);
+    let accepted = accepted_since_restore(facts).filter(|time| *time <= newest.started_at);
     // The labels and records that excused a drop were deleted with the earlier PVC, but their effect is known.
     let known_good = facts
         .known_good
@@ -157,6 +154,15 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
     series
         .filter(|old| sizes.is_exempt(&old.id) && !is_settled(old))
         .max_by_key(|old| old.bytes)
+}
+
+/// The acceptance, without the data that was restored after it and so can be lost again.
+fn accepted_since_restore(facts: &Facts) -> Option<Timestamp> {
+    let time = facts.accepted_before?;
+    Some(match facts.volume.as_ref().and_then(|volume| volume.restored) {
+        Some(restored) if time <= restored.at => time.min(restored.backup_started_at),
+        Some(_) | None => time,
+    })
 }
 
 /// Whether the volume got the data of `old` back after the `newest` backup.

@@ -164,7 +164,7 @@ fn of_target(
     });
     let attempts: Vec<_> = attempts.cloned().collect();
     let mut protection = protection::observe(cache, target, repository.as_deref(), &attempts, now);
-    protection::remember(&mut protection, &facts, previous);
+    protection::remember(&mut protection, &facts, &attempts, previous);
     facts.protection = Some(protection);
 
     let mut health = evaluate(&facts, now);

@@ -108,7 +108,12 @@ fn add_attempt(protection: &mut Protection, view: &SnapshotView, now: Timestamp)
 }
 
 /// Adds the successes and the failure whose Snapshots the policy no longer has. Deleting a Snapshot repairs nothing.
-pub fn remember(protection: &mut Protection, facts: &Facts, previous: Option<&PvcHealth>) {
+pub fn remember(
+    protection: &mut Protection,
+    facts: &Facts,
+    attempts: &[Arc<SnapshotView>],
+    previous: Option<&PvcHealth>,
+) {
     let discovered = facts.backups.iter().rfind(|backup| !backup.is_foreign);
     protection.last_success = protection
         .last_success
@@ -128,6 +133,9 @@ pub fn remember(protection: &mut Protection, facts: &Facts, previous: Option<&Pv
         }
     }
     if let Some(failed) = previous.problem(Reason::BackupFailed)
+        && !attempts.iter().any(|view| {
+            view.metadata.name == failed.snapshot && view.phase() == Some(SnapshotPhase::Succeeded)
+        })
         && protection
             .failures
             .iter()

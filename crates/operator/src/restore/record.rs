@@ -37,6 +37,7 @@ pub async fn started(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Res
     };
     annotate(
         ctx,
+        facts,
         pvc,
         json!({ names::RESTORE_UNFINISHED: json!(record).to_string() }),
     )
@@ -70,6 +71,7 @@ pub async fn ended(
         };
         return annotate(
             ctx,
+            facts,
             pvc,
             json!({ names::LAST_RESTORE: json!(record).to_string(), names::RESTORE_UNFINISHED: null }),
         )
@@ -81,7 +83,7 @@ pub async fn ended(
         record.restore == facts.restore.name_any() && started.is_some_and(|started| started <= record.time)
     });
     if status.target_unchanged && is_own {
-        annotate(ctx, pvc, json!({ names::RESTORE_UNFINISHED: null })).await?;
+        annotate(ctx, facts, pvc, json!({ names::RESTORE_UNFINISHED: null })).await?;
     }
     Ok(())
 }
@@ -91,8 +93,13 @@ fn filled_pvc(facts: &RestoreFacts) -> Option<&PersistentVolumeClaim> {
     Some(&facts.target_pvc()?.object)
 }
 
-async fn annotate(ctx: &Context, pvc: &PersistentVolumeClaim, annotations: Value) -> Result<(), Error> {
-    let api = ctx.api::<PersistentVolumeClaim>(&pvc.namespace().unwrap_or_default());
+async fn annotate(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    pvc: &PersistentVolumeClaim,
+    annotations: Value,
+) -> Result<(), Error> {
+    let api = ctx.api::<PersistentVolumeClaim>(facts.namespace());
     let patch = Patch::Merge(json!({ "metadata": { "uid": pvc.uid(), "annotations": annotations } }));
     match ctx
         .writer

@@ -634,7 +634,8 @@ async fn schedule_without_successful_backups_is_not_ready() {
         fixture.children()[0]["metadata"]["name"].as_str().unwrap()
     );
     for (minutes, ready) in [(20, "True"), (40, "False")] {
-        for path in [schedule_path(), format!("{GROUP}/snapshotpolicies/web")] {
+        let pvc = "/api/v1/namespaces/backup/persistentvolumeclaims/web".to_owned();
+        for path in [schedule_path(), format!("{GROUP}/snapshotpolicies/web"), pvc] {
             fixture
                 .server
                 .set_created(&path, Timestamp::now() - SignedDuration::from_mins(minutes));
@@ -646,11 +647,11 @@ async fn schedule_without_successful_backups_is_not_ready() {
     fixture
         .server
         .edit(&schedule_path(), |s| s["status"]["lastSchedule"]["at"] = ago(39));
-    fixture
-        .server
-        .edit(&format!("{GROUP}/snapshotpolicies/web"), |p| {
-            p["status"]["lastSuccessfulSnapshot"] = ago(38)
-        });
+    fixture.kept("manual");
+    fixture.server.edit(&snapshot_path("manual"), |s| {
+        s["spec"]["policyRef"] = json!({ "name": "web" });
+        s["status"] = json!({ "phase": "Succeeded", "timing": { "startTime": ago(38), "endTime": ago(38) } });
+    });
     expect("False", "BackupsOverdue").await;
     fixture
         .server
