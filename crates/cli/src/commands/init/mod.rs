@@ -722,6 +722,7 @@ mod tests {
             json!(manifest)["spec"],
             json!({
                 "engine": "Kopia",
+                "concurrency": { "maxConcurrentJobs": 8 },
                 "backend": { "filesystem": { "path": "/", "volume": { "nfs": { "server": "nas", "path": "/tank" } } } },
                 "encryption": { "passwordSecretRef": { "name": "backups-password" } },
                 "create": { "enabled": true },
