@@ -10,6 +10,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::{scan, status};
+use holdfast_api::catalog::ScanDue;
 use holdfast_api::health::{PvcHealth, namespace_key};
 use holdfast_api::{ClusterRepository, names};
 use holdfast_core::health::{Backup, evaluate, warning_at};
@@ -22,6 +23,10 @@ use std::sync::Arc;
 
 /// The delay before a PVC is evaluated again after an API request for it has failed.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
+
+/// The delay of the scan for a namespace that exists again. It is short, because the namespace is reported as missing
+/// until then.
+const RESCAN_DELAY: SignedDuration = SignedDuration::from_secs(5);
 
 /// What earlier reconciles found in one repository. After a restart, the cache reports every PVC as changed.
 #[derive(Default)]
@@ -192,12 +197,20 @@ impl Tracker {
             .unwrap_or_else(|| "None".to_owned());
         metrics::export_repository(ctx, &view.key, &present, &health.missing_namespaces);
 
+        let is_list_outdated = namespaces::needs_scan(ctx, view, &health);
         // No finalizer requests a scan when discovered Snapshots are deleted.
-        let needs_scan = namespaces::needs_scan(ctx, view, &health)
-            || self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
+        let needs_scan = self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
         let updated = status::update(ctx, view, |status| {
             status.pvc_health = Some(health);
-            if needs_scan
+            if is_list_outdated {
+                let at = now + RESCAN_DELAY;
+                let due = status
+                    .catalog
+                    .get_or_insert_default()
+                    .scan_due
+                    .get_or_insert(ScanDue { since: now, at });
+                due.at = due.at.min(at);
+            } else if needs_scan
                 && !status
                     .catalog
                     .iter()
