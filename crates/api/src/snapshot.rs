@@ -205,6 +205,9 @@ pub struct Discovered {
     pub protection: Option<String>,
     /// Start of what was the PVC's last good backup when this backup began.
     pub last_good_backup_time: Option<Timestamp>,
+    /// The PVC had been re-created and not restored, so this backup lacks the data of the last good one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pvc_recreated: bool,
     /// A pod restarted between the hooks, so the backup is restored only by name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,

@@ -113,6 +113,11 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         known_good: newest.and_then(|(backup, view)| {
             Some(view.discovered()?.last_good_backup_time?.min(backup.started_at))
         }),
+        unrestored: newest.and_then(|(_, view)| {
+            view.discovered()
+                .filter(|record| record.pvc_recreated)?
+                .last_good_backup_time
+        }),
         // A Snapshot is discovered when its policy is gone, so this needs no stored time, which a tenant could not read.
         missing_since: newest
             .filter(|(_, view)| view.is_discovered())

@@ -110,6 +110,7 @@ pub struct SnapshotStatusView {
 pub struct DiscoveredView {
     pub other_cluster: Option<String>,
     pub last_good_backup_time: Option<jiff::Timestamp>,
+    pub pvc_recreated: bool,
     pub inconsistent: bool,
 }
 

@@ -97,8 +97,12 @@ impl<'a> Plan<'a> {
                 .filter_map(|own| snapshots::view_of(own).ok())
                 .map(Arc::new)
                 .collect();
-            let health =
+            let mut health =
                 holdfast_cache::health::of_pvc(&ObjectKey::new(&objects.namespace, name), pvc, &views, now);
+            // While the Snapshots have a policy, only its status shows that a deleted PVC had itself been re-created.
+            if let Some(published) = recreated_earlier(objects, name) {
+                health.last_good_backup.clone_from(&published.last_good_backup);
+            }
             let mut action = action(objects, &health);
             match choices.remove(name) {
                 Some(newest) => {
@@ -201,6 +205,21 @@ impl<'a> Plan<'a> {
         let newest = choices.iter().map(|own| own.started).max()?;
         choices.iter().all(has_ended).then_some(newest)
     }
+}
+
+/// The health that a policy publishes for the PVC, if an earlier PVC with its name was re-created and never restored.
+fn recreated_earlier<'a>(objects: &'a NamespaceObjects, pvc: &str) -> Option<&'a PvcHealth> {
+    let published = objects
+        .policies
+        .iter()
+        .filter_map(|policy| policy.status.as_ref()?.health.as_ref());
+    published.flat_map(|health| &health.pvcs).find(|entry| {
+        let mut causes = entry
+            .problems
+            .iter()
+            .filter_map(|problem| problem.cause.as_deref());
+        entry.pvc == pvc && causes.any(|cause| cause == Reason::PvcRecreated.as_str())
+    })
 }
 
 /// The action for a PVC whose backup is not in doubt.

@@ -385,6 +385,13 @@ async fn check(history: &[(Event, Noise)]) {
     }
 }
 
+#[test]
+fn backup_of_a_reinstalled_application_is_not_recovered_as_its_data() {
+    for loss in [Event::DeletePvc, Event::DeleteNamespace] {
+        check(&[Event::Reinstall, Event::Backup, loss, Event::Restore].map(|event| (event, Noise::None)));
+    }
+}
+
 fn check_histories(cases: u32) {
     let config = ProptestConfig {
         cases,

@@ -9,6 +9,7 @@ use holdfast_api::protection::{
 };
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 
 /// The settings that a recovery resets to their defaults, and therefore names.
@@ -50,7 +51,16 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         }
     });
     let health = policy.status.iter().flat_map(|status| &status.health);
-    let mut entries = health.flat_map(|health| &health.pvcs);
+    // The first backup of a new policy can start before the policy has taken over the PVC's health from the repository.
+    let unclaimed = inputs
+        .repository
+        .status
+        .pvc_health
+        .iter()
+        .flat_map(|health| &health.pvcs);
+    let mut entries = health
+        .flat_map(|health| &health.pvcs)
+        .chain(unclaimed.filter(|entry| entry.namespace == key.namespace));
     let entry = entries
         .find(|entry| entry.pvc == inputs.source.pvc() && entry.repository == inputs.repository.key.name());
     let fields = serde_json::json!(spec);
@@ -69,6 +79,7 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         hooks: spec.hooks.clone(),
         test: test(cache, policy),
         last_good_backup_time: entry.and_then(|entry| Some(entry.last_good_backup.as_ref()?.start_time)),
+        pvc_recreated: entry.is_some_and(|entry| entry.problem(Reason::PvcRecreated).is_some()),
         unrecorded: UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect(),
         truncated: false,
     })

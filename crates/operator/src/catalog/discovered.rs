@@ -174,6 +174,7 @@ pub fn ready_patch(
         .as_deref()
         .and_then(RecordedProtection::decode);
     patch["discovered"] = json!(Discovered {
+        pvc_recreated: record.as_ref().is_some_and(|record| record.pvc_recreated),
         last_good_backup_time: record.and_then(|record| record.last_good_backup_time),
         other_cluster: None,
         volume: crate::jobs::volumes::recorded::listed(&listed.metadata),

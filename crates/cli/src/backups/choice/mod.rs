@@ -56,7 +56,7 @@ impl Choice<'_> {
     pub fn commands(&self, namespace: &str, exists: bool) -> String {
         let others = self.doubts.iter().filter_map(|doubt| match doubt {
             Doubt::Shrank(larger) => Some((*larger, "the earlier, larger backup")),
-            Doubt::NewerShrank(newer) => Some((*newer, "the newer, smaller backup")),
+            Doubt::NewerShrank(newer) => Some((*newer, "the newer backup")),
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
             Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
         });
@@ -102,7 +102,7 @@ impl fmt::Display for Doubt<'_> {
             ),
             Self::NewerShrank(newer) => write!(
                 f,
-                "The newer {} is much smaller, so the volume may have lost data.",
+                "The newer {} is much smaller or is of a re-created PVC, so the volume may have lost data.",
                 describe(newer)
             ),
             Self::Retired => f.write_str("The PVC was retired: a user has accepted that it is gone."),
