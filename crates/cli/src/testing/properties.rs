@@ -89,7 +89,12 @@ impl Model {
             (Event::Night, 1, is_protected && is_whole),
             (Event::FailedBackup, 2, is_protected),
             (Event::Wipe, 2, is_protected && is_whole && is_intact),
-            (Event::DeletePvc, 2, self.exists() && is_whole && is_wanted),
+            // Whether a failed backup of a deleted PVC still counts after its recovery is not specified.
+            (
+                Event::DeletePvc,
+                2,
+                self.exists() && is_whole && is_wanted && !self.last_backup_failed,
+            ),
             (
                 Event::DeleteNamespace,
                 1,
@@ -385,11 +390,25 @@ async fn check(history: &[(Event, Noise)]) {
     }
 }
 
+fn check_events(events: &[Event], noise: Noise) {
+    check(&events.iter().map(|event| (*event, noise)).collect::<Vec<_>>());
+}
+
 #[test]
-fn backup_of_a_reinstalled_application_is_not_recovered_as_its_data() {
-    for loss in [Event::DeletePvc, Event::DeleteNamespace] {
-        check(&[Event::Reinstall, Event::Backup, loss, Event::Restore].map(|event| (event, Noise::None)));
-    }
+fn backup_of_a_reinstalled_application_is_not_taken_for_its_data() {
+    use Event::{Backup, DeleteNamespace, DeletePvc, Reinstall, Restore, Wipe};
+    check_events(&[Reinstall, Backup, DeletePvc, Restore], Noise::None);
+    check_events(&[Reinstall, Backup, DeleteNamespace, Restore], Noise::None);
+    check_events(&[Reinstall, Backup, Restore, DeletePvc, Restore], Noise::CleanUp);
+    check_events(&[Wipe, Reinstall, Backup], Noise::None);
+}
+
+#[test]
+fn namespace_without_a_policy_is_missed_although_the_operator_restarts() {
+    check_events(
+        &[Event::DeleteNamespace, Event::Reinstall, Event::DeleteNamespace],
+        Noise::Restart,
+    );
 }
 
 fn check_histories(cases: u32) {

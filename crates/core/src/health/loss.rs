@@ -26,7 +26,11 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
     let mut last_good = good.clone().next_back().unwrap_or(newest);
 
     let loss = if let Some(volume) = &facts.volume {
-        let earlier = good.rfind(|backup| backup.started_at < volume.created_at);
+        // The new PVC's initial data can make up for the size that the earlier PVC lost, but not for its contents.
+        let shows_loss = |backup: &Backup| {
+            backup.bytes == Some(0) && facts.known_good.is_some_and(|good| good < backup.started_at)
+        };
+        let earlier = good.rfind(|backup| backup.started_at < volume.created_at && !shows_loss(backup));
         let earlier = earlier.filter(|backup| backup.bytes != Some(0) && !is_accepted(backup));
         if let Some(earlier) = earlier
             && volume.lacks_earlier_data()

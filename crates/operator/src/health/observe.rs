@@ -7,7 +7,7 @@ use crate::cache::{Cache, Term, health};
 use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
 use holdfast_api::restore::RestorePhase;
-use holdfast_core::health::{Evidence, Facts};
+use holdfast_core::health::{Evidence, Facts, evaluate};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -68,6 +68,18 @@ impl Pvc {
                 || problem.cause.as_deref() == Some(Reason::PvcRecreated.as_str())
         }) {
             facts.unrestored = last_good.map(|backup| backup.start_time);
+        }
+        // The record of a rollback is deleted with its PVC. The safety backup shows that the last result already knew
+        // the newest backup, and passed over it.
+        if let Some((good, newest)) = last_good.zip(facts.backups.last())
+            && good.start_time < newest.started_at
+            && created_at.is_none_or(|at| newest.started_at < at)
+            && snapshots
+                .iter()
+                .any(|view| view.is_safety_backup() && view.started_at() > newest.ended_at)
+            && evaluate(&facts, now).last_good.as_ref() == Some(newest)
+        {
+            facts.unrestored = Some(good.start_time);
         }
         let missing = previous.and_then(|entry| entry.problem(Reason::PvcMissing));
         facts.missing_since = facts.missing_since.or(missing.map(|problem| problem.since));

@@ -39,6 +39,8 @@ pub struct Tracker {
     rechecks: BTreeMap<ObjectKey, Timestamp>,
     /// Acceptances that the status does not have yet.
     accepted: BTreeMap<ObjectKey, Timestamp>,
+    /// Whether this process has written the status.
+    has_published: bool,
 }
 
 /// Publishes the health of a repository's PVCs and namespaces, and returns when time alone can change it.
@@ -221,6 +223,7 @@ impl Tracker {
         })
         .await?;
         self.accepted.clear();
+        self.has_published = true;
         Ok(updated)
     }
 
