@@ -200,7 +200,16 @@ impl<'a> Plan<'a> {
     pub fn ended_at(&self, last: Timestamp) -> Option<Timestamp> {
         let choices = self.choices(|_| true);
         let has_ended = |own: &&Choice<'_>| {
-            self.objects.pvc(own.pvc).is_none() && choice::lags(own.started, own.previous, last)
+            // After a loss, the backups went on although an earlier one was chosen.
+            let backups =
+                self.objects.snapshots.iter().filter(|one| {
+                    snapshots::pvc(one) == Some(own.pvc) && snapshots::is_default_candidate(one)
+                });
+            let latest = backups
+                .filter_map(snapshots::started)
+                .filter(|at| *at <= last)
+                .fold(own.started, Timestamp::max);
+            self.objects.pvc(own.pvc).is_none() && choice::lags(latest, own.previous, last)
         };
         let newest = choices.iter().map(|own| own.started).max()?;
         choices.iter().all(has_ended).then_some(newest)

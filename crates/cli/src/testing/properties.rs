@@ -383,7 +383,7 @@ async fn check(history: &[(Event, Noise)]) {
                 delete_where(&env, "snapshots", |one| one["status"]["phase"] == "Failed");
             }
         }
-        // The scan that follows the creation of a namespace starts after 45 seconds.
+        // The scan that follows a deletion or a restart starts after 45 seconds.
         tokio::time::sleep(std::time::Duration::from_mins(1)).await;
         env.settle().await;
         assert_reports(&env, &model.errors()).await;
@@ -401,6 +401,12 @@ fn backup_of_a_reinstalled_application_is_not_taken_for_its_data() {
     check_events(&[Reinstall, Backup, DeleteNamespace, Restore], Noise::None);
     check_events(&[Reinstall, Backup, Restore, DeletePvc, Restore], Noise::CleanUp);
     check_events(&[Wipe, Reinstall, Backup], Noise::None);
+}
+
+#[test]
+fn pvc_that_was_emptied_days_before_its_deletion_is_not_taken_for_retired() {
+    use Event::{Backup, DeletePvc, Night, Restore, Wipe};
+    check_events(&[Backup, Wipe, Night, Night, DeletePvc, Restore], Noise::None);
 }
 
 #[test]

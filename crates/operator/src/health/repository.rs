@@ -200,8 +200,16 @@ impl Tracker {
         metrics::export_repository(ctx, &view.key, &present, &health.missing_namespaces);
 
         let is_list_outdated = namespaces::needs_scan(ctx, view, &health);
-        // No finalizer requests a scan when discovered Snapshots are deleted.
-        let needs_scan = self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
+        // No finalizer requests a scan when discovered Snapshots are deleted. Their namespace can therefore also
+        // disappear without a trace while no operator runs.
+        let discovered = view
+            .status
+            .catalog
+            .as_ref()
+            .and_then(|catalog| catalog.discovered_backup_count);
+        let may_have_missed_deletion = !self.has_published && view.allowed.is_some() && discovered > Some(0);
+        let needs_scan =
+            may_have_missed_deletion || self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
         let updated = status::update(ctx, view, |status| {
             status.pvc_health = Some(health);
             if is_list_outdated {
