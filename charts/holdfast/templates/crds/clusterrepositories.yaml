@@ -2794,12 +2794,6 @@ spec:
                           format: date-time
                           nullable: true
                           type: string
-                        protection:
-                          description: >-
-                            Settings of the policy that took the backup, as JSON, without the commands of
-                            hooks and tests.
-                          nullable: true
-                          type: string
                         pvc:
                           description: Name of the PVC.
                           type: string
@@ -2812,6 +2806,50 @@ spec:
                           description: Start of the backup.
                           format: date-time
                           type: string
+                        volume:
+                          description: Size, StorageClass and modes of the PVC.
+                          nullable: true
+                          properties:
+                            accessModes:
+                              description: Access modes.
+                              items:
+                                type: string
+                              type: array
+                            capacity:
+                              description: Requested size, such as `5Gi`.
+                              nullable: true
+                              type: string
+                            helmRelease:
+                              description: Name of the Helm release that owned the PVC.
+                              nullable: true
+                              type: string
+                            labels:
+                              additionalProperties:
+                                type: string
+                              description: Labels of the PVC.
+                              type: object
+                            name:
+                              description: Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+                              nullable: true
+                              type: string
+                            node:
+                              description: Node that the volume was provisioned for.
+                              nullable: true
+                              type: string
+                            provisioned:
+                              description: >-
+                                The volume was provisioned dynamically, so a new PVC of any class gets the same
+                                size.
+                              type: boolean
+                            storageClassName:
+                              description: StorageClass.
+                              nullable: true
+                              type: string
+                            volumeMode:
+                              description: Volume mode.
+                              nullable: true
+                              type: string
+                          type: object
                       required:
                       - namespace
                       - pvc

@@ -1677,6 +1677,13 @@ spec:
                     description: Damaged snapshots found by the last complete run.
                     nullable: true
                     type: string
+                  damagedIds:
+                    description: >-
+                      The first 16 characters of the IDs of those snapshots, newest first. At most 20
+                      are listed.
+                    items:
+                      type: string
+                    type: array
                   error:
                     description: Why the run could not complete or did not satisfy `successExpr`.
                     nullable: true
@@ -1868,6 +1875,13 @@ spec:
                     description: Damaged snapshots found by the last complete run.
                     nullable: true
                     type: string
+                  damagedIds:
+                    description: >-
+                      The first 16 characters of the IDs of those snapshots, newest first. At most 20
+                      are listed.
+                    items:
+                      type: string
+                    type: array
                   error:
                     description: Why the run could not complete or did not satisfy `successExpr`.
                     nullable: true
@@ -2146,6 +2160,13 @@ spec:
                       description: Damaged snapshots found by the last complete run.
                       nullable: true
                       type: string
+                    damagedIds:
+                      description: >-
+                        The first 16 characters of the IDs of those snapshots, newest first. At most 20
+                        are listed.
+                      items:
+                        type: string
+                      type: array
                     error:
                       description: Why the run could not complete or did not satisfy `successExpr`.
                       nullable: true

@@ -329,6 +329,11 @@ spec:
                       of a source show them.
                     nullable: true
                     type: string
+                  pvcRecreated:
+                    description: >-
+                      The PVC had been re-created and not restored, so this backup lacks the data of
+                      the last good one.
+                    type: boolean
                   volume:
                     description: Size, StorageClass and modes of the PVC that was backed up.
                     nullable: true

@@ -376,28 +376,6 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
-              overdue:
-                description: >-
-                  PVCs without a successful backup for two scheduled runs and 15 minutes. Lists
-                  at most 100.
-                items:
-                  description: A PVC whose backups to one repository are overdue.
-                  properties:
-                    policy:
-                      description: Name of the SnapshotPolicy.
-                      type: string
-                    pvc:
-                      description: Name of the PVC.
-                      type: string
-                    repository:
-                      description: Name of the Repository or ClusterRepository.
-                      type: string
-                  required:
-                  - policy
-                  - pvc
-                  - repository
-                  type: object
-                type: array
             type: object
         required:
         - spec
