@@ -449,7 +449,7 @@ async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
     const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
     let spec = |class: &str, size: &str, mode: &str| {
         json!({
-            "storageClassName": class, "accessModes": [mode], "volumeMode": "Filesystem",
+            "storageClassName": class, "accessModes": [mode],
             "resources": { "requests": { "storage": size } },
         })
     };

@@ -234,7 +234,12 @@ async fn recover_namespace(app: &Application) -> Result<()> {
     remove_namespace(&app.scenario.lab, &app.scenario.namespace).await?;
     app.create_namespace().await?;
     app.init("--existing").await?;
-    let output = restore(app, Way::LostNamespace, "restore --all --yes").await?;
+    // No printed command adds root to a policy.
+    let mut line = "restore --all --yes".to_owned();
+    if app.allows_root {
+        line += &format!(" --allow-root {}", app.scenario.namespace);
+    }
+    let output = restore(app, Way::LostNamespace, &line).await?;
     app.deploy().await?;
     app.wait_until_running().await?;
     let protect = commands(&output)
