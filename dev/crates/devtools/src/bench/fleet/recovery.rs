@@ -192,7 +192,10 @@ impl Benchmark<'_> {
         let client = || self.lab.client.clone();
         let jobs = Watch::restores(Api::all(client())).await?;
         let step = ProgressStep::start(format!("recovering {} namespaces", self.namespaces.len()));
-        let usage = process::measure(vec![self.holdfast("restore --all -A --yes --original-gone")]);
+        let mut restore = self.holdfast("restore --all -A --yes --original-gone");
+        // The files belong to the user who runs the benchmark, which may be root.
+        restore.args(self.namespaces.iter().map(|name| format!("--allow-root={name}")));
+        let usage = process::measure(vec![restore]);
         step.done("ended");
 
         let lost = ListParams::default().fields(&format!("metadata.namespace!={ORIGINAL}"));

@@ -3,8 +3,8 @@
 use super::{checksums, patch, start, status_with};
 use anyhow::Result;
 use holdfast_e2e::jobs::Watch;
+use holdfast_e2e::restores;
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY};
-use holdfast_e2e::{objects, restores};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::json;
 
@@ -21,8 +21,6 @@ async fn restores_run_one_at_a_time_and_pass_one_that_cannot_start() -> Result<(
         json!({ "spec": { "concurrency": limits } }),
     )
     .await?;
-    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
-        .await?;
     s.back_up("one", POLICY).await?;
     let jobs = Watch::restores(lab.api(ns)).await?;
     let restore =
