@@ -106,7 +106,7 @@ async fn schedule_picks_up_a_new_pvc_without_reporting_it_overdue() {
     fixture.due_schedule(
         json!({ "policyRef": { "name": "p" }, "schedule": { "cron": *crate::schedule::EVERY_TEN_MINUTES } }),
     );
-    for old in [policy_path(), schedule.clone(), format!("{PVCS}/db-1")] {
+    for old in [policy_path(), schedule.clone()] {
         fixture
             .server
             .set_created(&old, Timestamp::now() - SignedDuration::from_hours(48));
@@ -140,7 +140,7 @@ async fn pvc_without_a_backup_is_stale_until_it_is_removed() {
     fixture.schedule_now().await;
     let children = fixture.children().into_iter();
     let children = children.map(|child| snapshot_path(child["metadata"]["name"].as_str().unwrap()));
-    for old in children.chain([policy_path(), schedule.clone()]) {
+    for old in children.chain([policy_path(), schedule, format!("{PVCS}/db-1")]) {
         fixture
             .server
             .set_created(&old, Timestamp::now() - SignedDuration::from_hours(48));
