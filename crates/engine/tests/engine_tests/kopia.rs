@@ -85,7 +85,7 @@ fn partly_unreadable(fixture: &Fixture) -> impl Fn() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn ignored_read_errors_are_counted() {
     let (fixture, mut repository) = create();
     let remove = partly_unreadable(&fixture);

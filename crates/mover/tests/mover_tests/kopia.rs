@@ -126,7 +126,7 @@ fn creates_backs_up_and_deletes() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn bootstrap_reports_expiring_kopia_policies() {
     let fixture = fixture();
     let expiring = || match &fixture
@@ -355,7 +355,7 @@ fn failures_are_classified_without_leaking_password() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn omissions_are_reported_also_by_a_retried_job() {
     let fixture = fixture();
     fs::hard_link(fixture.path("source/a"), fixture.path("source/link")).unwrap();
