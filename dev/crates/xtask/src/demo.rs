@@ -50,7 +50,7 @@ pub struct Args {
     /// Repository engine. Default: Kopia if it is installed, and otherwise Restic.
     #[arg(long, ignore_case = true)]
     engine: Option<Engine>,
-    /// Number of backups in the mass deletion. Default: 700, or 100 with Kopia.
+    /// Number of backups in the mass deletion. Default: 200, or 100 with Kopia.
     #[arg(long, value_parser = clap::value_parser!(u16).range(10..=2000))]
     objects: Option<u16>,
 }
@@ -71,7 +71,7 @@ impl Args {
         let default = match self.engine() {
             // Each backup costs two kopia processes.
             Engine::Kopia => 100,
-            Engine::Restic => 700,
+            Engine::Restic => 200,
         };
         self.objects.unwrap_or(default).into()
     }
