@@ -94,7 +94,7 @@ async fn empty_newest_backup_is_restored_only_on_request() {
 #[tokio::test(start_paused = true)]
 async fn whole_backup_is_merged_only_on_request_and_never_under_a_pod() {
     let env = TestEnv::protected().await;
-    let rollback = "\n    kubectl holdfast rollback wiki -n shop";
+    let rollback = "\n    kubectl holdfast rollback snapshot/wiki-00001 -n shop";
     env.set_files("data", &[("v1", 1), ("v2", 2)]);
     env.run("restore wiki --overwrite --yes")
         .await
