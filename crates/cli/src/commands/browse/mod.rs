@@ -139,7 +139,7 @@ impl Opened {
         let opening = Box::pin(sessions.open(&source));
         let (client, selected) = match submit::deadline(args.timeout) {
             None => opening.await?,
-            Some(deadline) => tokio::time::timeout_at(deadline.into(), opening)
+            Some(deadline) => tokio::time::timeout_at(deadline, opening)
                 .await
                 .map_err(|_| anyhow!("timed out waiting for the session's pod: {}", bar.message()))??,
         };
