@@ -289,7 +289,14 @@ async fn recover_the_pvc(browser: &Browser, scenario: &Scenario) -> Result<()> {
     scenario
         .kubectl(&format!("delete pvc {DATA_PVC} --timeout=2m"))
         .await?;
-    browser.choose("Volumes", "Restore missing PVCs").await?;
+    // The operator publishes the loss a moment later, and the page does not reload by itself.
+    eventually("the console to offer the recovery", || async {
+        browser.choose("Volumes", "Last 30 days").await?;
+        let text = browser.text("//main")?;
+        ensure!(text.contains("Restore missing PVCs"), "{text}");
+        Ok(())
+    })
+    .await?;
     browser.inspect("missing")?;
     browser.choose("Restore missing PVCs…", "Recovery plan").await?;
     browser.inspect("recovery")?;
