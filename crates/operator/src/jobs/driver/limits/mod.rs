@@ -148,9 +148,8 @@ impl State {
                 let rank = (
                     slots.iter().filter(is_own).count(),
                     self.last_grant.get(&(request.class, namespace.clone())),
-                    // Within a namespace, a stopped application goes first, and a restore precedes further lookups.
+                    // Within a namespace, a stopped application goes first.
                     !request.is_rollback,
-                    request.operation == names::OP_RESOLVE,
                     *arrival,
                 );
                 Some((rank, namespace, object))
