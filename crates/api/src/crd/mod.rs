@@ -272,12 +272,16 @@ fn compact_security_contexts(schema: &mut Value) {
 /// Keeps each CRD under 100 KB. Kubernetes or another field documents the children of these fields.
 fn shorten_repeated_descriptions(schema: &mut Value) {
     for path in [
+        "spec.maintenance.failurePolicy",
         "spec.maintenance.mover",
-        "spec.maintenance.schedule.full",
+        "spec.maintenance.schedule",
         "spec.mover.tolerations[]",
+        "spec.moverDefaults.cache",
+        "spec.moverDefaults.resources",
         "spec.moverDefaults.tolerations[]",
         "spec.server.resources",
         "status.conditions[]",
+        "status.pvcHealth.pvcs[]",
     ] {
         if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) {
             shorten_descriptions(children);
