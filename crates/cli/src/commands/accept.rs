@@ -1,11 +1,13 @@
 //! `kubectl holdfast accept`: records that a PVC or namespace is gone, lost its data or has no backups on purpose. It
 //! changes only labels and annotations, with the values that the operator has published (`docs/design/plugin.md#health`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_api::health::PvcHealth;
+use holdfast_api::health::{ProblemSeverity, PvcHealth};
 use holdfast_api::{Snapshot, names};
+use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
@@ -156,6 +158,20 @@ impl Observed {
         problems.filter_map(|problem| problem.accept_with).max()
     }
 
+    /// Whether the PVC could be deleted now without causing an error.
+    fn allows_deletion(&self, pvc: &ObjectKey) -> bool {
+        let backups: Vec<_> = self
+            .inventory
+            .iter()
+            .filter(|backup| snapshots::pvc(backup) == Some(pvc.name.as_str()))
+            .filter_map(|backup| snapshots::view_of(backup).ok())
+            .map(Arc::new)
+            .collect();
+        holdfast_cache::health::of_pvc(pvc, None, &backups, clock::now())
+            .problem(Reason::PvcMissing)
+            .is_none_or(|problem| problem.severity == ProblemSeverity::Warning)
+    }
+
     /// Whether the operator has noticed that the PVC was deleted or created, and a missing PVC's backups have Snapshots.
     fn is_settled(&self) -> bool {
         self.health.iter().all(|health| {
@@ -191,6 +207,11 @@ async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result
             // This label also covers later losses, so it is never a side effect of accepting one.
             let effect = "stays unprotected. No policy backs it up, and its existing backups stay";
             text += &label(connection, pvc, names::UNPROTECTED_LABEL, effect).await?;
+            // The label is deleted with the PVC, so the operator must copy the acceptance first. Until the scan that
+            // follows a policy's deletion, no Snapshot can confirm the copy.
+            tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+            let key = ObjectKey::new(&connection.namespace, name);
+            wait_for("confirmed the acceptance", read, |now| now.allows_deletion(&key)).await?;
         }
     }
     if text.is_empty() {

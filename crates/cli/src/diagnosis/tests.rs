@@ -120,14 +120,18 @@ async fn acceptance_takes_one_step_and_covers_no_later_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn pvc_that_is_retired_as_the_guide_describes_is_no_problem() {
-    let env = TestEnv::protected().await;
-    env.delete("snapshotschedules/wiki");
-    env.delete("snapshotpolicies/wiki");
-    env.settle().await;
-    env.ok("accept pvc/data").await.assert_has("stays unprotected");
-    env.advance("10m").await;
-    uninstall(&env).await;
-    assert_healthy(&env).await;
+    // The user continues before or after the scan that discovers the backups.
+    for pause in ["1s", "10m"] {
+        let env = TestEnv::protected().await;
+        env.delete("snapshotschedules/wiki");
+        env.delete("snapshotpolicies/wiki");
+        env.settle().await;
+        env.advance(pause).await;
+        env.ok("accept pvc/data").await.assert_has("stays unprotected");
+        uninstall(&env).await;
+        env.advance("10m").await;
+        assert_healthy(&env).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

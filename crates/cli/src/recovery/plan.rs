@@ -239,9 +239,13 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
             && restore.outcome().is_none()
             && restore.metadata.deletion_timestamp.is_none()
     });
-    let lacks_data = [Reason::PvcRecreated, Reason::RestoreIncomplete]
-        .iter()
-        .any(|own| health.problem(*own).is_some());
+    let lacks_data = [
+        Reason::PvcRecreated,
+        Reason::SourceShrank,
+        Reason::RestoreIncomplete,
+    ]
+    .iter()
+    .any(|own| health.problem(*own).is_some());
     match (running, objects.pvc(&health.pvc)) {
         (Some(restore), _) => Action::Wait(restore),
         (None, None) if health.retired => Action::Skip("A user has accepted the loss."),

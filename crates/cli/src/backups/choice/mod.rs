@@ -56,12 +56,18 @@ impl Choice<'_> {
     pub fn commands(&self, namespace: &str, exists: bool) -> String {
         let others = self.doubts.iter().filter_map(|doubt| match doubt {
             Doubt::Shrank(larger) => Some((*larger, "the earlier, larger backup")),
-            Doubt::NewerShrank(newer) => Some((*newer, "the newer backup")),
+            Doubt::NewerShrank(newer) => Some((*newer, "the newer backup, which may lack data")),
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
             Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
         });
-        others
-            .chain([(self.snapshot, "the backup in the plan")])
+        let mut all: Vec<_> = others.collect();
+        // Users paste the first command, so it must not restore an emptied volume.
+        let larger = self
+            .doubts
+            .iter()
+            .filter(|doubt| matches!(doubt, Doubt::Shrank(_)));
+        all.insert(larger.count(), (self.snapshot, "the backup in the plan"));
+        all.into_iter()
             .map(|(snapshot, label)| {
                 let name = format!("snapshot/{}", snapshot.name_any());
                 let restore = if exists {

@@ -204,9 +204,12 @@ async fn with_other_safety_backups(
         .and_then(snapshots::run);
     let others = all
         .iter()
-        .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_restore_point(other))
-        .map(|other| SelectedBackup::of_snapshot(other, source.policy.clone()));
-    let mut by_pvc: BTreeMap<_, _> = others.map(|other| (other.pvc.clone(), other)).collect();
+        .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_restore_point(other));
+    let mut by_pvc = BTreeMap::new();
+    for other in others {
+        let other = SelectedBackup::read(connection, other).await?;
+        by_pvc.insert(other.pvc.clone(), other);
+    }
     by_pvc.insert(source.pvc.clone(), source);
     Ok(by_pvc.into_values().collect())
 }

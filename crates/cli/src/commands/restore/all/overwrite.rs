@@ -23,8 +23,7 @@ use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::prompt;
 
 /// Describes a PVC that a recovery can overwrite.
-pub const STATE: &str =
-    "The PVC was re-created or only partly restored. It lacks its earlier data, but may hold newer data.";
+pub const STATE: &str = "The PVC was re-created, emptied or only partly restored. It lacks its earlier data, but may hold newer data.";
 const EFFECT: &str = "Overwriting stops the application, takes a safety backup, and DELETES the files that are not in \
     the backup, including those that the policy excluded.";
 
@@ -110,10 +109,10 @@ pub fn remedy(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> String {
         .iter()
         .map(|(namespace, pvc)| recovery.layout.title(namespace, pvc))
         .collect();
-    let (namespace, pvc) = if let [only] = pvcs[..] {
-        only
-    } else {
-        ("NAMESPACE", "NAME")
+    let (namespace, pvc) = match pvcs[..] {
+        [only] => only,
+        [(first, _), ..] if pvcs.iter().all(|(namespace, _)| *namespace == first) => (first, "NAME"),
+        _ => ("NAMESPACE", "NAME"),
     };
     format!(
         "{STATE} {EFFECT} To overwrite, if the original is permanently gone:\n    {}\nTo keep the current data instead:\n    {}",

@@ -147,6 +147,18 @@ async fn recreated_pvcs_are_overwritten_only_by_name_and_with_a_safety_backup() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn emptied_pvc_is_not_present_and_the_first_remedy_restores_its_data() {
+    let env = TestEnv::protected().await;
+    env.set_files("data", &[]);
+    env.ok("backup wiki").await;
+    let refused = env.run(RECOVER).await;
+    assert_eq!(refused.code, 5, "{refused}");
+    env.answer(&refused.command("rollback"), &["yes"]).await;
+    assert_eq!(files(&env, "data"), "v1");
+    env.ok(RECOVER).await.assert_has("1 already present");
+}
+
+#[tokio::test(start_paused = true)]
 async fn later_backups_do_not_make_a_recreated_pvc_present() {
     for accepts in [false, true] {
         let env = TestEnv::protected().await;
