@@ -124,6 +124,8 @@ impl Cluster {
         let policy = snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/");
         let status = server.get(&policy).unwrap()["status"].clone();
         self.fixture.run(name);
+        // Retention would keep an extra backup of a PVC that is younger than its backups.
+        server.set_created("/api/v1/namespaces/backup/persistentvolumeclaims/data", ago(120));
         self.fixture.policy(self.keep, 1);
         // The status has the rules that make a prune routine.
         server.edit(&policy, |p| p["status"] = status.clone());
