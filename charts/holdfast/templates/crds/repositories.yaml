@@ -866,35 +866,28 @@ spec:
                     nullable: true
                     properties:
                       activeDeadlineSeconds:
-                        description: >-
-                          Seconds after which the Job is terminated and fails. Backups and restores have
-                          no limit by default, except 48 hours for a backup that keeps its application
-                          paused. Maintenance defaults to 1 hour for a quick run and 6 for a full run.
+                        description: Seconds after which the Job is terminated and fails.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       backoffLimit:
-                        description: Number of retries before the Job fails. Defaults to 2.
+                        description: Number of retries before the Job fails.
                         format: int32
                         maximum: 20.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       podStartupDeadlineSeconds:
-                        description: >-
-                          Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
-                          backups and maintenance, and to no limit for restores.
+                        description: Seconds after which a Job whose pod cannot start fails.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       progressDeadlineSeconds:
-                        description: >-
-                          Seconds without progress after which the Job's pod fails and is retried.
-                          Transferring data, scanning files and waiting for a lock are progress. Defaults to 1800.
+                        description: Seconds without progress after which the Job's pod fails and is retried.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 1.0
@@ -1372,7 +1365,7 @@ spec:
                     nullable: true
                     properties:
                       full:
-                        description: Schedule of full maintenance. Defaults to `H H(7-11) * * *`.
+                        description: Schedule of full maintenance.
                         nullable: true
                         properties:
                           cron:
@@ -1405,18 +1398,16 @@ spec:
                             as 90s or 1h30m
                           rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
                       quick:
-                        description: Schedule of quick maintenance. Defaults to `H */6 * * *`.
+                        description: Schedule of quick maintenance.
                         nullable: true
                         properties:
                           cron:
-                            description: >-
-                              Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
-                              derived from the object's UID.
+                            description: Five-field cron expression, or a macro such as `@daily`.
                             maxLength: 128
                             minLength: 1
                             type: string
                           jitter:
-                            description: Maximum delay added to each run, such as `5m`. At most 24h.
+                            description: Maximum delay added to each run, such as `5m`.
                             maxLength: 32
                             nullable: true
                             type: string
@@ -1440,7 +1431,7 @@ spec:
                             as 90s or 1h30m
                           rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
                       timezone:
-                        description: IANA time zone of both schedules. Defaults to UTC.
+                        description: IANA time zone of both schedules.
                         maxLength: 64
                         minLength: 1
                         nullable: true
@@ -1479,36 +1470,31 @@ spec:
                     nullable: true
                     properties:
                       capacity:
-                        description: Size of the cache volume, such as 2Gi. The cache limits are reduced to fit.
+                        description: Size of the cache volume, such as 2Gi.
                         maxLength: 32
                         nullable: true
                         type: string
                       contentCacheSizeMb:
-                        description: Size of the content cache in MiB. Defaults to 128.
+                        description: Size of the content cache in MiB.
                         maximum: 1048576.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       metadataCacheSizeMb:
-                        description: Size of the metadata cache in MiB. Defaults to 512.
+                        description: Size of the metadata cache in MiB.
                         maximum: 1048576.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       mode:
-                        description: >-
-                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent
-                          keeps the cache of backups and maintenance on a PVC that the SnapshotPolicy or
-                          Maintenance owns.
+                        description: Lifetime of the cache.
                         enum:
                         - Ephemeral
                         - Persistent
                         nullable: true
                         type: string
                       storageClassName:
-                        description: >-
-                          StorageClass of the cache volume. Defaults to an emptyDir, or to the default
-                          class if Persistent.
+                        description: StorageClass of the cache volume.
                         maxLength: 253
                         minLength: 1
                         nullable: true
@@ -1710,10 +1696,7 @@ spec:
                         type: array
                       limits:
                         additionalProperties:
-                          description: >-
-                            IntOrString is a type that can hold an int32 or a string.  When used in JSON or
-                            YAML marshalling and unmarshalling, it produces or consumes the inner type. 
-                            This allows you to have, for example, a JSON field that can accept a name or number.
+                          description: IntOrString is a type that can hold an int32 or a string.
                           maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
@@ -1722,10 +1705,7 @@ spec:
                         type: object
                       requests:
                         additionalProperties:
-                          description: >-
-                            IntOrString is a type that can hold an int32 or a string.  When used in JSON or
-                            YAML marshalling and unmarshalling, it produces or consumes the inner type. 
-                            This allows you to have, for example, a JSON field that can accept a name or number.
+                          description: IntOrString is a type that can hold an int32 or a string.
                           maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
@@ -3167,9 +3147,7 @@ spec:
                       description: Health of one PVC's backups in one repository.
                       properties:
                         lastGoodBackup:
-                          description: >-
-                            Newest backup that has the PVC's data. Neither a safety backup nor one that was
-                            taken after an open loss.
+                          description: Newest backup that has the PVC's data.
                           nullable: true
                           properties:
                             sizeBytes:
@@ -3197,9 +3175,7 @@ spec:
                             description: An open problem of a PVC.
                             properties:
                               acceptWith:
-                                description: >-
-                                  Value of the annotation `loss-accepted` that ends this problem and no later
-                                  one. Unset if a user cannot accept it.
+                                description: Value of the annotation `loss-accepted` that ends this problem and no later one.
                                 format: date-time
                                 nullable: true
                                 type: string
@@ -3214,10 +3190,10 @@ spec:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
                                   SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup or
-                                  RestoreTestFailed. Later versions can add reasons.
+                                  RestoreTestFailed.
                                 type: string
                               restore:
-                                description: Restore that has the details. It may have been deleted.
+                                description: Restore that has the details.
                                 nullable: true
                                 type: string
                               severity:
@@ -3231,7 +3207,7 @@ spec:
                                 format: date-time
                                 type: string
                               snapshot:
-                                description: Snapshot that has the details. It may have been deleted.
+                                description: Snapshot that has the details.
                                 nullable: true
                                 type: string
                             required:
