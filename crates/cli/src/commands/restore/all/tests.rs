@@ -153,7 +153,7 @@ async fn emptied_pvc_is_not_present_and_the_first_remedy_restores_its_data() {
     env.ok("backup wiki").await;
     let refused = env.run(RECOVER).await;
     assert_eq!(refused.code, 5, "{refused}");
-    env.answer(&refused.command("rollback"), &["yes"]).await;
+    env.ok(&refused.command("restore --all")).await;
     assert_eq!(files(&env, "data"), "v1");
     env.ok(RECOVER).await.assert_has("1 already present");
 }
