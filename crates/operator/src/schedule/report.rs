@@ -4,6 +4,7 @@ use super::observe::ObservedSchedule;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
+use crate::repository_state::usage;
 use crate::targets::child_name;
 use holdfast_api::conditions;
 use holdfast_api::diff;
@@ -151,7 +152,17 @@ fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
         .into_iter()
         .find(|reason| problem.reason == *reason || problem.cause.as_deref() == Some(reason.as_str()))?;
         let details = match &problem.snapshot {
-            Some(name) => format!("See Snapshot {name}."),
+            Some(name) => {
+                let child = observed
+                    .children
+                    .iter()
+                    .find(|child| child.metadata.name.as_ref() == Some(name));
+                // The rejection names the quota, its usage and its limit.
+                match child.and_then(|child| usage::exceeded_message(child)) {
+                    Some(rejection) => format!("Snapshot {name}: {rejection}"),
+                    None => format!("See Snapshot {name}."),
+                }
+            }
             None => "Check the conditions of its latest Snapshot.".to_owned(),
         };
         Some((reason, format!("{} {details}", problem.message)))
