@@ -25,13 +25,19 @@ fn of_backup(s: &Scenario, name: &str, target: Value) -> Value {
 /// Creates a Restore whose first pod has too little CPU to finish, and returns the name of that pod once it runs.
 async fn start_slowly(s: &Scenario, restore: Value) -> Result<String> {
     s.cpu_of_new_containers(Some("10m")).await?;
+    let name = restore["metadata"]["name"]
+        .as_str()
+        .context("no name")?
+        .to_owned();
     s.lab.create(restore).await?;
     let running = ListParams::default()
         .labels(&format!("{}={}", names::OP_LABEL, names::OP_RESTORE))
         .fields("status.phase=Running");
     let pod = eventually("the restore's pod to run", || async {
         let pods = s.lab.api::<Pod>(&s.namespace).list(&running).await?;
-        Ok(pods.items.first().context("no pod")?.name_any())
+        // A Restore completes when its container exits, so an earlier one's pod can still have the phase Running.
+        let mut names = pods.iter().map(|pod| pod.name_any());
+        names.find(|pod| pod.starts_with(&name)).context("no pod")
     })
     .await?;
     s.cpu_of_new_containers(None).await?;
