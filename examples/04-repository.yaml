@@ -16,7 +16,7 @@ spec:
       name: backups
   create:
     enabled: true
-  # Frees the space of deleted snapshots. With Restic, enable it in only one cluster per repository.
+  # Frees the space of deleted backups. With Restic, enable it in only one cluster per repository.
   maintenance:
     enabled: true
   deletionProtection:

@@ -8,7 +8,7 @@
       severity: warning
     annotations:
       summary: '{{ $value }} deletions are held in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
-      description: Pending snapshot deletions reached the repository's threshold (MassDeletionBreaker). Their data
+      description: Pending backup deletions reached the repository's threshold (MassDeletionBreaker). Their data
         is kept until a user approves the deletions or undeletes the Snapshots.
       runbook_url: docs/runbooks/deletions-held.md
   - alert: SnapshotExpiryHeld
@@ -17,8 +17,8 @@
     labels:
       severity: warning
     annotations:
-      summary: '{{ $value }} snapshots are held in the recycle bin of {{ $labels.repo_kind }} {{ $labels.repo_name }}'
-      description: Emptying the recycle bin would lose too many days of history, or a source's last snapshot
+      summary: '{{ $value }} backups are held in the recycle bin of {{ $labels.repo_kind }} {{ $labels.repo_name }}'
+      description: Emptying the recycle bin would lose too many days of history, or a source's last backup
         (ExpiryHeld). The data is kept until a user approves its expiry or undeletes it.
       runbook_url: docs/runbooks/expiry-held.md
   - alert: BackupHistoryAtRisk
@@ -29,7 +29,7 @@
     annotations:
       summary: '{{ $value }} sources are about to lose history in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
       description: More than half of a source's days of history are in the recycle bin (HistoryAtRisk). Undelete the
-        snapshots before they expire if their deletion was a mistake.
+        backups before they expire if their deletion was a mistake.
       runbook_url: docs/runbooks/history-at-risk.md
   - alert: SnapshotDeletionsStuck
     expr: max by (namespace, repo_kind, repo_name) (kopiur_snapshot_deletions_pending_external) - max by (namespace, repo_kind, repo_name)
@@ -58,7 +58,7 @@
     labels:
       severity: warning
     annotations:
-      summary: Deleted snapshots are back in {{ $labels.repo_kind }} {{ $labels.repo_name }}
+      summary: Deleted backups are back in {{ $labels.repo_kind }} {{ $labels.repo_name }}
       description: Snapshots reappeared after their deletion was confirmed, and Holdfast keeps them. The storage may
         have been replaced with a copy or may be serving stale data.
       runbook_url: docs/runbooks/snapshot-reappeared.md
@@ -98,7 +98,7 @@
       severity: warning
     annotations:
       summary: Verification of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} is failing
-      description: Verification found damaged snapshots or could not run.
+      description: Verification found damaged backups or could not run.
       runbook_url: docs/runbooks/verification-failing.md
   - alert: PvcDataLost
     expr: max by (namespace, pvc, reason) (kopiur_pvc_problem{reason=~"PvcMissing|PvcRecreated|SourceShrank", level="error"})

@@ -15,13 +15,13 @@ use kube::core::ObjectMeta;
 pub enum Approval {
     /// Deleting the held Snapshots of a repository. The value is the time of the last deletion to approve.
     MassDeletion,
-    /// Adopting snapshots although a repository's journal has a gap. The value is the time of the gap.
+    /// Adopting backups although a repository's journal has a gap. The value is the time of the gap.
     IncompleteJournal,
     /// Starting a separate history for a policy. Each new value approves one change.
     IdentityChange,
-    /// Removing snapshots that the source lost from a replication's destination. The value is a hash of them.
+    /// Removing backups that the source lost from a replication's destination. The value is a hash of them.
     DestinationDeletion,
-    /// Completing a Restore without data. The value is `true`, because a Restore selects its snapshot once.
+    /// Completing a Restore without data. The value is `true`, because a Restore selects its backup once.
     EmptyRestore,
 }
 
@@ -43,15 +43,13 @@ impl Approval {
     pub const fn effect(self) -> &'static str {
         match self {
             Self::MassDeletion => {
-                "permanently deletes the data of the held Snapshots, and lets the held snapshots in the recycle bin expire"
+                "permanently deletes the data of the held Snapshots, and lets the held backups in the recycle bin expire"
             }
             Self::IncompleteJournal => {
-                "lets policies adopt and prune snapshots that may have been retained on purpose"
+                "lets policies adopt and prune backups that may have been retained on purpose"
             }
-            Self::IdentityChange => {
-                "starts a separate history, in which restores do not find older snapshots"
-            }
-            Self::DestinationDeletion => "permanently removes those snapshots from the destination",
+            Self::IdentityChange => "starts a separate history, in which restores do not find older backups",
+            Self::DestinationDeletion => "permanently removes those backups from the destination",
             Self::EmptyRestore => "completes the Restore with an empty volume",
         }
     }

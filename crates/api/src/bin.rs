@@ -32,7 +32,7 @@ use serde_with::skip_serializing_none;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct DeletedSnapshotSpec {
-    /// Why the snapshot was deleted. Can change only from Routine to Flood.
+    /// Why the backup was deleted. Can change only from Routine to Flood.
     pub cause: Cause,
     /// Earliest time at which the data is deleted. Can only be postponed.
     pub expires_at: Timestamp,
@@ -40,14 +40,14 @@ pub struct DeletedSnapshotSpec {
     pub snapshot: BinnedSnapshot,
 }
 
-/// Why a snapshot is in the bin.
+/// Why a backup is in the bin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum Cause {
     /// Retention pruned it, and the rules that last kept it would have too.
     Routine,
     /// Retention pruned it after its rules changed or its pin was removed.
     RetentionChange,
-    /// Retention pruned it after adopting snapshots.
+    /// Retention pruned it after adopting backups.
     Adoption,
     /// Many new backups displaced it, together with much of its source's history.
     Flood,
@@ -85,7 +85,7 @@ pub struct BinnedSnapshot {
     pub namespace: String,
     /// UID of the Snapshot.
     pub uid: String,
-    /// Time the snapshot entered the bin.
+    /// Time the backup entered the bin.
     pub deleted_at: Timestamp,
     /// Name of the SnapshotPolicy.
     pub policy: Option<String>,
@@ -104,9 +104,9 @@ pub struct BinnedSnapshot {
     pub unverified: bool,
     /// Snapshot ID in the repository.
     pub id: String,
-    /// Username, hostname and path of the snapshot.
+    /// Username, hostname and path of the backup.
     pub identity: Identity,
-    /// Description stored with the snapshot.
+    /// Description stored with the backup.
     pub description: Option<String>,
     /// Start and end of the backup.
     #[serde(default)]
@@ -116,7 +116,7 @@ pub struct BinnedSnapshot {
     /// The Snapshot's `spec.pin`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pin: bool,
-    /// The snapshot is pinned in the repository.
+    /// The backup is pinned in the repository.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pinned: bool,
     /// Holdfast set the pin in the repository.
@@ -161,9 +161,9 @@ pub struct Hold {
 /// Why a bin entry cannot expire without approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum HoldReason {
-    /// It is the last stored snapshot of a source that a policy backs up.
+    /// It is the last stored backup of a source that a policy backs up.
     LastSnapshot,
-    /// Emptying the bin would leave too many days without a snapshot.
+    /// Emptying the bin would leave too many days without a backup.
     ThresholdExceeded,
 }
 
@@ -186,13 +186,13 @@ impl DeletedSnapshot {
         self.spec.snapshot.undelete || self.annotations().contains_key(names::UNDELETE)
     }
 
-    /// Whether an approver asked to delete the data now. The request has no effect on a pinned snapshot.
+    /// Whether an approver asked to delete the data now. The request has no effect on a pinned backup.
     #[must_use]
     pub fn is_delete_now_requested(&self) -> bool {
         self.annotations().contains_key(names::DELETE_NOW) && !self.is_pinned()
     }
 
-    /// Whether the snapshot was pinned, by `spec.pin` or directly in the repository.
+    /// Whether the backup was pinned, by `spec.pin` or directly in the repository.
     #[must_use]
     pub fn is_pinned(&self) -> bool {
         self.spec.snapshot.pin || self.spec.snapshot.pinned
@@ -207,7 +207,7 @@ impl DeletedSnapshot {
         timing.end_time.or(timing.start_time).unwrap_or(*deleted_at)
     }
 
-    /// Logical size of the snapshot in bytes, or 0 if unknown.
+    /// Logical size of the backup in bytes, or 0 if unknown.
     #[must_use]
     pub fn size_bytes(&self) -> i64 {
         let stats = self.spec.snapshot.stats.as_ref();

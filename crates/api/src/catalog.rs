@@ -7,12 +7,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-/// Settings for discovering the snapshots in a repository.
+/// Settings for discovering the backups in a repository.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Catalog {
-    /// Scan periodically, to discover snapshots written by other clients.
+    /// Scan periodically, to discover backups written by other clients.
     #[serde(default)]
     pub periodic_refresh: bool,
     /// Time between scans, such as `6h`. At least 30s. Defaults to 1h.
@@ -26,17 +26,17 @@ pub struct Catalog {
     pub fallback_namespace: Option<String>,
     /// Default for `spec.adoption` of the SnapshotPolicies that use this repository. Defaults to Adopt.
     pub adoption: Option<AdoptionMode>,
-    /// Whether snapshots whose hostname has the suffix of another `identityDefaults.cluster` get Snapshot objects.
+    /// Whether backups whose hostname has the suffix of another `identityDefaults.cluster` get Snapshot objects.
     /// Ignore creates none. With Fallback, the default, a ClusterRepository creates them in `fallbackNamespace`.
     pub foreign_snapshots: Option<ForeignSnapshots>,
 }
 
-/// How a scan treats the snapshots of other clusters.
+/// How a scan treats the backups of other clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ForeignSnapshots {
     /// They get no Snapshot objects.
     Ignore,
-    /// They are discovered like other snapshots.
+    /// They are discovered like other backups.
     Fallback,
     /// Written by a newer version.
     #[serde(other)]
@@ -49,9 +49,9 @@ pub enum ForeignSnapshots {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CatalogRetain {
-    /// Newest snapshots to show per username, hostname and path. 0 shows none. Unlimited by default.
+    /// Newest backups to show per username, hostname and path. 0 shows none. Unlimited by default.
     pub per_identity: Option<u32>,
-    /// Show only snapshots started within this many days. Unlimited by default.
+    /// Show only backups started within this many days. Unlimited by default.
     #[schemars(range(min = 1, max = 36_500))]
     pub max_age_days: Option<u32>,
 }
@@ -105,7 +105,7 @@ pub struct CatalogStatus {
     /// Details of at most 500 of the PVCs that `unplacedNamespaces` counts. It has all PVCs of a namespace, or none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unplaced: Vec<UnplacedPvc>,
-    /// IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
+    /// IDs of other clusters that have backups here, at most 16. Those backups are never pruned unless the
     /// `replaces-clusters` annotation lists the ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_clusters: Vec<String>,
@@ -121,7 +121,7 @@ pub struct CatalogStatus {
     pub scan_due: Option<ScanDue>,
     /// Start time of the last complete scan.
     pub last_scan_started_at: Option<Timestamp>,
-    /// ConfigMaps that record retained snapshots. Used to detect their loss.
+    /// ConfigMaps that record retained backups. Used to detect their loss.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub journal_config_maps: Vec<String>,
     /// Progress of the running scan.

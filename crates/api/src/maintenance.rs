@@ -16,7 +16,7 @@ pub const QUICK_CRON: &str = "H */6 * * *";
 /// verification, and its six-hour deadline ends before the next night.
 pub const FULL_CRON: &str = "H H(7-11) * * *";
 
-/// Maintenance periodically compacts a repository and frees the storage that no snapshot references.
+/// Maintenance periodically compacts a repository and frees the storage that no backup references.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(

@@ -183,7 +183,7 @@ pub struct InheritSecurityContext {
     pub pvc_consumer: Option<PvcConsumer>,
     /// Inherit from a pod in the same namespace, selected by label.
     pub workload_selector: Option<WorkloadSelector>,
-    /// Inherit from the backup that took the snapshot. Restores only.
+    /// Inherit from the Job that took the backup. Restores only.
     pub snapshot: Option<SnapshotUser>,
 }
 
@@ -207,7 +207,7 @@ pub struct WorkloadSelector {
     pub container: Option<String>,
 }
 
-/// Selects the user and groups recorded with the snapshot.
+/// Selects the user and groups recorded with the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotUser {}

@@ -16,17 +16,17 @@ pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 /// Annotation on a Snapshot: when [`PRUNED_BY`] was set, RFC 3339
 /// (`docs/design/retention.md#prune-annotations`).
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
-/// Annotation on a pruned Snapshot: comma-separated IDs of the snapshots that retention kept instead.
+/// Annotation on a pruned Snapshot: comma-separated IDs of the backups that retention kept instead.
 pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-ids";
 /// Annotation on a pruned Snapshot: the cause for its bin entry. Without it, the prune is not routine.
 pub const PRUNE_CAUSE: &str = "kopiur.home-operations.com/prune-cause";
-/// Annotation on a DeletedSnapshot or a terminating Snapshot: return the snapshot to its policy.
+/// Annotation on a DeletedSnapshot or a terminating Snapshot: return the backup to its policy.
 pub const UNDELETE: &str = "kopiur.home-operations.com/undelete";
 /// Annotation on an undeleted Snapshot: UID of the Snapshot that was deleted.
 pub const UNDELETED_FROM: &str = "kopiur.home-operations.com/undeleted-from";
 /// Annotation on a DeletedSnapshot or a discovered Snapshot: delete the data without a recovery window.
 pub const DELETE_NOW: &str = "kopiur.home-operations.com/delete-now";
-/// Annotation on a SnapshotPolicy or repository: each new value approves one change of snapshot identity.
+/// Annotation on a SnapshotPolicy or repository: each new value approves one change of backup identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
 /// Annotation on a repository: approves the held deletions that were requested up to this time, RFC 3339
 /// (`docs/design/deletion.md#acknowledgement`).
@@ -48,7 +48,7 @@ pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/mass-deletion-hold";
 /// Annotation on the Lease that stores a repository's deletion state. Lists, separated by commas, the future
 /// timestamps already seen in `allow-mass-deletion`, so that applying them again approves no further deletions.
 pub const QUEUE_USED_APPROVALS: &str = "kopiur.home-operations.com/used-approvals";
-/// Annotation on a deletion queue's Lease: when recording a retained snapshot last failed, RFC 3339.
+/// Annotation on a deletion queue's Lease: when recording a retained backup last failed, RFC 3339.
 pub const QUEUE_JOURNAL_WRITE_FAILED_AT: &str = "kopiur.home-operations.com/journal-write-failed-at";
 /// Label on a ConfigMap that stores operator state: the kind of record, such as `journal`.
 pub const RECORD_KIND_LABEL: &str = "kopiur.home-operations.com/record-kind";
@@ -125,7 +125,7 @@ pub const OP_LABEL: &str = "kopiur.home-operations.com/op";
 pub const OP_DELETE_BATCH: &str = "snapshot-delete-batch";
 /// Value of [`OP_LABEL`] on backup Jobs.
 pub const OP_BACKUP: &str = "snapshot-backup";
-/// Value of [`OP_LABEL`] on Jobs that pin or unpin a snapshot.
+/// Value of [`OP_LABEL`] on Jobs that pin or unpin a backup.
 pub const OP_PIN: &str = "snapshot-pin";
 /// Annotation on a pin Job: `true` to pin, `false` to remove Holdfast's pin.
 pub const PIN_TARGET: &str = "kopiur.home-operations.com/pin-target";
@@ -137,7 +137,7 @@ pub const OP_BOOTSTRAP: &str = "repository-bootstrap";
 pub const OP_LIST: &str = "repository-list";
 /// Value of [`OP_LABEL`] on restore Jobs.
 pub const OP_RESTORE: &str = "restore";
-/// Value of [`OP_LABEL`] on Jobs that select the snapshot to restore, or run a browse session.
+/// Value of [`OP_LABEL`] on Jobs that select the backup to restore, or run a browse session.
 pub const OP_RESOLVE: &str = "restore-resolve";
 /// Value of [`OP_LABEL`] on replication Jobs.
 pub const OP_REPLICATE: &str = "replication";
@@ -145,7 +145,7 @@ pub const OP_REPLICATE: &str = "replication";
 pub const REPLICATION_GENERATION: &str = "kopiur.home-operations.com/replication-generation";
 /// Annotation on a replication Job: why it must not apply `deleteExtra`.
 pub const DELETE_EXTRA_WITHHELD: &str = "kopiur.home-operations.com/delete-extra-withheld";
-/// Annotation on a RepositoryReplication: approves removing the snapshots that its Ready condition reports.
+/// Annotation on a RepositoryReplication: approves removing the backups that its Ready condition reports.
 pub const ALLOW_DESTINATION_DELETION: &str = "kopiur.home-operations.com/allow-destination-deletion";
 /// Value of [`COMPONENT_LABEL`] on the objects of kopia's web UI.
 pub const SERVER_COMPONENT: &str = "kopia-server";
@@ -190,7 +190,7 @@ pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner"
 /// Label on a restore pod that fills a new PVC. Pods with the same value prefer the same node.
 pub const PLACEMENT_GROUP_LABEL: &str = "kopiur.home-operations.com/placement-group";
 /// Annotation on a repository: comma-separated IDs (the UID of `kube-system`) of clusters that no longer use it.
-/// This cluster may then adopt and prune their snapshots, and takes over their maintenance.
+/// This cluster may then adopt and prune their backups, and takes over their maintenance.
 pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-clusters";
 /// Annotation on a Namespace: `"true"` allows backups and restores there to run as root. Ignored on other
 /// kinds.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
-/// SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the snapshots. A
+/// SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the backups. A
 /// Snapshot or SnapshotSchedule starts the backups.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
@@ -39,7 +39,7 @@ use std::collections::BTreeMap;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotPolicySpec {
-    /// Repository that stores the snapshots. Required unless `repositories` is set.
+    /// Repository that stores the backups. Required unless `repositories` is set.
     pub repository: Option<RepositoryRef>,
     /// Volumes to back up. Each gets its own Snapshots, and retention applies to each separately.
     #[schemars(length(min = 1, max = 100))]
@@ -48,7 +48,7 @@ pub struct SnapshotPolicySpec {
     /// reads the live volume.
     #[serde(default)]
     pub copy_method: CopyMethod,
-    /// Successful snapshots to keep. A snapshot is kept if any rule selects it or it is pinned. Periods are
+    /// Successful backups to keep. A backup is kept if any rule selects it or it is pinned. Periods are
     /// in UTC. If unset, nothing is pruned.
     pub retention: Option<Retention>,
     /// Default `deletionPolicy` of this policy's Snapshots. Delete removes the data with the object; Retain
@@ -64,7 +64,7 @@ pub struct SnapshotPolicySpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 8))]
     pub repositories: Vec<RepositoryRef>,
-    /// Username and hostname recorded with each snapshot. Overrides the repository's `identityDefaults`.
+    /// Username and hostname recorded with each backup. Overrides the repository's `identityDefaults`.
     pub identity: Option<PolicyIdentity>,
     /// VolumeSnapshotClass for `copyMethod: Snapshot`. Defaults to the CSI driver's only or default class.
     #[schemars(length(min = 1, max = 253))]
@@ -75,7 +75,7 @@ pub struct SnapshotPolicySpec {
     /// PVC, where it has the same result.
     #[schemars(length(max = 32))]
     pub group_by: Option<String>,
-    /// Whether to adopt discovered snapshots with this policy's identity. Defaults to the repository's
+    /// Whether to adopt discovered backups with this policy's identity. Defaults to the repository's
     /// `spec.catalog.adoption`, then Adopt.
     pub adoption: Option<AdoptionMode>,
     /// How new data is compressed.
@@ -177,15 +177,15 @@ impl SnapshotPolicy {
     }
 }
 
-/// The identity of a policy's snapshots.
+/// The identity of a policy's backups.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyIdentity {
-    /// Username recorded with each snapshot.
+    /// Username recorded with each backup.
     #[schemars(length(min = 1, max = 253))]
     pub username: Option<String>,
-    /// Hostname recorded with each snapshot. With a ClusterRepository, must be `<namespace>` or
+    /// Hostname recorded with each backup. With a ClusterRepository, must be `<namespace>` or
     /// `<namespace>.<cluster>`.
     #[schemars(length(min = 1, max = 253))]
     pub hostname: Option<String>,
@@ -198,13 +198,13 @@ pub struct PolicyIdentity {
 pub struct PolicySource {
     /// PVC in the policy's namespace.
     pub pvc: Option<LocalRef>,
-    /// Selects PVCs in the policy's namespace by label. A PVC that no longer matches keeps its snapshots.
+    /// Selects PVCs in the policy's namespace by label. A PVC that no longer matches keeps its backups.
     pub pvc_selector: Option<PvcSelector>,
     /// Not supported yet.
     pub nfs: Option<UnsupportedValue>,
     /// Not supported yet.
     pub stream: Option<UnsupportedValue>,
-    /// Absolute path to record with the snapshots instead of `/pvc/<name>`. The whole PVC is still backed up.
+    /// Absolute path to record with the backups instead of `/pvc/<name>`. The whole PVC is still backed up.
     #[schemars(length(max = 4096))]
     pub source_path_override: Option<String>,
     /// The recorded path: `/pvc/<name>` with PvcName, the default, or `/pvc/<namespace>/<name>` with
@@ -236,7 +236,7 @@ impl Default for PolicySource {
 }
 
 impl PolicySource {
-    /// The path recorded with the snapshots (`docs/identity.md#override-the-source-path`). `None` if the
+    /// The path recorded with the backups (`docs/identity.md#override-the-source-path`). `None` if the
     /// source names no PVC.
     #[must_use]
     pub fn path(&self) -> Option<String> {
@@ -328,28 +328,28 @@ pub enum CopyMethod {
     Unknown,
 }
 
-/// Retention rules. A snapshot is kept if any rule selects it or it is pinned. Periods are in UTC, by end
+/// Retention rules. A backup is kept if any rule selects it or it is pinned. Periods are in UTC, by end
 /// time.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
-    /// Keep the N most recent snapshots.
+    /// Keep the N most recent backups.
     #[schemars(range(min = 0))]
     pub keep_latest: Option<u32>,
-    /// Keep the latest snapshot of each of the last N hours that have snapshots.
+    /// Keep the latest backup of each of the last N hours that have backups.
     #[schemars(range(min = 0))]
     pub keep_hourly: Option<u32>,
-    /// Keep the latest snapshot of each of the last N days that have snapshots.
+    /// Keep the latest backup of each of the last N days that have backups.
     #[schemars(range(min = 0))]
     pub keep_daily: Option<u32>,
-    /// Keep the latest snapshot of each of the last N ISO weeks that have snapshots.
+    /// Keep the latest backup of each of the last N ISO weeks that have backups.
     #[schemars(range(min = 0))]
     pub keep_weekly: Option<u32>,
-    /// Keep the latest snapshot of each of the last N months that have snapshots.
+    /// Keep the latest backup of each of the last N months that have backups.
     #[schemars(range(min = 0))]
     pub keep_monthly: Option<u32>,
-    /// Keep the latest snapshot of each of the last N years that have snapshots.
+    /// Keep the latest backup of each of the last N years that have backups.
     #[schemars(range(min = 0))]
     pub keep_annual: Option<u32>,
 }
@@ -394,7 +394,7 @@ pub struct PolicyDeletion {
 pub struct SnapshotPolicyStatus {
     /// Last good backup and open problems of each PVC.
     pub health: Option<crate::health::PolicyHealth>,
-    /// Snapshot identity in effect. Spec edits do not change it without approval once snapshots exist.
+    /// Snapshot identity in effect. Spec edits do not change it without approval once backups exist.
     pub resolved: Option<PolicyResolved>,
     /// Snapshot identities in the other entries of `spec.repositories`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -404,7 +404,7 @@ pub struct SnapshotPolicyStatus {
     pub selected_pvcs: Vec<String>,
     /// Status of retention.
     pub retention: Option<RetentionStatus>,
-    /// Status of adopting discovered snapshots.
+    /// Status of adopting discovered backups.
     pub adoption: Option<AdoptionStatus>,
     /// Time the last successful backup finished. With several sources or repositories, the earliest such time.
     pub last_successful_snapshot: Option<Timestamp>,
@@ -448,7 +448,7 @@ pub struct PolicyResolved {
     pub identity: Option<ResolvedIdentity>,
     /// Unique ID of the repository that the identity applies to.
     pub unique_id: Option<String>,
-    /// Source path recorded with each snapshot.
+    /// Source path recorded with each backup.
     pub source_path: Option<String>,
     /// Paths of the other entries of `spec.sources`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -459,27 +459,27 @@ pub struct PolicyResolved {
     pub last_repository_approval: Option<String>,
 }
 
-/// Username and hostname recorded with a policy's snapshots.
+/// Username and hostname recorded with a policy's backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedIdentity {
-    /// Username recorded with each snapshot.
+    /// Username recorded with each backup.
     pub username: String,
-    /// Hostname recorded with each snapshot.
+    /// Hostname recorded with each backup.
     pub hostname: String,
 }
 
-/// Status of adopting discovered snapshots.
+/// Status of adopting discovered backups.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdoptionStatus {
     /// Start time of the adoption in progress. Pruning is paused while set.
     pub in_progress_since: Option<Timestamp>,
-    /// With `spec.repositories`, the repositories from which snapshots are being adopted.
+    /// With `spec.repositories`, the repositories from which backups are being adopted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<String>,
-    /// Time a snapshot was last adopted.
+    /// Time a backup was last adopted.
     pub last_adopted_at: Option<Timestamp>,
     /// Each identity and repository for which the initial scan has been requested or was not needed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

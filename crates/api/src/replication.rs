@@ -57,7 +57,7 @@ pub struct SyncOptions {
     #[schemars(range(min = 1, max = 256))]
     pub parallel: Option<u32>,
     /// Deletes objects that the source no longer has, unless the source is damaged, has held deletions, or has lost
-    /// snapshots that Holdfast did not delete.
+    /// backups that Holdfast did not delete.
     #[serde(default)]
     pub delete_extra: bool,
     /// Fails instead of starting a new copy if the destination is empty.
@@ -114,7 +114,7 @@ pub struct ReplicationRun {
     pub failures: u32,
     /// Succeeded, DeleteExtraSkipped, SnapshotsDamaged, SourceSnapshotsMissing or OperationFailed.
     pub reason: String,
-    /// Value of the `allow-destination-deletion` annotation that approves removing the snapshots that the source lost.
+    /// Value of the `allow-destination-deletion` annotation that approves removing the backups that the source lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval_token: Option<String>,
     /// Human-readable result.

@@ -51,7 +51,7 @@ pub struct RepositorySpec {
     /// subject to `deletionProtection`.
     #[serde(default)]
     pub on_namespace_delete: NamespaceDeletePolicy,
-    /// Holds mass deletions of snapshots until a user approves them.
+    /// Holds mass deletions of backups until a user approves them.
     pub deletion_protection: Option<DeletionProtection>,
     /// Access mode. ReadOnly allows restores, scans and verification, but no writes.
     #[serde(default)]
@@ -63,11 +63,11 @@ pub struct RepositorySpec {
     pub mover_defaults: Option<MoverDefaults>,
     /// Defaults for SnapshotSchedules that use the repository.
     pub schedule_defaults: Option<ScheduleDefaults>,
-    /// Settings for scans, which create discovered Snapshot objects for snapshots that have none.
+    /// Settings for scans, which create discovered Snapshot objects for backups that have none.
     pub catalog: Option<Catalog>,
     /// Automatic maintenance. If unset, enabled for Kopia and disabled for Restic.
     pub maintenance: Option<RepositoryMaintenance>,
-    /// Defaults for the username and hostname recorded with each snapshot.
+    /// Defaults for the username and hostname recorded with each backup.
     pub identity_defaults: Option<IdentityDefaults>,
     /// Runs kopia's web UI. Requires the Helm value `features.kopiaUi.enabled`.
     pub server: Option<Box<Server>>,
@@ -145,7 +145,7 @@ pub struct ProjectionGrant {
     pub allowed: bool,
 }
 
-/// Defaults for the username and hostname recorded with each snapshot.
+/// Defaults for the username and hostname recorded with each backup.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -319,7 +319,7 @@ pub enum OnProbeFailure {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtection {
-    /// Number of pending snapshot deletions at which all are held for approval. The operator's own
+    /// Number of pending backup deletions at which all are held for approval. The operator's own
     /// pruning does not count. Also the number of lost days of history at which the bin needs approval to be emptied.
     /// Defaults to 10. 0 disables both checks.
     #[schemars(range(min = 0))]
@@ -482,7 +482,7 @@ pub struct MaintenanceOwner {
 pub struct StorageStats {
     /// Snapshots in the repository.
     pub snapshot_count: Option<i64>,
-    /// Total logical size of the snapshots, in bytes.
+    /// Total logical size of the backups, in bytes.
     // Kopiur stores a string in `totalSize`.
     #[serde(rename = "totalSizeBytes")]
     pub total_size: Option<i64>,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
-/// Restore writes a snapshot into a PVC. It runs once or, as a volume populator, once for each PVC that
+/// Restore writes a backup into a PVC. It runs once or, as a volume populator, once for each PVC that
 /// refers to it.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
@@ -37,9 +37,9 @@ pub struct RestoreSpec {
     pub source: RestoreSource,
     /// Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `browse`.
     pub target: RestoreTarget,
-    /// Restores only these files or directories. By default, the whole snapshot is restored.
+    /// Restores only these files or directories. By default, the whole backup is restored.
     pub selection: Option<Selection>,
-    /// The repository that holds the snapshot. This field is required with `source.identity`. With `source.fromPolicy`,
+    /// The repository that holds the backup. This field is required with `source.identity`. With `source.fromPolicy`,
     /// it overrides the policy's repository. With `source.snapshotRef`, it must name the Snapshot's repository.
     pub repository: Option<RepositoryRef>,
     /// How files are written. By default, the restore fails if the target is not empty.
@@ -49,7 +49,7 @@ pub struct RestoreSpec {
     /// if no pod uses it. A dry run with `metadata.generateName` is deleted a minute after it has ended or stalled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// Behaviour if no snapshot matches.
+    /// Behaviour if no backup matches.
     pub policy: Option<RestorePolicy>,
     /// Retry limit and deadline of the Job.
     pub failure_policy: Option<FailurePolicy>,
@@ -69,14 +69,14 @@ impl Restore {
     }
 }
 
-/// Selects the snapshot to restore. Exactly one field must be set.
+/// Selects the backup to restore. Exactly one field must be set.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
     /// Restore a Snapshot object.
     pub snapshot_ref: Option<SnapshotRef>,
-    /// Restore a snapshot taken by a SnapshotPolicy, by default the latest.
+    /// Restore a backup taken by a SnapshotPolicy, by default the latest.
     pub from_policy: Option<FromPolicy>,
     /// Restore by username, hostname and path. Needs no Snapshot or SnapshotPolicy object.
     pub identity: Option<FromIdentity>,
@@ -107,10 +107,10 @@ pub struct FromPolicy {
     /// Selects one of several sources by path, such as `/pvc/data`. Defaults to the source with the target PVC's name.
     #[schemars(length(max = 4096))]
     pub source_path: Option<String>,
-    /// Number of snapshots to go back. 0 selects the latest.
+    /// Number of backups to go back. 0 selects the latest.
     #[serde(default)]
     pub offset: u32,
-    /// Consider only snapshots started at or before this time.
+    /// Consider only backups started at or before this time.
     pub as_of: Option<Timestamp>,
     /// Defaults to the Restore's namespace. Another namespace must name that one in its annotation
     /// `kopiur.home-operations.com/allow-restores-to`.
@@ -123,23 +123,23 @@ pub struct FromPolicy {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FromIdentity {
-    /// Username recorded with the snapshot, usually the policy name.
+    /// Username recorded with the backup, usually the policy name.
     #[schemars(length(min = 1, max = 253))]
     pub username: String,
-    /// Hostname recorded with the snapshot, usually the namespace. With a ClusterRepository, it must belong
+    /// Hostname recorded with the backup, usually the namespace. With a ClusterRepository, it must belong
     /// to this namespace.
     #[schemars(length(min = 1, max = 253))]
     pub hostname: String,
-    /// Source path recorded with the snapshot, such as `/pvc/data`. Optional if there is only one.
+    /// Source path recorded with the backup, such as `/pvc/data`. Optional if there is only one.
     #[schemars(length(max = 4096))]
     pub source_path: Option<String>,
-    /// ID of a specific snapshot. Cannot be combined with `asOf` or `offset`.
+    /// ID of a specific backup. Cannot be combined with `asOf` or `offset`.
     #[serde(rename = "snapshotID")]
     #[schemars(length(min = 1, max = 64))]
     pub snapshot_id: Option<String>,
-    /// Consider only snapshots started at or before this time.
+    /// Consider only backups started at or before this time.
     pub as_of: Option<Timestamp>,
-    /// Number of snapshots to go back. 0 selects the latest.
+    /// Number of backups to go back. 0 selects the latest.
     #[serde(default)]
     pub offset: u32,
 }
@@ -155,13 +155,13 @@ pub struct RestoreTarget {
     pub pvc_ref: Option<PvcRef>,
     /// Populate each PVC whose `dataSourceRef` names this Restore, before the PVC is bound.
     pub populator: Option<Populator>,
-    /// Restore nothing, and look inside the source's snapshots. Used by `kubectl holdfast`.
+    /// Restore nothing, and look inside the source's backups. Used by `kubectl holdfast`.
     pub browse: Option<Browse>,
     /// Not supported yet.
     pub stream_exec: Option<UnsupportedValue>,
 }
 
-/// Read-only access to the snapshots of a source.
+/// Read-only access to the backups of a source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Browse {
@@ -183,7 +183,7 @@ pub struct NewPvc {
     /// StorageClass of the PVC. Defaults to the class of the PVC that was backed up, or else to the cluster's default class.
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Size of the PVC, such as `5Gi`. Defaults to the size of the PVC that was backed up, or else to the snapshot
+    /// Size of the PVC, such as `5Gi`. Defaults to the size of the PVC that was backed up, or else to the backup
     /// size plus 25% and at least 1Gi.
     #[schemars(length(max = 32))]
     pub capacity: Option<String>,
@@ -207,7 +207,7 @@ pub struct PvcRef {
     pub namespace: Option<String>,
 }
 
-/// The part of a snapshot to restore.
+/// The part of a backup to restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Selection {
@@ -225,7 +225,7 @@ pub struct Populator {}
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreOptions {
-    /// Delete files in the target that are not in the snapshot.
+    /// Delete files in the target that are not in the backup.
     #[serde(default)]
     pub enable_file_deletion: bool,
     /// Overwrite files that already exist in the target.
@@ -253,7 +253,7 @@ pub struct RestoreOptions {
     pub overwrite_directories: Option<bool>,
     /// Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which imply it.
     pub overwrite_symlinks: Option<bool>,
-    /// Restore every readable file of a damaged snapshot. If any file is skipped, the Restore ends as Failed
+    /// Restore every readable file of a damaged backup. If any file is skipped, the Restore ends as Failed
     /// and names it. Cannot be combined with `enableFileDeletion`.
     pub ignore_errors: Option<bool>,
 }
@@ -294,20 +294,20 @@ impl RestoreOptions {
     }
 }
 
-/// Behaviour if no snapshot matches.
+/// Behaviour if no backup matches.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestorePolicy {
     /// Default: Continue with `source.fromPolicy`, else Fail.
     pub on_missing_snapshot: Option<OnMissingSnapshot>,
-    /// How long after creation to wait for a matching snapshot, such as `5m`. By default, the Restore does
+    /// How long after creation to wait for a matching backup, such as `5m`. By default, the Restore does
     /// not wait.
     #[schemars(length(max = 32))]
     pub wait_timeout: Option<String>,
 }
 
-/// Action if no snapshot matches: Fail, or Continue with an empty target. Defaults to Continue with
+/// Action if no backup matches: Fail, or Continue with an empty target. Defaults to Continue with
 /// `source.fromPolicy`, otherwise Fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OnMissingSnapshot {
@@ -361,7 +361,7 @@ pub struct RestoreStatus {
     pub retried_failure: Option<RunFailure>,
     /// Start of the current wait for a concurrency limit.
     pub queued_since: Option<Timestamp>,
-    /// Seconds of the earlier such waits, which extend the Restore's time limits. Reset when the snapshot is selected.
+    /// Seconds of the earlier such waits, which extend the Restore's time limits. Reset when the backup is selected.
     pub queued_seconds: Option<u32>,
     /// Earliest time of the next retry.
     pub next_attempt_at: Option<Timestamp>,
@@ -392,7 +392,7 @@ impl RestoreStatus {
 pub enum RestorePhase {
     /// Waiting for a prerequisite, or for a PVC to populate.
     Pending,
-    /// Selecting the snapshot.
+    /// Selecting the backup.
     Resolving,
     /// Writing files.
     Restoring,
@@ -411,7 +411,7 @@ pub enum RestorePhase {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedRestore {
-    /// Whether a matching snapshot was found.
+    /// Whether a matching backup was found.
     #[serde(default)]
     pub resolution: Resolution,
     /// Snapshot ID in the repository, for both Kopia and Restic.
@@ -423,28 +423,28 @@ pub struct ResolvedRestore {
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
     pub unique_id: Option<String>,
-    /// Username, hostname and path of the snapshot.
+    /// Username, hostname and path of the backup.
     pub identity: Option<Identity>,
-    /// Start time of the snapshot.
+    /// Start time of the backup.
     pub start_time: Option<Timestamp>,
-    /// Logical size of the snapshot in bytes, if known.
+    /// Logical size of the backup in bytes, if known.
     pub size_bytes: Option<i64>,
-    /// The user and groups that the backup ran with, if the snapshot records them.
+    /// The user and groups that the backup ran with, if it records them.
     pub backup_user: Option<RecordedUser>,
-    /// The user and groups of the pod that used the source PVC, if the snapshot records them.
+    /// The user and groups of the pod that used the source PVC, if the backup records them.
     pub application_user: Option<RecordedUser>,
-    /// How the application got access to the files, if the snapshot records it: OneUser, Root or ByOwner.
+    /// How the application got access to the files, if the backup records it: OneUser, Root or ByOwner.
     pub application_access: Option<String>,
     /// What the backup did not store although the policy did not exclude it, such as hard links.
     pub omitted: Option<String>,
     /// The most common owners and groups of the files to restore, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<RecordedUser>,
-    /// The settings of the PVC that was backed up, if the snapshot records them.
+    /// The settings of the PVC that was backed up, if the backup records them.
     pub volume: Option<RecordedVolume>,
-    /// Start time of an earlier snapshot that is more than ten times as large, if the newest snapshot was selected.
+    /// Start time of an earlier backup that is more than ten times as large, if the newest backup was selected.
     pub larger_snapshot_time: Option<Timestamp>,
-    /// Time the snapshot was selected.
+    /// Time the backup was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,
 }
@@ -537,13 +537,13 @@ pub struct RecordedUser {
     pub supplemental_groups: Vec<i64>,
 }
 
-/// Whether there is a snapshot.
+/// Whether there is a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Resolution {
-    /// A snapshot was selected.
+    /// A backup was selected.
     #[default]
     Snapshot,
-    /// No snapshot matched, so the target stays empty.
+    /// No backup matched, so the target stays empty.
     NoSnapshot,
     /// Written by a newer version.
     #[serde(other)]
@@ -595,13 +595,13 @@ pub struct RestoreProgress {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NotRestored {
-    /// Files whose owner or group differs from the snapshot.
+    /// Files whose owner or group differs from the backup.
     #[serde(default)]
     pub owners: i64,
-    /// Files whose mode differs from the snapshot.
+    /// Files whose mode differs from the backup.
     #[serde(default)]
     pub modes: i64,
-    /// Files whose modification time differs from the snapshot.
+    /// Files whose modification time differs from the backup.
     #[serde(default)]
     pub times: i64,
     /// Files with missing extended attributes.

@@ -42,7 +42,7 @@ pub struct SnapshotScheduleSpec {
     pub deletion: Option<ScheduleDeletion>,
 }
 
-/// When snapshots are taken.
+/// When backups are taken.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

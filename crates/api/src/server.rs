@@ -18,7 +18,7 @@ pub struct Server {
     pub namespace: Option<String>,
     /// Login. Set at most one field. Defaults to `generate`.
     pub auth: Option<ServerAuth>,
-    /// Opens the repository read-only. Otherwise UI users can delete snapshots without deletion protection.
+    /// Opens the repository read-only. Otherwise UI users can delete backups without deletion protection.
     #[serde(default)]
     pub read_only: bool,
     /// Service settings.

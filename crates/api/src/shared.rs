@@ -32,12 +32,12 @@ impl JsonSchema for UnsupportedValue {
 /// protection. Retain keeps it. Orphan keeps it without contacting the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum DeletionPolicy {
-    /// Delete the snapshot from the repository, subject to deletion protection.
+    /// Delete the backup from the repository, subject to deletion protection.
     #[default]
     Delete,
-    /// The snapshot stays in the repository.
+    /// The backup stays in the repository.
     Retain,
-    /// The snapshot stays, and the repository is not contacted.
+    /// The backup stays, and the repository is not contacted.
     Orphan,
     /// A value from a newer release. The deletion waits.
     #[serde(other)]
@@ -74,13 +74,13 @@ pub enum NamespaceDeletePolicy {
     Unknown,
 }
 
-/// Whether a SnapshotPolicy adopts discovered snapshots with its identity and applies retention to them. The
+/// Whether a SnapshotPolicy adopts discovered backups with its identity and applies retention to them. The
 /// policy's setting overrides the repository's. Defaults to Adopt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum AdoptionMode {
-    /// Manage matching snapshots as the policy's own.
+    /// Manage matching backups as the policy's own.
     Adopt,
-    /// Leave matching snapshots as discovered.
+    /// Leave matching backups as discovered.
     Ignore,
     /// A value from a newer release. Nothing is adopted.
     #[serde(other)]
@@ -334,15 +334,15 @@ impl LabelSelector {
     }
 }
 
-/// Identity of a snapshot's source as the repository records it.
+/// Identity of a backup's source as the repository records it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Identity {
-    /// Username recorded with the snapshot, usually the policy name.
+    /// Username recorded with the backup, usually the policy name.
     pub username: String,
-    /// Hostname recorded with the snapshot, usually the namespace.
+    /// Hostname recorded with the backup, usually the namespace.
     pub hostname: String,
-    /// Source path recorded with the snapshot, such as `/pvc/data`.
+    /// Source path recorded with the backup, such as `/pvc/data`.
     #[serde(default)]
     pub source_path: String,
 }

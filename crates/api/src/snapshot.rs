@@ -50,11 +50,11 @@ pub struct SnapshotSpec {
     pub deletion_policy: Option<DeletionPolicy>,
     /// Effect of deleting the owning schedule, which sets this field. Defaults to Retain.
     pub on_schedule_delete: Option<CascadePolicy>,
-    /// Pin the snapshot in the repository and exempt it from retention. Deleting this object still deletes
+    /// Pin the backup in the repository and exempt it from retention. Deleting this object still deletes
     /// the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pin: bool,
-    /// Free-form description stored with the snapshot.
+    /// Free-form description stored with the backup.
     #[schemars(length(max = 1024))]
     pub description: Option<String>,
     /// Selects one of the policy's repositories. If unset, the operator selects the first and creates Snapshots
@@ -115,11 +115,11 @@ pub struct SnapshotStatus {
     pub phase: Option<SnapshotPhase>,
     /// How the Snapshot was created.
     pub origin: Option<Origin>,
-    /// The snapshot as stored in the repository.
+    /// The backup as stored in the repository.
     pub snapshot: Option<RecordedSnapshot>,
     /// What the backup recorded about its source. With it, a restore of the whole volume needs no Job to look it up.
     pub source: Option<Box<crate::restore::RecordedSource>>,
-    /// What the repository records about a discovered or adopted snapshot.
+    /// What the repository records about a discovered or adopted backup.
     pub discovered: Option<Discovered>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
@@ -141,8 +141,8 @@ pub struct SnapshotStatus {
     pub failure: Option<RunFailure>,
     /// Retry state of a backup that met a temporary obstacle, or that needs another user.
     pub interrupted: Option<Interrupted>,
-    /// Whether the snapshot is pinned in the repository, by any client. Retention never prunes a pinned
-    /// snapshot.
+    /// Whether the backup is pinned in the repository, by any client. Retention never prunes a pinned
+    /// backup.
     pub pinned: Option<bool>,
     /// Status of pinning or unpinning.
     pub pin: Option<PinStatus>,
@@ -164,13 +164,13 @@ pub enum SnapshotPhase {
     Running,
     /// In the repository.
     Succeeded,
-    /// The run ended without a snapshot.
+    /// The run saved no backup.
     Failed,
     /// Being deleted.
     Deleting,
     /// Found in the repository.
     Discovered,
-    /// The source had not changed: no new snapshot.
+    /// The source had not changed: no new backup.
     Unchanged,
     /// A value from a newer release. The operator takes no action.
     #[serde(other)]
@@ -178,7 +178,7 @@ pub enum SnapshotPhase {
     Unknown,
 }
 
-/// A snapshot as stored in the repository.
+/// A backup as stored in the repository.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -186,18 +186,18 @@ pub struct RecordedSnapshot {
     /// Snapshot ID in the repository, for both Kopia and Restic.
     #[serde(rename = "kopiaSnapshotID")]
     pub kopia_snapshot_id: String,
-    /// Username, hostname and path of the snapshot.
+    /// Username, hostname and path of the backup.
     pub identity: Option<Identity>,
-    /// Description stored with the snapshot.
+    /// Description stored with the backup.
     pub description: Option<String>,
 }
 
-/// What the repository records about a discovered or adopted snapshot. Any client of the repository can write these values.
+/// What the repository records about a discovered or adopted backup. Any client of the repository can write these values.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Discovered {
-    /// ID of the cluster that took the snapshot, unless that is this cluster.
+    /// ID of the cluster that took the backup, unless that is this cluster.
     pub other_cluster: Option<String>,
     /// Size, StorageClass and modes of the PVC that was backed up.
     pub volume: Option<Box<crate::restore::RecordedVolume>>,
@@ -245,22 +245,22 @@ pub struct Stats {
     /// Logical bytes of the source.
     #[serde(default)]
     pub size_bytes: i64,
-    /// Stored bytes that the previous snapshot of the same source does not have, if the engine reports them.
+    /// Stored bytes that the previous backup of the same source does not have, if the engine reports them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_new: Option<i64>,
-    /// The source had no earlier snapshot, so `bytesNew` covers all of the data.
+    /// The source had no earlier backup, so `bytesNew` covers all of the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_of_source: bool,
-    /// Files added since the previous snapshot. With Kopia, includes modified files.
+    /// Files added since the previous backup. With Kopia, includes modified files.
     #[serde(default)]
     pub files_new: i64,
-    /// Files modified since the previous snapshot. Kopia counts these in `filesNew`.
+    /// Files modified since the previous backup. Kopia counts these in `filesNew`.
     #[serde(default)]
     pub files_modified: i64,
-    /// Files unchanged since the previous snapshot.
+    /// Files unchanged since the previous backup.
     #[serde(default)]
     pub files_unchanged: i64,
-    /// Files and directories that could not be read and are not in the snapshot, as the policy's `errorHandling` allows.
+    /// Files and directories that could not be read and are not in the backup, as the policy's `errorHandling` allows.
     #[serde(default)]
     pub files_failed: i64,
     /// A restore into the volume was unfinished, so files may be missing or partly written. Only the safety backup of a
@@ -396,7 +396,7 @@ pub struct ResolvedSource {
     /// Name of the PVC.
     #[serde(default)]
     pub pvc: String,
-    /// Source path recorded with the snapshot.
+    /// Source path recorded with the backup.
     #[serde(default)]
     pub source_path: String,
 }
@@ -412,7 +412,7 @@ pub struct RunFailure {
     pub message: String,
 }
 
-/// Status of pinning a snapshot in its repository (`docs/design/retention.md#pins`).
+/// Status of pinning a backup in its repository (`docs/design/retention.md#pins`).
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -432,7 +432,7 @@ pub struct PinStatus {
     /// Earliest time of the next retry.
     pub next_attempt_at: Option<Timestamp>,
     /// Time a pin Job failed after possibly changing the snapshot ID. Retention does not rely on this
-    /// snapshot until the ID is read again.
+    /// backup until the ID is read again.
     pub result_lost_at: Option<Timestamp>,
 }
 

@@ -46,7 +46,7 @@ pub struct Files {
     /// Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's kopia policy (initially
     /// true), and to false for Restic.
     pub ignore_cache_dirs: Option<bool>,
-    /// No effect: every backup creates a snapshot, and unchanged data takes no extra space.
+    /// No effect: an unchanged backup is still saved, and takes no extra space.
     pub ignore_identical_snapshots: Option<bool>,
 }
 

@@ -129,8 +129,8 @@ pub const POLICY: &[Unsupported] = fields! {
         throttle: Object => DEFAULTS_ONLY,
     }
     "spec.upload" {
-        maxParallelSnapshots: Integer => "remove the field; each Job takes one snapshot",
-        limitMb: Integer => "remove the field; kopia would stop and leave an incomplete snapshot",
+        maxParallelSnapshots: Integer => "remove the field; each Job takes one backup",
+        limitMb: Integer => "remove the field; kopia would stop and leave an incomplete backup",
     }
     "spec.verification.quick" {
         cron: String => "move it under quick.schedule",

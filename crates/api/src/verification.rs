@@ -11,9 +11,9 @@ use serde_with::skip_serializing_none;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Verification {
-    /// Checks all snapshots of the source and reads a sample of the files.
+    /// Checks all backups of the source and reads a sample of the files.
     pub quick: Option<QuickVerification>,
-    /// Restores the newest snapshot to a temporary volume, which defaults to `moverDefaults.scratch`.
+    /// Restores the newest backup to a temporary volume, which defaults to `moverDefaults.scratch`.
     pub deep: Option<DeepVerification>,
     /// Percentage of files that a quick run reads. Defaults to 1.
     #[schemars(range(min = 0, max = 100))]
@@ -96,9 +96,9 @@ pub struct VerificationRun {
     /// Consecutive runs that could not complete, including this run. Such a run is retried with backoff.
     #[serde(default)]
     pub failures: u32,
-    /// Damaged snapshots found by the last complete run.
+    /// Damaged backups found by the last complete run.
     pub damage: Option<String>,
-    /// The first 16 characters of the IDs of those snapshots, newest first. At most 20 are listed.
+    /// The first 16 characters of the IDs of those backups, newest first. At most 20 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged_ids: Vec<String>,
     /// Why the run could not complete or did not satisfy `successExpr`.

@@ -142,7 +142,7 @@ pub(crate) fn unreadable(request: &BackupRequest, cause: &io::Error) -> EngineEr
         ErrorClass::SourceUnreadable,
         format!("the backup for {} failed", request.snapshot_uid),
         format!("cannot read the block volume: {cause}"),
-        &format!("No snapshot was saved. {advice}"),
+        &format!("No backup was saved. {advice}"),
     )
 }
 
@@ -214,8 +214,8 @@ impl<'a> Image<'a> {
 }
 
 fn damaged(why: &str) -> EngineError {
-    let advice = "Restore a different snapshot";
-    EngineError::new(ErrorClass::Damaged, "cannot restore the snapshot", why, advice)
+    let advice = "Restore a different backup";
+    EngineError::new(ErrorClass::Damaged, "cannot restore the backup", why, advice)
 }
 
 /// Writes a stream to a device in aligned chunks.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 pub(crate) const TARGET_ADVICE: &str = "Check that the target volume has free space and is writable by the \
     Job's user, or restore into an empty volume";
-pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: restore a different snapshot, or set \
+pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: restore a different backup, or set \
     spec.options.ignoreErrors to recover the readable files";
 
 /// The kind of failure. Callers branch on this, never on the message.
@@ -123,9 +123,9 @@ impl EngineError {
     pub(crate) fn not_restored(why: impl fmt::Display) -> Self {
         Self::new(
             ErrorClass::Failed,
-            "cannot restore the snapshot",
+            "cannot restore the backup",
             why,
-            "Check the snapshot's id and the target",
+            "Check the snapshot ID and the target",
         )
     }
 
@@ -133,7 +133,7 @@ impl EngineError {
     pub(crate) fn readable_again(path: &Path) -> Self {
         Self::explained(
             ErrorClass::Unreachable,
-            "cannot restore the snapshot",
+            "cannot restore the backup",
             format!("the storage failed temporarily while {} was read", path.display()),
             "Check the storage backend and the network path to it",
         )

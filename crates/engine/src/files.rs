@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
 
-pub(crate) const CONTEXT: &str = "cannot read the snapshot's files";
+pub(crate) const CONTEXT: &str = "cannot read the backup's files";
 
 /// Receives a path relative to the snapshot's root, and returns whether to enter it if it is a directory.
 pub type Visitor<'a> = &'a mut dyn FnMut(&Path, FileInfo) -> bool;
@@ -110,6 +110,6 @@ pub(crate) fn failed(why: &str) -> EngineError {
         ErrorClass::Failed,
         CONTEXT,
         why,
-        "Try again, or use another snapshot",
+        "Try again, or use another backup",
     )
 }

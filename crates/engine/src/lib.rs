@@ -381,7 +381,7 @@ pub trait Repository: Send {
         _paths: &[String],
         _read_all: bool,
     ) -> Result<(), EngineError> {
-        Err(files::failed("the engine cannot check a snapshot's data"))
+        Err(files::failed("the engine cannot check a backup's data"))
     }
 
     /// Reads all data of `snapshot` that the snapshot `intact` does not have, and returns the first problem.

@@ -62,7 +62,7 @@ pub(crate) fn escape_braces(rule: &str) -> String {
 }
 
 pub(crate) fn unknown_snapshot(context: &str, id: &str) -> EngineError {
-    let why = format!("snapshot `{id}` is not in the repository");
-    let advice = "Another client may have deleted or rewritten it; list the repository's snapshots";
+    let why = format!("backup `{id}` is not in the repository");
+    let advice = "Another client may have deleted or rewritten it; list the repository's backups";
     EngineError::new(ErrorClass::Failed, context, why, advice)
 }

@@ -100,7 +100,7 @@ impl RestoreOptions {
         let why = if self.ignore_errors {
             "with spec.options.ignoreErrors, the target may hold the only intact copy of a file"
         } else {
-            "the snapshot holds a single file, several paths or an ambiguous relative path"
+            "the backup holds a single file, several paths or an ambiguous relative path"
         };
         Err(EngineError::explained(
             ErrorClass::Failed,

@@ -79,7 +79,7 @@ impl Selection {
         if let Some(missing) = self.0.iter().find(|path| !entries.contains_key(*path)) {
             return Err(rejected(
                 missing,
-                "is not in the snapshot, or leads through a symlink. Paths are relative to the volume's \
+                "is not in the backup, or leads through a symlink. Paths are relative to the volume's \
                  root and cannot contain wildcards",
             ));
         }
@@ -149,10 +149,7 @@ fn exists_as(to: &Path, path: &Path, is_directory: bool) -> Result<bool, EngineE
     match fs::symlink_metadata(to.join(path)) {
         Ok(found) if found.is_dir() == is_directory => Ok(true),
         Ok(found) if found.is_symlink() => Err(rejected(path, "is a symlink in the target")),
-        Ok(_) => Err(rejected(
-            path,
-            "has different types in the snapshot and the target",
-        )),
+        Ok(_) => Err(rejected(path, "has different types in the backup and the target")),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(cause) => Err(EngineError::target(&to.join(path), cause)),
     }

@@ -67,7 +67,7 @@ pub(crate) fn run(
             _ if checked_backup::applies(item) => to_check.push((number, request(cluster, item)?)),
             Some(info) => {
                 log(&format!(
-                    "a snapshot for {} already exists; skipping the backup",
+                    "a backup for {} already exists; skipping this one",
                     item.uid
                 ));
                 report(&item.uid, info, false, number == 0, &mut taken, &mut first);
@@ -121,14 +121,14 @@ pub(crate) fn run(
         Ok(after) => vanished(items, &before, &after),
         Err(error) => {
             log(&format!(
-                "cannot check whether older snapshots disappeared during the backup: {error}"
+                "cannot check whether older backups disappeared during this one: {error}"
             ));
             Vec::new()
         }
     };
     if !vanished.is_empty() {
         log(&format!(
-            "{} older snapshots of these sources disappeared during the backup (first: {}); this Job \
+            "{} older backups of these sources disappeared during this one (first: {}); this Job \
              did not delete them",
             vanished.len(),
             vanished[0]

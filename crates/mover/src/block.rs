@@ -25,14 +25,14 @@ pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<boo
     let is_image = volume.is_some_and(|volume| volume.is_block());
     match (is_image, is_device(Path::new(&item.to))) {
         (true, false) => Err(unsuitable(
-            "the snapshot is of a block volume, but the target PVC has volumeMode Filesystem",
+            "the backup is of a block volume, but the target PVC has volumeMode Filesystem",
             &format!(
                 "Restore into a PVC with volumeMode: Block, which spec.target.pvc creates, or get the file {IMAGE} \
                  with `kubectl holdfast download POLICY PATH`"
             ),
         )),
         (false, true) => Err(unsuitable(
-            "the snapshot holds files, but the target PVC has volumeMode Block",
+            "the backup holds files, but the target PVC has volumeMode Block",
             "Restore into a PVC with volumeMode: Filesystem",
         )),
         (true, true) | (false, false) => Ok(is_image),
@@ -59,7 +59,7 @@ pub(crate) fn restore(
     let available = device.size();
     if available < bytes {
         return Err(unsuitable(
-            &format!("the target volume has {available} bytes, but the snapshot needs {bytes}"),
+            &format!("the target volume has {available} bytes, but the backup needs {bytes}"),
             &format!("Restore into a PVC of at least {}Mi", bytes.div_ceil(1 << 20)),
         ));
     }
@@ -82,7 +82,7 @@ pub(crate) fn restore(
         return Ok(Restored::default());
     }
     log(&format!(
-        "restoring {} of snapshot {} onto the block volume",
+        "restoring {} of backup {} onto the block volume",
         units::bytes(bytes),
         snapshot.id
     ));

@@ -65,7 +65,7 @@ pub(crate) fn run(
             return Err(beyond_repair(&damage));
         }
     }
-    log("the new snapshot passed its check");
+    log("the new backup passed its check");
     Ok(snapshot)
 }
 
@@ -96,7 +96,7 @@ fn take(
         Err(error) if error.class() == ErrorClass::Damaged => find(repository, request)?.ok_or(error),
         Err(error) => Err(error),
         Ok(()) => taken.ok_or_else(|| {
-            let why = "the engine reported no snapshot";
+            let why = "the engine reported no backup";
             EngineError::new(
                 ErrorClass::Failed,
                 "the backup failed",
@@ -128,7 +128,7 @@ fn delete_if_damaged(
     };
     if let Some(Damage { id, reason }) = &damage {
         log(&format!(
-            "deleting the new snapshot {id}, which reuses damaged data: {reason}"
+            "deleting the new backup {id}, which reuses damaged data: {reason}"
         ));
         repository.delete(std::slice::from_ref(id))?;
     }
@@ -140,6 +140,6 @@ fn beyond_repair(damage: &Damage) -> EngineError {
         ErrorClass::Damaged,
         "the backup needs damaged data that cannot be uploaded again",
         &damage.reason,
-        "No snapshot was saved. Start a new repository with the commands that `kubectl holdfast doctor` prints",
+        "No backup was saved. Start a new repository with the commands that `kubectl holdfast doctor` prints",
     )
 }

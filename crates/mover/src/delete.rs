@@ -33,13 +33,13 @@ pub(crate) fn run(
     let listing = repository.list()?;
     let plan = plan::plan(members, kept, others, &listing, clusters);
     log(&format!(
-        "{} deletions requested, {} snapshots to delete",
+        "{} deletions requested, {} backups to delete",
         members.len(),
         plan.ids.len()
     ));
     for (number, id) in &plan.rewritten {
         let recorded = &members[*number].snapshot_id;
-        log(&format!("snapshot {recorded} was rewritten with id {id}"));
+        log(&format!("backup {recorded} was rewritten with id {id}"));
     }
     if !plan.missing.is_empty() {
         log(&missing(&plan));
@@ -75,7 +75,7 @@ pub(crate) fn run(
     let rewritten = plan.rewritten.get(&number).and_then(|id| failed.get(id));
     let why = failed.get(&first.snapshot_id).or(rewritten).map_or_else(
         || {
-            let why = "the snapshot, or a snapshot that retention kept in its place, is unreadable";
+            let why = "the backup, or a backup that retention kept in its place, is unreadable";
             failure(FailureClass::OperationFailed, why)
         },
         failure_of,
@@ -83,7 +83,7 @@ pub(crate) fn run(
     Err(Failed {
         failure: why.map(|why| {
             format!(
-                "{} of {} snapshots could not be deleted; first, snapshot {}: {why}",
+                "{} of {} backups could not be deleted; first, backup {}: {why}",
                 unsuccessful().count(),
                 members.len(),
                 first.snapshot_id,
@@ -102,7 +102,7 @@ fn missing(plan: &BatchPlan) -> String {
         .count();
     let named = plan.missing.iter().take(MISSING_LIMIT);
     format!(
-        "{unjustified} snapshots were not pruned, because {} snapshots that retention meant to keep \
+        "{unjustified} backups were not pruned, because {} backups that retention meant to keep \
          are not in the repository: {}",
         plan.missing.len(),
         named.map(String::as_str).collect::<Vec<_>>().join(", ")
@@ -125,12 +125,12 @@ fn delete_bisecting(
             continue;
         };
         if let [id] = &group[..] {
-            log(&format!("snapshot {id} could not be deleted: {error}"));
+            log(&format!("backup {id} could not be deleted: {error}"));
             failed.insert(id.clone(), error);
             continue;
         }
         log(&format!(
-            "deleting {} snapshots failed; retrying in smaller groups: {error}",
+            "deleting {} backups failed; retrying in smaller groups: {error}",
             group.len()
         ));
         if relists == MAX_RELISTS {

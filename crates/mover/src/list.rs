@@ -75,15 +75,15 @@ pub(crate) fn run(
     if let Some(id) = listing.unreadable.first() {
         let count = listing.unreadable.len();
         return Err(operation_failed(format!(
-            "cannot list the repository: {count} snapshots are unreadable (first: {id}). Restore \
-             their snapshot files from a copy, or remove them manually"
+            "cannot list the repository: {count} backups are unreadable (first: {id}). Restore \
+             their metadata files from a copy, or remove them manually"
         ))
         .into());
     }
     let stored = measure.map(|by| repository.measure(&groups(&listing.snapshots, by), MEASURE_TIMEOUT));
     if let Some(stored) = &stored {
         log(&format!(
-            "measured the stored bytes of {} of {} snapshots",
+            "measured the stored bytes of {} of {} backups",
             stored.len(),
             listing.snapshots.len()
         ));
@@ -100,9 +100,9 @@ pub(crate) fn run(
     };
     let rows: Vec<ListedSnapshot> = listing.snapshots.into_iter().map(row).collect();
     let bodies = chunks::split(&rows, chunks::CHUNK_LIMIT)
-        .map_err(|e| operation_failed(format!("cannot encode the snapshot list: {e}")))?;
+        .map_err(|e| operation_failed(format!("cannot encode the backup list: {e}")))?;
     log(&format!(
-        "posting {} snapshots in {} chunks to {}",
+        "posting {} backups in {} chunks to {}",
         rows.len(),
         bodies.len(),
         endpoint.address

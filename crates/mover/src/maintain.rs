@@ -24,9 +24,7 @@ pub fn run(
         && let Some(kopia) = repository.as_kopia()
     {
         let count = kopia.delete_incomplete(clusters, abandoned)?;
-        log(&format!(
-            "deleted {count} incomplete snapshots of interrupted backups"
-        ));
+        log(&format!("deleted {count} partial results of interrupted backups"));
     }
     let recorded = repository.maintainer()?;
     let is_successor = recorded

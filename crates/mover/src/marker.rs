@@ -89,7 +89,7 @@ fn read_json(path: &Path) -> Option<Contents> {
 /// unfinished restore of selected paths does not stop the backups of the other files.
 pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
     if holdfast_engine::block::is_partly_restored(root) {
-        let message = "a restore onto the source block volume is unfinished, so the volume is unusable. No snapshot \
+        let message = "a restore onto the source block volume is unfinished, so the volume is unusable. No backup \
             was saved. Restore again with spec.options.overwriteFiles";
         return Err(failure(FailureClass::OperationFailed, message.to_owned()).into());
     }
@@ -100,7 +100,7 @@ pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
         return Ok(());
     };
     let message = format!(
-        "a restore into the source volume is unfinished, so its files may be incomplete. No snapshot was saved. \
+        "a restore into the source volume is unfinished, so its files may be incomplete. No backup was saved. \
          Restore again with spec.options.enableFileDeletion. If you have checked the files, delete {:?} from the \
          volume instead",
         marker.relative_path()

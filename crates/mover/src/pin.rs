@@ -20,7 +20,7 @@ pub(crate) fn run(
     let found = find(&repository.list()?, clusters, item)?;
     if has_requested_state(&found, item) {
         log(&format!(
-            "snapshot {} already has the requested pin state",
+            "backup {} already has the requested pin state",
             found.id
         ));
         return Ok(result(item, &found));
@@ -29,12 +29,12 @@ pub(crate) fn run(
     let now = read_back(&repository.list()?, &found, item)?;
     if !has_requested_state(&now, item) {
         return Err(failed(format!(
-            "the backup engine reported success, but snapshot {} is still {}; the operation is retried",
+            "the backup engine reported success, but backup {} is still {}; the operation is retried",
             now.id,
             if now.pinned { "pinned" } else { "not pinned" }
         )));
     }
-    log(&format!("snapshot {} now has id {}", found.id, now.id));
+    log(&format!("backup {} now has id {}", found.id, now.id));
     Ok(result(item, &now))
 }
 
@@ -68,7 +68,7 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
         Action::AlreadyGone => None,
         Action::Keep(ResultCode::OtherCluster) => {
             return Err(failed(format!(
-                "snapshot {id} belongs to another cluster and was not changed; pin it from that cluster or \
+                "backup {id} belongs to another cluster and was not changed; pin it from that cluster or \
                  with the kopia or restic CLI"
             )));
         }
@@ -84,7 +84,7 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
             | ResultCode::Pinned,
         ) => {
             return Err(failed(format!(
-                "snapshot {id} was not changed: it is unreadable, or its source or start time differs \
+                "backup {id} was not changed: it is unreadable, or its source or start time differs \
                  from the Snapshot's status. Check the repository"
             )));
         }
@@ -97,7 +97,7 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
     candidates.sort_by_key(|found| !has_requested_state(found, item));
     candidates.first().map(|found| (*found).clone()).ok_or_else(|| {
         failed(format!(
-            "snapshot {id} is not in the repository; check whether another client deleted it"
+            "backup {id} is not in the repository; check whether another client deleted it"
         ))
     })
 }
@@ -112,7 +112,7 @@ fn read_back(listing: &Listing, before: &SnapshotInfo, item: &PinItem) -> Result
         .cloned()
         .ok_or_else(|| {
             failed(format!(
-                "snapshot {} disappeared from the repository after its pin was changed; check whether \
+                "backup {} disappeared from the repository after its pin was changed; check whether \
                  another client deleted it",
                 before.id
             ))

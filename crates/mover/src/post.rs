@@ -103,7 +103,7 @@ impl ResultsClient {
                 Ok(()) => return Ok(()),
                 Err(PostError::Permanent(why)) => {
                     return Err(format!(
-                        "the operator rejected chunk {number} of the snapshot list: {why}"
+                        "the operator rejected chunk {number} of the backup list: {why}"
                     ));
                 }
                 Err(PostError::Transient(why)) => why,
@@ -111,7 +111,7 @@ impl ResultsClient {
             if started.elapsed() + backoff > self.timeout {
                 let seconds = self.timeout.as_secs();
                 return Err(format!(
-                    "cannot send the snapshot list to the operator within {seconds} s: {why}. Check that the \
+                    "cannot send the backup list to the operator within {seconds} s: {why}. Check that the \
                      operator is running, and that the NetworkPolicies of both namespaces allow the Job's pod to \
                      connect to the operator's pods on TCP port 8443"
                 ));

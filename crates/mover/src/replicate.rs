@@ -81,7 +81,7 @@ fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<
         ];
         if !present.contains(&identity(snapshot)) && !keys.iter().any(|key| rules.deleted.contains(key)) {
             log(&format!(
-                "snapshot {} of {} is missing from the source",
+                "backup {} of {} is missing from the source",
                 snapshot.id, snapshot.source
             ));
             ids.push(snapshot.id.clone());
@@ -113,9 +113,9 @@ fn check_source(source: &Connection) -> Result<(Vec<SnapshotInfo>, u64), Failed>
 
 fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo]) -> Result<(), Failed> {
     let problem = match expected.iter().find(|snapshot| !listing.contains(&snapshot.id)) {
-        Some(absent) => format!("snapshot {} is not listed", absent.id),
+        Some(absent) => format!("backup {} is not listed", absent.id),
         None => match replica.repository.verify(expected, 0)?.first() {
-            Some(damage) => format!("snapshot {}: {}", damage.id, damage.reason),
+            Some(damage) => format!("backup {}: {}", damage.id, damage.reason),
             None => return Ok(()),
         },
     };

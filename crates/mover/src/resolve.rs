@@ -230,11 +230,11 @@ fn report(result: RestoreResult) -> OperationResult {
         found: Some(found), ..
     } = &result
     {
-        log(&format!("resolved to snapshot {}", found.snapshot_id));
+        log(&format!("resolved to backup {}", found.snapshot_id));
     } else if matches!(result, RestoreResult::OnlyBinned) {
-        log("all snapshots of the source are in the recycle bin");
+        log("all backups of the source are in the recycle bin");
     } else {
-        log("no snapshot matches");
+        log("no backup matches");
     }
     OperationResult::Restore(result)
 }
@@ -245,8 +245,8 @@ pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
         [] => Ok(()),
         [first, ..] => {
             let message = format!(
-                "cannot select a snapshot: {} snapshots are unreadable (first: {first}). Repair the \
-                 repository, or specify a readable snapshot by id",
+                "cannot select a backup: {} backups are unreadable (first: {first}). Repair the \
+                 repository, or specify a readable backup by id",
                 listing.unreadable.len()
             );
             Err(failure(FailureClass::BackendUnreachable, message).into())

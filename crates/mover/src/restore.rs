@@ -115,7 +115,7 @@ fn restore_files(
     let meter = if item.dry_run {
         ProgressCounter::dry_run()
     } else {
-        log(&format!("restoring snapshot {id} into {}", to.display()));
+        log(&format!("restoring backup {id} into {}", to.display()));
         let (marker, resumable) = (
             marker.clone(),
             marker.clone().resumable_with(method, item.options),
@@ -281,7 +281,7 @@ fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> 
         ),
         None => suggest_paths(repository, selected[0], &path)?,
     };
-    let message = format!("{path:?} is not in the snapshot. Nothing was written. {advice}");
+    let message = format!("{path:?} is not in the backup. Nothing was written. {advice}");
     Some(failure(FailureClass::OperationFailed, message).into())
 }
 
@@ -461,7 +461,7 @@ fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
     }
     all_readable(listing)?;
     let message = format!(
-        "snapshot {} of {} is no longer in the repository. Restore a different snapshot",
+        "backup {} of {} is no longer in the repository. Restore a different backup",
         item.snapshot_id, item.source.path
     );
     Err(rejected(Rejection::SnapshotNotFound, message))

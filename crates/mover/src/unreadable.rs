@@ -80,7 +80,7 @@ fn message(denied: &[Denied], user: u32, owns_files: bool) -> String {
         "To back up as root, set spec.mover.privilegedMode: true".to_owned()
     };
     format!(
-        "The backup ran as user {user}, who may not read {} in the volume. No snapshot was saved. {fix} in the \
+        "The backup ran as user {user}, who may not read {} in the volume. No backup was saved. {fix} in the \
          SnapshotPolicy.",
         files.join(", ")
     )
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(
             message(&[file(999, 0o700)], 65532, false),
             "The backup ran as user 65532, who may not read /pgdata (owner 999:70, mode 0700) in the volume. No \
-             snapshot was saved. To back up as the owner, set spec.mover.securityContext.runAsUser: 999 in the \
+             backup was saved. To back up as the owner, set spec.mover.securityContext.runAsUser: 999 in the \
              SnapshotPolicy."
         );
         assert!(message(&[file(999, 0o700)], 1000, true).contains("privilegedMode"));

@@ -73,7 +73,7 @@ pub(crate) fn run(
     }
     if let Some(id) = listing.unreadable.first() {
         let message = format!(
-            "the metadata of snapshot {id} is unreadable, and it may belong to this source. Restore it \
+            "the metadata of backup {id} is unreadable, and it may belong to this source. Restore it \
              from a copy of the repository, or remove it with the kopia or restic CLI"
         );
         return Err(failure(FailureClass::OperationFailed, message).into());
@@ -88,13 +88,13 @@ pub(crate) fn run(
         });
         result.newest_bytes = sizes.map(|s| s.size_bytes);
     }
-    log(&format!("verified {} snapshots", result.snapshots));
+    log(&format!("verified {} backups", result.snapshots));
     Ok(OperationResult::Verified(result))
 }
 
 fn report(mut result: Verification, damage: &[Damage]) -> Failed {
     for Damage { id, reason } in damage {
-        log(&format!("snapshot {id} is damaged: {reason}"));
+        log(&format!("backup {id} is damaged: {reason}"));
     }
     result.damaged = damage.len() as u64;
     result.damaged_ids = damage
@@ -102,7 +102,7 @@ fn report(mut result: Verification, damage: &[Damage]) -> Failed {
         .take(DAMAGED_LIMIT)
         .map(|found| found.id.clone())
         .collect();
-    let message = format!("{} of {} snapshots are damaged", result.damaged, result.snapshots);
+    let message = format!("{} of {} backups are damaged", result.damaged, result.snapshots);
     Failed {
         failure: Failure {
             class: FailureClass::SnapshotsDamaged,

@@ -292,7 +292,7 @@ fn serve_https(
             );
         }
         None => {
-            tracing::warn!("POD_IP is not set, so Jobs cannot upload snapshot listings to this replica")
+            tracing::warn!("POD_IP is not set, so Jobs cannot upload backup listings to this replica")
         }
     }
     tasks.service("Service address lookup", find_endpoint(Arc::clone(ctx), certs));

@@ -150,22 +150,22 @@ pub fn digest<'a>(bodies: impl IntoIterator<Item = &'a [u8]>) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidScan {
     /// A chunk is missing.
-    #[error("chunk {0} of {1} of the snapshot list never arrived; the scan will be repeated")]
+    #[error("chunk {0} of {1} of the backup list never arrived; the scan will be repeated")]
     Missing(u32, u32),
     /// The digest disagrees.
-    #[error("the digest of the received snapshot list differs from the digest that the Job reported")]
+    #[error("the digest of the received backup list differs from the digest that the Job reported")]
     Digest,
     /// A chunk came twice with different bytes.
-    #[error("chunk {0} of the snapshot list arrived twice with different content")]
+    #[error("chunk {0} of the backup list arrived twice with different content")]
     Conflict(u32),
     /// The listing exceeds [`SCAN_LIMIT`].
-    #[error("the snapshot list is larger than {SCAN_LIMIT} bytes")]
+    #[error("the backup list is larger than {SCAN_LIMIT} bytes")]
     TooLarge,
     /// A body is not a list of snapshots.
-    #[error("cannot parse chunk {0} of the snapshot list: {1}")]
+    #[error("cannot parse chunk {0} of the backup list: {1}")]
     Malformed(u32, String),
     /// The number of snapshots received differs from the number reported.
-    #[error("received {0} snapshots, but the Job reported {1}")]
+    #[error("received {0} backups, but the Job reported {1}")]
     Count(u64, u64),
 }
 

@@ -242,8 +242,7 @@ impl Results {
         if !known.sizes.contains_key(&number) && total + size > TOTAL_LIMIT {
             return Err(Rejection(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "the operator's buffer for snapshot listings is full; send the chunk again in a minute"
-                    .into(),
+                "the operator's buffer for backup listings is full; send the chunk again in a minute".into(),
             ));
         }
         let before = known.bytes();

@@ -128,7 +128,7 @@ spec:
                     description: The Snapshot's `spec.pin`.
                     type: boolean
                   pinned:
-                    description: The snapshot is pinned in the repository.
+                    description: The backup is pinned in the repository.
                     type: boolean
                   pinnedByOperator:
                     description: Holdfast set the pin in the repository.

@@ -168,7 +168,7 @@ spec:
                     type: boolean
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.errorHandling.failFast: false would save a partly read source as a complete snapshot: remove the field"
+                - message: "spec.errorHandling.failFast: false would save a partly read source as a complete backup: remove the field"
                   rule: "!has(self.failFast) || self.failFast"
               extraArgs:
                 description: Not supported.
@@ -1401,9 +1401,9 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.upload.maxParallelSnapshots is not supported by this release: remove the field; each Job takes one snapshot"
+                - message: "spec.upload.maxParallelSnapshots is not supported by this release: remove the field; each Job takes one backup"
                   rule: "!has(self.maxParallelSnapshots)"
-                - message: "spec.upload.limitMb is not supported by this release: remove the field; kopia would stop and leave an incomplete snapshot"
+                - message: "spec.upload.limitMb is not supported by this release: remove the field; kopia would stop and leave an incomplete backup"
                   rule: "!has(self.limitMb)"
               verification:
                 description: Scheduled checks that the backups are readable. Off by default.

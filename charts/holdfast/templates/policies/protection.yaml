@@ -42,14 +42,14 @@ spec:
       expression: >-
         oldObject == null ? ''
         : oldObject.metadata.?annotations[?'kopiur.home-operations.com/allow-mass-deletion'].orValue('')
-    # Resumes adoption although a retained snapshot may lose its Retain policy or pin.
+    # Resumes adoption although a retained backup may lose its Retain policy or pin.
     - name: accepted
       expression: "object.metadata.?annotations[?'kopiur.home-operations.com/allow-incomplete-journal'].orValue('')"
     - name: acceptedBefore
       expression: >-
         oldObject == null ? ''
         : oldObject.metadata.?annotations[?'kopiur.home-operations.com/allow-incomplete-journal'].orValue('')
-    # Lets this cluster prune the snapshots of the listed clusters.
+    # Lets this cluster prune the backups of the listed clusters.
     - name: replaces
       expression: "object.metadata.?annotations[?'kopiur.home-operations.com/replaces-clusters'].orValue('')"
     - name: replacesBefore
@@ -98,11 +98,11 @@ spec:
         variables.accepted == '' || variables.accepted == variables.acceptedBefore
         || variables.authorized
       reason: Forbidden
-      message: resuming adoption with an incomplete record of retained snapshots needs the verb acknowledge
+      message: resuming adoption with an incomplete record of retained backups needs the verb acknowledge
       messageExpression: >-
         request.userInfo.username + ' may not resume adoption on ' + variables.repository
         + ': the annotation kopiur.home-operations.com/allow-incomplete-journal lets policies adopt and prune '
-        + 'snapshots that may have been retained deliberately, so it needs the verb acknowledge.' + variables.hint
+        + 'backups that may have been retained deliberately, so it needs the verb acknowledge.' + variables.hint
     - expression: >-
         variables.threshold == variables.thresholdBefore
         || (variables.threshold != 0
@@ -125,9 +125,9 @@ spec:
         + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
     - expression: variables.replaces == '' || variables.replaces == variables.replacesBefore || variables.authorized
       reason: Forbidden
-      message: taking over the snapshots of another cluster needs the verb acknowledge
+      message: taking over the backups of another cluster needs the verb acknowledge
       messageExpression: >-
-        request.userInfo.username + ' may not take over the snapshots of another cluster in ' + variables.repository
+        request.userInfo.username + ' may not take over the backups of another cluster in ' + variables.repository
         + ': the annotation kopiur.home-operations.com/replaces-clusters lets retention delete them, so it needs '
         + 'the verb acknowledge.' + variables.hint
     - expression: >-

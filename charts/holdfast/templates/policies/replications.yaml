@@ -41,7 +41,7 @@ spec:
         variables.approvals[0] == '' || variables.approvals[0] == variables.approvals[1]
         || variables.sources[0].check('acknowledge').allowed()
       reason: Forbidden
-      message: approving missing snapshots needs the verb acknowledge on the source
+      message: approving missing backups needs the verb acknowledge on the source
       messageExpression: >-
         request.userInfo.username + ' may not set allow-destination-deletion: this needs the verb acknowledge on the'
         + ' repository in spec.sourceRef.'

@@ -372,7 +372,7 @@ pub const POLICY: &[Rule] = rules! {
     }
     "spec.errorHandling" {
         "!has(self.failFast) || self.failFast"
-            => "spec.errorHandling.failFast: false would save a partly read source as a complete snapshot: remove \
+            => "spec.errorHandling.failFast: false would save a partly read source as a complete backup: remove \
                 the field",
     }
 };

@@ -47,7 +47,7 @@ pub struct ArtifactSpec {
     #[schemars(length(min = 1, max = 2048))]
     pub key: Option<String>,
     /// Directory that holds the data if `key` is not an object key, such as `s3://BUCKET/PREFIX`: the repository of a
-    /// Holdfast snapshot, or the destination of a CNPG backup.
+    /// Holdfast backup, or the destination of a CNPG backup.
     #[schemars(length(max = 2048))]
     pub storage: Option<String>,
     /// UID of the Backup or BackupJob, used if the driver reports no key.
@@ -135,7 +135,7 @@ pub struct ArtifactStatus {
     /// (included in the Artifact of its directory) or `unknown`.
     #[serde(default)]
     pub size_source: SizeSource,
-    /// For a Holdfast snapshot, its source and logical size.
+    /// For a Holdfast backup, its source and logical size.
     pub snapshot: Option<ArtifactSnapshot>,
     /// Capabilities of the driver when the newest Backup was observed.
     pub capabilities: Option<Capabilities>,
@@ -159,7 +159,7 @@ pub struct ArtifactStatus {
     pub listing: Option<ArtifactListing>,
 }
 
-/// A Holdfast snapshot. The snapshots of one source share its stored bytes.
+/// A Holdfast backup. The backups of one source share its stored bytes.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -20,7 +20,7 @@ use crate::terminal::{prompt, review};
 
 const HELP: &str =
     "Needs the verb acknowledge on the repository. Pinned backups are refused. The operator also refuses
-snapshots of another cluster that is not in the repository's replaces-clusters annotation.";
+backups of another cluster that is not in the repository's replaces-clusters annotation.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]

@@ -173,7 +173,7 @@ fn kopiur_differences(kind: &str, spec: &Value) -> Vec<&'static str> {
         ),
         (
             spec["files"]["ignoreIdenticalSnapshots"] == true,
-            "spec.files.ignoreIdenticalSnapshots has no effect. Every backup creates a snapshot, which takes no \
+            "spec.files.ignoreIdenticalSnapshots has no effect. An unchanged backup is still saved, and takes no \
              extra space but counts toward keepLatest. Remove the field.",
         ),
     ]

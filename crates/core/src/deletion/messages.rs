@@ -185,7 +185,7 @@ pub fn describe(
         }),
         DeletionVerdict::Delete(reason) => {
             format!(
-                "The snapshot is being deleted from the repository ({}).",
+                "The backup is being deleted from the repository ({}).",
                 reason.reason()
             )
         }
@@ -198,7 +198,7 @@ pub fn describe_entry(keys: AnnotationKeys<'_>, decision: &Decision) -> String {
     if let DeletionVerdict::Orphan(reason) = decision.verdict {
         orphaned(keys, reason)
     } else {
-        "The snapshot left the recycle bin with its data, which a scan will discover.".to_owned()
+        "The backup left the recycle bin with its data, which a scan will discover.".to_owned()
     }
 }
 
@@ -227,13 +227,13 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
         }
         OrphanReason::JobNamespaceUnavailable => {
             "cannot create a delete Job because the repository's namespace is terminating or the \
-             operator's namespace is not configured; delete the snapshot with kopia or restic if you \
+             operator's namespace is not configured; delete the backup with kopia or restic if you \
              no longer need it"
         }
         OrphanReason::Policy => "deletionPolicy is Orphan",
         OrphanReason::RepositoryUnknown => {
             "its Repository or ClusterRepository no longer exists, no longer allows this namespace or was \
-             never recorded; recreate that object or allow the namespace to rediscover the snapshot"
+             never recorded; recreate that object or allow the namespace to rediscover the backup"
         }
     };
     format!("The Snapshot is removed and its data is kept: {cause}.")
@@ -251,24 +251,24 @@ pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
                 Owner::None | Owner::Alive | Owner::Gone | Owner::Unknown => "is gone",
             };
             format!(
-                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: the snapshot was kept in the repository. {next_step}, and its policy then adopts it again. To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
+                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: the backup was kept in the repository. {next_step}, and its policy then adopts it again. To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
             )
         }
         RetainReason::PolicyDelete => format!(
-            "The SnapshotPolicy of this Snapshot was deleted, and onPolicyDelete is Retain: the snapshot was kept in the repository. {next_step}. To delete data with a policy, set spec.deletion.onPolicyDelete: Delete on it first."
+            "The SnapshotPolicy of this Snapshot was deleted, and onPolicyDelete is Retain: the backup was kept in the repository. {next_step}. To delete data with a policy, set spec.deletion.onPolicyDelete: Delete on it first."
         ),
         RetainReason::Policy => {
             format!(
-                "The snapshot was kept in the repository: its effective deletionPolicy is Retain. {next_step}."
+                "The backup was kept in the repository: its effective deletionPolicy is Retain. {next_step}."
             )
         }
         RetainReason::PruneCancelled => format!(
-            "Pruning was cancelled and the snapshot was kept in the repository: either it is pinned \
-             there, or snapshots that retention meant to keep are missing (condition Vanished). \
+            "Pruning was cancelled and the backup was kept in the repository: either it is pinned \
+             there, or backups that retention meant to keep are missing (condition Vanished). \
              {next_step}."
         ),
         RetainReason::ReplacedRun => format!(
-            "The run was cancelled by concurrencyPolicy Replace but had completed its snapshot, which was kept in the repository. {next_step}."
+            "The run was cancelled by concurrencyPolicy Replace but had completed its backup, which was kept in the repository. {next_step}."
         ),
         RetainReason::MovedToBin => {
             format!(
@@ -278,10 +278,10 @@ pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
         }
         RetainReason::SharedSnapshot => match &member.sharing {
             Sharing::WithLive(other) => {
-                format!("The snapshot was kept in the repository: Snapshot {other} still refers to it.")
+                format!("The backup was kept in the repository: Snapshot {other} still refers to it.")
             }
             Sharing::Alone | Sharing::Unknown => {
-                "The snapshot was kept in the repository: another Snapshot still refers to it.".to_owned()
+                "The backup was kept in the repository: another Snapshot still refers to it.".to_owned()
             }
         },
     }

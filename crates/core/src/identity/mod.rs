@@ -86,7 +86,7 @@ pub fn resolve(
         });
         return Err(format!(
             "{field} resolves to {hostname} for namespace {}: in a ClusterRepository, or a Repository \
-             that shares its bucket, the hostname identifies the namespace that owns a snapshot, so it \
+             that shares its bucket, the hostname identifies the namespace that owns a backup, so it \
              must be {}{or} (a cluster suffix needs spec.identityDefaults.cluster)",
             context.namespace, context.namespace
         ));

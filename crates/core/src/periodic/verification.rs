@@ -47,7 +47,7 @@ pub fn check_success(text: &str, run: &Passed<'_>) -> Result<(), String> {
     let show = |count: Option<u64>| count.map_or_else(|| "unknown".to_owned(), |n| n.to_string());
     Err(format!(
         "spec.verification.successExpr {problem} (tier: {tier}, stats.files: {}, stats.bytes: {}). Check the \
-         expression and the contents of the newest snapshot.",
+         expression and the contents of the newest backup.",
         show(run.files),
         show(run.bytes)
     ))

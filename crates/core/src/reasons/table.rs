@@ -142,20 +142,20 @@ reasons! {
         ReclaimPolicyDelete: Warning, RetainVolume, "Deleting the repository's PVC or namespace would destroy all backups. Set the reclaim policy of its PersistentVolume to Retain.";
         SamePhysicalRepository: Warning, SEPARATE_STORAGE, "Other objects point to the same repository, so their deletions are counted together.";
         OverlappingPrefix: Warning, SEPARATE_STORAGE, "This repository's prefix overlaps that of another repository, which can make kopia's maintenance fail partway. No Maintenance is created until you move one of them. The `SharedRepository` condition names the other repository.";
-        KopiaRetentionEnabled: Warning, NewBackup, "kopia's own retention would let another client delete this cluster's snapshots. The next backup of the source, or the command in the message, disables it.";
+        KopiaRetentionEnabled: Warning, NewBackup, "kopia's own retention would let another client delete this cluster's backups. The next backup of the source, or the command in the message, disables it.";
         TooManyIndexBlobs: Warning, Edit(This, "enable spec.maintenance, or schedule it more often"),
             "kopia has more index blobs than `spec.health.indexBlobWarnThreshold`. Backups continue. Run maintenance more often.";
         ServerUnprotected: Warning, Edit(This, "correct or remove spec.server"), "kopia's web UI is writable or has no login. Set `spec.server.readOnly`, and remove `spec.server.auth.insecure`.";
-        Discovered: Normal, NoCommand, "A repository scan found the snapshot, and no policy manages it.";
-        DiscoveredSnapshotUnplaced: Warning, NoCommand, "Discovered snapshots belong to no namespace that may use the repository, so they have no Snapshot object.";
-        OtherClustersFound: Warning, NoCommand, "The repository has snapshots of other clusters, which Holdfast neither adopts nor deletes.";
-        JournalIncomplete: Error, DecideJournal, "The record of retained snapshots was lost or cannot be written, so adoption is paused. It resumes when a scan finds no unmanaged snapshots or a user runs the command in the message.";
+        Discovered: Normal, NoCommand, "A repository scan found the backup, and no policy manages it.";
+        DiscoveredSnapshotUnplaced: Warning, NoCommand, "Discovered backups belong to no namespace that may use the repository, so they have no Snapshot object.";
+        OtherClustersFound: Warning, NoCommand, "The repository has backups of other clusters, which Holdfast neither adopts nor deletes.";
+        JournalIncomplete: Error, DecideJournal, "The record of retained backups was lost or cannot be written, so adoption is paused. It resumes when a scan finds no unmanaged backups or a user runs the command in the message.";
     }
     "Policies and schedules" {
-        IdentityInvalid: Error, Edit(Policy, "change spec.identity"), "The snapshot username or hostname cannot be resolved. No backups run until you correct it.";
+        IdentityInvalid: Error, Edit(Policy, "change spec.identity"), "The username or hostname cannot be resolved. No backups run until you correct it.";
         IdentityConflict: Error, Edit(Policy, "change spec.identity, or set spec.adoption to Ignore on all but one policy"),
             "Another policy uses the same repository, username, hostname and path, which would merge their histories. Change `spec.identity` on one of them.";
-        IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
+        IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the policy's identity. Backups keep the old identity until a user runs the command in the message.";
         SourceShrank: Error, NoCommand,
             "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. The problem lasts until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
         PvcRecreated: Error, NoCommand, "The PVC was created again without the data of its backups. The problem lasts until you restore the PVC or accept the loss.";
@@ -163,10 +163,10 @@ reasons! {
         NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";
         RestoreIncomplete: Error, NoCommand, "A restore into the PVC failed, was deleted or is being retried, so files may be missing or partly written. Let the Restore finish, or roll the PVC back again.";
         PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
-        AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
-        SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
-        AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
-        AdoptionHeld: Error, Scan, "Adoption is paused because the record of retained snapshots is incomplete, or a Snapshot cannot be matched to its data. Fix the cause in the message, and request a scan.";
+        AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find backups to adopt.";
+        SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing backups of its source.";
+        AdoptionSkippedByRetention: Normal, NoCommand, "Matching backups were not adopted, because retention would prune them at once.";
+        AdoptionHeld: Error, Scan, "Adoption is paused because the record of retained backups is incomplete, or a Snapshot cannot be matched to its data. Fix the cause in the message, and request a scan.";
         SnapshotsDamaged: Error, RepairDamage, "Stored data is missing or corrupt. A new backup uploads the damaged data that it needs again, or fails. If damage remains, start a new repository and keep the old one. Replication deletes nothing from its destination until the damage is gone.";
         StorageClassIgnored: Warning, Edit(This, "set spec.verification.deep.capacity"), "The test restore uses an emptyDir, because `spec.verification.deep.capacity` is not set.";
         WaitingForBackup: Normal, NoCommand, "A backup or its hooks must finish first. A scheduled run is skipped if the previous one has not started, and a BackupJob is rejected if no size is known for its application.";
@@ -182,14 +182,14 @@ reasons! {
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
     }
     "Backups" {
-        SnapshotCreated: Normal, NoCommand, "The snapshot is in the repository.";
-        SnapshotFailed: Error, ReadLogs, "The backup failed without creating a snapshot. `status.failure.kopiaErrorClass` has another reason from this page. The next scheduled backup is not affected.";
+        SnapshotCreated: Normal, NoCommand, "The backup is in the repository.";
+        SnapshotFailed: Error, ReadLogs, "The backup failed and saved nothing. `status.failure.kopiaErrorClass` has another reason from this page. The next scheduled backup is not affected.";
         SnapshotSplit: Normal, NoCommand, "The Snapshot was replaced by one for each source and repository of its policy.";
         SourceNotInPolicy: Error, NewBackup, "The SnapshotPolicy does not list `spec.pvc` or `spec.repository`. Create a new Snapshot.";
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
         SourceUnreadable: Error, BackUpAsRoot, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
-        SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
+        SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The backup omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
         WaitingForRestore: Warning, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
@@ -202,9 +202,9 @@ reasons! {
         StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
         StagingTimedOut: Error, Edit(Policy, "raise spec.staging.timeout"), "The VolumeSnapshot was not ready within `staging.timeout`.";
         SnapshotVanished: Error, NewBackup, "The data is missing from the repository, although Holdfast did not delete it. Retention no longer counts the Snapshot.";
-        Pinned: Normal, NoCommand, "The snapshot is pinned by Holdfast, so retention never prunes it.";
-        PinnedInRepository: Normal, NoCommand, "Another client pinned the snapshot. Holdfast never removes such a pin.";
-        NotPinned: Normal, NoCommand, "The snapshot has no pin.";
+        Pinned: Normal, NoCommand, "The backup is pinned by Holdfast, so retention never prunes it.";
+        PinnedInRepository: Normal, NoCommand, "Another client pinned the backup. Holdfast never removes such a pin.";
+        NotPinned: Normal, NoCommand, "The backup has no pin.";
         PinJobRunning: Normal, NoCommand, "A Job is adding or removing the pin.";
         PinJobFailed: Error, ReadLogs, "The Job that adds or removes the pin failed. The operator retries.";
     }
@@ -216,11 +216,11 @@ reasons! {
         Acknowledged: Normal, NoCommand, "A user approved the deletion, or accepted an incomplete journal.";
         InvalidMassDeletionAck: Warning, NoCommand, "The value of the approval annotation is ignored. Use the timestamp from the `MassDeletionHeld` condition.";
         Pruned: Normal, NoCommand, "The operator pruned the Snapshot, for retention or a history limit.";
-        MovedToBin: Normal, NoCommand, "The snapshot is in the recycle bin, as a DeletedSnapshot, until its recovery window ends.";
-        Undeleted: Normal, NoCommand, "The snapshot was returned from the recycle bin.";
-        ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a snapshot, or delete the last snapshot of a source. Undelete the snapshots, or run the approval command in the message.";
+        MovedToBin: Normal, NoCommand, "The backup is in the recycle bin, as a DeletedSnapshot, until its recovery window ends.";
+        Undeleted: Normal, NoCommand, "The backup was returned from the recycle bin.";
+        ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a backup, or delete the last backup of a source. Undelete the backups, or run the approval command in the message.";
         HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions {scope}  # undelete what you need before it expires"]),
-            "A source will lose more than half of its days of history when its snapshots in the recycle bin expire.";
+            "A source will lose more than half of its days of history when its backups in the recycle bin expire.";
         DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
         QuietWindow: Normal, NoCommand, "The operator waits briefly to group this deletion with others.";
         WaitingForDeleteJob: Normal, NoCommand, "The deletion is queued for a later delete Job of this repository.";
@@ -235,17 +235,17 @@ reasons! {
         SnapshotRetained: Normal, NoCommand, "The data was kept because the deletion policy is Retain, or a replaced backup had already finished. The next scan rediscovers it.";
         SnapshotRetainedOnScheduleDelete: Warning, NoCommand, "The data was kept because its schedule was deleted and `onScheduleDelete` is Retain, the default.";
         SnapshotRetainedOnPolicyDelete: Warning, NoCommand, "The data was kept because its policy was deleted and `onPolicyDelete` is Retain.";
-        PruneCancelled: Warning, NoCommand, "The data was kept because it is pinned, snapshots that retention meant to keep are missing, or the annotation `delete-now` does not apply to it.";
-        DeletedSnapshotsReappeared: Warning, NoCommand, "Deleted snapshots are in the repository again. Holdfast lists them as discovered and does not delete them.";
+        PruneCancelled: Warning, NoCommand, "The data was kept because it is pinned, backups that retention meant to keep are missing, or the annotation `delete-now` does not apply to it.";
+        DeletedSnapshotsReappeared: Warning, NoCommand, "Deleted backups are in the repository again. Holdfast lists them as discovered and does not delete them.";
     }
     "Restores" {
         RestoreSucceeded: Normal, NoCommand, "All files were restored. `status.notRestored` lists any metadata that could not be restored.";
         NoSnapshot: Normal, NoCommand, "There is no data: a Restore with `onMissingSnapshot: Continue` left its target unchanged, or a deleted Snapshot never completed a backup.";
-        SnapshotNotFound: Error, CHOOSE_BACKUP, "No snapshot matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
-        IdentityMismatch: Error, DecideEmptyRestore, "The policy's identity has no snapshots of its PVC, but similar snapshots exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
+        SnapshotNotFound: Error, CHOOSE_BACKUP, "No backup matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
+        IdentityMismatch: Error, DecideEmptyRestore, "The policy's identity has no backups of its PVC, but similar backups exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
         SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # the Restore then continues"]),
-            "All snapshots of the policy's PVC are in the recycle bin, so the restore waits. Undelete them, or allow an empty volume as the message says.";
-        IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
+            "All backups of the policy's PVC are in the recycle bin, so the restore waits. Undelete them, or allow an empty volume as the message says.";
+        IdentityNotAllowed: Error, CHOOSE_BACKUP, "The backup belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, Run(&["kubectl describe {this}  # shows the annotation that an administrator has to set"]),
             "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
         RestoreNeedsRoot: Error, Run(&["kubectl describe {this}  # shows how to allow root, or to name a user"]),
@@ -263,8 +263,8 @@ reasons! {
     "Maintenance and replication" {
         MaintenanceConfigured: Normal, NoCommand, "A Maintenance object exists for this repository.";
         MaintenancePending: Transient, CHECK_REPOSITORY, "The operator will create a Maintenance once the repository is connected and not suspended.";
-        MaintenanceDisabled: Warning, EnableMaintenance, "`spec.maintenance.enabled` is false and no Maintenance refers to this repository, so Holdfast never reclaims the space of deleted snapshots. Set it to true, or create a Maintenance. A read-only repository is never maintained, whatever these settings are.";
-        MaintenanceNotConfigured: Warning, EnableMaintenance, "No Maintenance refers to this repository, so the space of deleted snapshots is never reclaimed. Maintenance is opt-in because the repository format does not record a maintenance owner. If no other cluster or client prunes the repository, set `spec.maintenance.enabled` to true.";
+        MaintenanceDisabled: Warning, EnableMaintenance, "`spec.maintenance.enabled` is false and no Maintenance refers to this repository, so Holdfast never reclaims the space of deleted backups. Set it to true, or create a Maintenance. A read-only repository is never maintained, whatever these settings are.";
+        MaintenanceNotConfigured: Warning, EnableMaintenance, "No Maintenance refers to this repository, so the space of deleted backups is never reclaimed. Maintenance is opt-in because the repository format does not record a maintenance owner. If no other cluster or client prunes the repository, set `spec.maintenance.enabled` to true.";
         MaintenanceNamespaceUnresolved: Warning, Edit(This, "correct or remove spec.maintenance.namespace"),
             "`spec.maintenance.namespace` must be the namespace of the Repository. For a ClusterRepository, it must be the operator's namespace or an allowed namespace. Correct or remove the field.";
         MaintenanceApplyFailed: Warning, CHECK_NAMESPACE, "The API server rejected the operator-managed Maintenance. The operator retries.";
@@ -273,7 +273,7 @@ reasons! {
         TakeoverRequired: Error, ForceTakeover,
             "Another client owns maintenance, and either has not run it for two weeks or `takeoverPolicy` is PromptCondition. If that client is no longer in use, set `takeoverPolicy` to Force in the repository's `spec.maintenance`, or in your own Maintenance's `spec.ownership`.";
         MassDeletionHeld: Normal, NoCommand, "A mass deletion is awaiting approval on this repository. To keep accidentally deleted data recoverable, maintenance that reclaims space waits until the deletion is approved or rejected.";
-        SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost snapshots that Holdfast did not delete. The destination still has them.";
+        SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost backups that Holdfast did not delete. The destination still has them.";
         DeleteExtraSkipped: Warning, NoCommand, "New data was replicated, but nothing was deleted from the destination. The message gives the cause.";
     }
     "Quota" {

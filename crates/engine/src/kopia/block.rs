@@ -31,7 +31,7 @@ impl Connection {
             "kopia stored {} of the volume's {size} bytes",
             stored.unwrap_or(0)
         );
-        let advice = "No snapshot was saved. Check the source's policy with `kopia policy show`";
+        let advice = "No backup was saved. Check the source's policy with `kopia policy show`";
         Err(EngineError::new(ErrorClass::Failed, &context, why, advice))
     }
 

@@ -43,7 +43,7 @@ impl Connection {
     ) -> Result<(SnapshotInfo, Listing), EngineError> {
         let id = &created.id;
         let source = created.source.to_string();
-        let context = format!("cannot read the new snapshot {id} back");
+        let context = format!("cannot read the new backup {id} back");
         let list = || self.list_snapshots(&context, &[source.as_str()]);
         let measure =
             || self.list_snapshots(&context, &[source.as_str(), "--storage-stats", "--max-results=2"]);
@@ -62,7 +62,7 @@ impl Connection {
         let Some(mut info) = measured.find(id).or_else(|| after.find(id)).cloned() else {
             let why = "kopia created it, but the repository does not list it";
             let advice =
-                "The backup is retried. Check whether another client deletes snapshots in this repository";
+                "The backup is retried. Check whether another client deletes backups in this repository";
             return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
         };
         if is_unchanged(created, &after)

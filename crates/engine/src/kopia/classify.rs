@@ -231,7 +231,7 @@ pub(super) fn advice(class: ErrorClass) -> &'static str {
             "Check that the storage is mounted or reachable, writable for the Job's user and not full"
         }
         ErrorClass::SourceUnreadable => {
-            "No snapshot was saved. Check that the source volume is mounted and readable by the Job's user"
+            "No backup was saved. Check that the source volume is mounted and readable by the Job's user"
         }
         ErrorClass::TargetUnwritable => TARGET_ADVICE,
         ErrorClass::Damaged => DAMAGED_ADVICE,

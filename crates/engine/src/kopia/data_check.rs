@@ -26,7 +26,7 @@ impl Connection {
         let root = snapshot
             .root
             .as_deref()
-            .ok_or_else(|| damaged("the snapshot has no root directory"))?;
+            .ok_or_else(|| damaged("the backup has no root directory"))?;
         let mut selected = BTreeSet::new();
         let mut files = ChunkSample::new();
         if selection.is_everything() {
@@ -94,7 +94,7 @@ impl Connection {
 /// Fails if kopia could take one of the IDs, which come from the repository, for a flag or a path.
 fn show(command: &[&str], ids: &[String]) -> Result<Call<'static>, EngineError> {
     if !ids.iter().all(|id| super::reader::is_object_id(id)) {
-        return Err(damaged("the snapshot has an invalid object ID"));
+        return Err(damaged("the backup has an invalid object ID"));
     }
     let arguments = command.iter().copied().chain(ids.iter().map(String::as_str));
     Ok(Call::new(CONTEXT, Access::ReadOnly, arguments).throttled())

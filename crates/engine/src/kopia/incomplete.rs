@@ -10,7 +10,7 @@ use crate::EngineError;
 use holdfast_protocol::work::Abandoned;
 use serde_json::Value;
 
-const CONTEXT: &str = "cannot delete incomplete snapshots";
+const CONTEXT: &str = "cannot delete incomplete backups";
 
 impl Connection {
     /// Deletes the unpinned incomplete snapshots that movers of `clusters` wrote and that `abandoned` selects. Returns

@@ -12,7 +12,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io::{BufRead as _, BufReader};
 use std::time::Instant;
 
-const CONTEXT: &str = "cannot measure snapshots";
+const CONTEXT: &str = "cannot measure backups";
 /// Bytes for each content in the repository's index and in its pack's own index, as measured with 5,000 small files.
 const INDEX_BYTES: u64 = 68;
 /// Bounds the chunk lists that are in memory at once.

@@ -201,7 +201,7 @@ impl Connection {
     ) -> Result<Vec<Mismatch>, EngineError> {
         if options.existing == Existing::Keep {
             return Err(failed(
-                "existing files were skipped, so they may differ from the snapshot",
+                "existing files were skipped, so they may differ from the backup",
             ));
         }
         let mut mismatches = Vec::new();
@@ -238,7 +238,7 @@ impl Connection {
         let mut pending = VecDeque::from([PendingDirectory {
             path: PathBuf::new(),
             id: root
-                .ok_or_else(|| failed("the snapshot has no root directory"))?
+                .ok_or_else(|| failed("the backup has no root directory"))?
                 .to_owned(),
             files: 0,
         }]);
@@ -263,7 +263,7 @@ impl Connection {
             }
         }
         Err(failed(&format!(
-            "reading the snapshot's directories needs more than {MAX_CALLS} kopia invocations"
+            "reading the backup's directories needs more than {MAX_CALLS} kopia invocations"
         )))
     }
 
@@ -272,7 +272,7 @@ impl Connection {
         directories: &[PendingDirectory],
         timeout: Option<Duration>,
     ) -> Result<Vec<Directory>, EngineError> {
-        const CONTEXT: &str = "cannot read the snapshot's directories";
+        const CONTEXT: &str = "cannot read the backup's directories";
         let command: &[&str] = match directories {
             [_] => &["show"],
             _ => &["content", "show"],

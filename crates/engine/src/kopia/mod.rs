@@ -333,7 +333,7 @@ impl Connection {
 
     /// Lists the snapshots of `scope`, which is `--all` or a source. kopia adds those of the source's parent paths.
     fn checked_listing(&self, scope: &str) -> Result<Listing, EngineError> {
-        const CONTEXT: &str = "cannot list snapshots";
+        const CONTEXT: &str = "cannot list backups";
         self.require_repository()?;
         let listing = self.list_snapshots(CONTEXT, &[scope])?;
         if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
@@ -429,7 +429,7 @@ impl Connection {
             && (!manifest.complete() || manifest.read_errors().is_some())
         {
             self.delete_manifests(
-                "cannot delete the partial snapshot of a failed backup",
+                "cannot delete the partial result of a failed backup",
                 std::slice::from_ref(&manifest.id),
             )?;
             return Err(match manifest.read_errors() {
@@ -443,7 +443,7 @@ impl Connection {
         let created = manifest?.info();
         if !output::is_manifest_id(&created.id) || created.source != request.source {
             let why = format!(
-                "kopia returned a snapshot that does not match the request ({})",
+                "kopia returned a backup that does not match the request ({})",
                 created.id
             );
             let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
@@ -501,7 +501,7 @@ fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> 
     let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) else {
         return Ok(());
     };
-    let why = format!("`{id}` is not a full snapshot id");
+    let why = format!("`{id}` is not a full snapshot ID");
     Err(EngineError::new(
         ErrorClass::Failed,
         context,
@@ -511,13 +511,13 @@ fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> 
 }
 
 fn snapshot_to_restore<'a>(listing: &'a Listing, id: &str) -> Result<&'a SnapshotInfo, EngineError> {
-    let missing = || EngineError::not_restored(format!("there is no readable snapshot `{id}`"));
+    let missing = || EngineError::not_restored(format!("there is no readable backup `{id}`"));
     listing.find(id).ok_or_else(missing)
 }
 
 fn source_unreadable(context: &str, why: String) -> EngineError {
     let advice =
-        "No snapshot was saved. Check that the source volume is mounted and readable by the Job's user";
+        "No backup was saved. Check that the source volume is mounted and readable by the Job's user";
     EngineError::new(ErrorClass::SourceUnreadable, context, why, advice)
 }
 
@@ -603,7 +603,7 @@ impl Repository for Connection {
 
     fn list_after_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         match self.backup_reads.listing.take() {
-            Some(listing) => self.check_unique_id("cannot list snapshots").map(|()| listing),
+            Some(listing) => self.check_unique_id("cannot list backups").map(|()| listing),
             None => self.list_source(source),
         }
     }
@@ -681,7 +681,7 @@ impl Repository for Connection {
     }
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
-        const CONTEXT: &str = "cannot delete snapshots";
+        const CONTEXT: &str = "cannot delete backups";
         check_manifest_ids(CONTEXT, ids)?;
         if ids.is_empty() {
             return Ok(());
@@ -694,7 +694,7 @@ impl Repository for Connection {
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-        const CONTEXT: &str = "cannot pin or unpin the snapshot";
+        const CONTEXT: &str = "cannot pin or unpin the backup";
         let listing = self.list()?;
         // kopia would take anything but a full snapshot ID for an object ID.
         let Some(found) = listing.find(id).filter(|found| output::is_manifest_id(&found.id)) else {

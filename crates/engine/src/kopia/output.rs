@@ -214,7 +214,7 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
     let mut listing = Listing::default();
     for row in parse::<Vec<Value>>(context, stdout)? {
         let Some(id) = row.get("id").and_then(Value::as_str).map(str::to_owned) else {
-            let why = "a listed snapshot has no id";
+            let why = "a listed backup has no id";
             let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
                 this Holdfast release's image";
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));

@@ -339,7 +339,7 @@ fn reject_overlap(source: &SourceId, paths: &[String]) -> Result<(), EngineError
     };
     let why =
         format!("{source} overlaps the path {path} of the same identity, and kopia would mix their settings");
-    let advice = "No snapshot was saved. Choose another sourcePathOverride or spec.identity.username";
+    let advice = "No backup was saved. Choose another sourcePathOverride or spec.identity.username";
     Err(EngineError::explained(
         ErrorClass::Failed,
         SET_CONTEXT,
@@ -417,7 +417,7 @@ pub(super) fn apply(
             "the effective policy of {name} still lacks {}",
             unapplied.join(" ")
         ),
-        "No snapshot was taken, because it could delete older ones or omit files. Check the policy \
+        "No backup was taken, because it could delete older ones or omit files. Check the policy \
          and its parents with `kopia policy show`",
     ))
 }

@@ -45,7 +45,7 @@ fn show(batch: &[&Entry]) -> Result<Call<'static>, EngineError> {
         vec!["content", "show"]
     };
     for entry in batch {
-        arguments.push(id(entry).ok_or_else(|| failed("the snapshot has an invalid object ID"))?);
+        arguments.push(id(entry).ok_or_else(|| failed("the backup has an invalid object ID"))?);
     }
     Ok(Call::new(CONTEXT, Access::ReadOnly, arguments))
 }

@@ -24,7 +24,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-const CONTEXT: &str = "cannot restore the snapshot";
+const CONTEXT: &str = "cannot restore the backup";
 
 /// Bounds the memory used for skipped entries whose messages were lost.
 const MAX_UNNAMED: usize = 100_000;

@@ -107,7 +107,7 @@ impl SourceCheck<'_> {
             ErrorClass::SourceUnreadable,
             "kopia cannot back up the volume safely",
             format!("{} {problem}", display(self.root, path)),
-            &format!("No snapshot was saved. {remedy}"),
+            &format!("No backup was saved. {remedy}"),
         )
     }
 }

@@ -229,7 +229,7 @@ fn invalid_names(paths: &[String]) -> EngineError {
         ErrorClass::SourceUnreadable,
         format!("kopia cannot store {} names that are not UTF-8", paths.len()),
         paths[..paths.len().min(NAMES_LIMIT)].join(", "),
-        "No snapshot was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a Restic repository",
+        "No backup was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a Restic repository",
     )
 }
 

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
-const CONTEXT: &str = "cannot verify snapshots";
+const CONTEXT: &str = "cannot verify backups";
 
 /// The most files that one `snapshot verify` names.
 const FILES_PER_CALL: usize = 2_000;
@@ -89,7 +89,7 @@ impl Connection {
         let damage = snapshots.iter().filter_map(|snapshot| {
             let reason = match snapshot.root.as_deref() {
                 Some(root) => reasons.get(root)?.clone(),
-                None => "the snapshot has no root directory".to_owned(),
+                None => "the backup has no root directory".to_owned(),
             };
             Some(Damage {
                 id: snapshot.id.clone(),

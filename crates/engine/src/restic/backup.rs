@@ -99,7 +99,7 @@ fn back_up_directory(
             ErrorClass::SourceUnreadable,
             CONTEXT,
             why,
-            "No snapshot was saved. Check that the source volume is mounted and readable by the Job's \
+            "No backup was saved. Check that the source volume is mounted and readable by the Job's \
                  user",
         )
     };

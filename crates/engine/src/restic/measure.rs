@@ -8,7 +8,7 @@ use rustic_core::repofile::SnapshotFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-const CONTEXT: &str = "cannot measure snapshots";
+const CONTEXT: &str = "cannot measure backups";
 /// Bytes for each blob in its pack's header (41) and in the compressed index, as measured with 5,000 small files.
 const INDEX_BYTES: u64 = 82;
 /// How long a backup spends on measuring what it added.

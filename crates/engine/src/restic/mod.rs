@@ -199,7 +199,7 @@ fn hex(id: SnapshotId) -> String {
 fn parse_id(context: &str, id: &str) -> Result<SnapshotId, EngineError> {
     let parsed: Result<Id, _> = id.parse();
     parsed.map(SnapshotId::from).map_err(|_| {
-        let why = format!("`{id}` is not a full snapshot id");
+        let why = format!("`{id}` is not a full snapshot ID");
         let advice = "Use the 64-digit id";
         EngineError::new(ErrorClass::Failed, context, why, advice)
     })
@@ -311,7 +311,7 @@ impl Connection {
                 true => Err(EngineError::new(
                     ErrorClass::Unreachable,
                     context,
-                    format!("snapshot {} is unreadable", hex(id)),
+                    format!("backup {} is unreadable", hex(id)),
                     "Check the repository's storage; the operation is retried",
                 )),
                 false => Err(request::unknown_snapshot(context, &hex(id))),
@@ -334,7 +334,7 @@ impl Connection {
             without_id == wanted
         });
         if !is_listed {
-            let why = "the rewritten snapshot is not listed, so the original was kept";
+            let why = "the rewritten backup is not listed, so the original was kept";
             let advice = "Check the repository's storage; the operation is retried";
             return Err(EngineError::explained(ErrorClass::Failed, context, why, advice));
         }
@@ -355,7 +355,7 @@ impl Repository for Connection {
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
-        const CONTEXT: &str = "cannot list snapshots";
+        const CONTEXT: &str = "cannot list backups";
         catch_panic(CONTEXT, || {
             self.check_unique_id(CONTEXT)?;
             listing::read_all(
@@ -386,7 +386,7 @@ impl Repository for Connection {
     }
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
-        const CONTEXT: &str = "cannot delete snapshots";
+        const CONTEXT: &str = "cannot delete backups";
         let mut parsed = BTreeSet::new();
         for id in ids {
             parsed.insert(parse_id(CONTEXT, id)?);
@@ -401,7 +401,7 @@ impl Repository for Connection {
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-        const CONTEXT: &str = "cannot pin or unpin the snapshot";
+        const CONTEXT: &str = "cannot pin or unpin the backup";
         let parsed = parse_id(CONTEXT, id)?;
         self.with_lock(CONTEXT, LockPurpose::Pin, |writer| {
             let writable = self.reopen(writer.clone()).map_err(|e| failed(CONTEXT, &e))?;
@@ -416,7 +416,7 @@ impl Repository for Connection {
         options: &RestoreOptions,
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        const CONTEXT: &str = "cannot restore the snapshot";
+        const CONTEXT: &str = "cannot restore the backup";
         let id = parse_id(CONTEXT, id)?;
         let restore = || self.restore_to(id, to, options, meter);
         self.without_lock(CONTEXT, restore, |restored| restored.skipped.is_empty())

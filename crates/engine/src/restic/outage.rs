@@ -31,7 +31,7 @@ impl Outage {
                 Err(error) if is_storage_failure(&error) => error,
                 result => return result,
             };
-            let failed = convert::failed("cannot restore the snapshot", &error);
+            let failed = convert::failed("cannot restore the backup", &error);
             let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
             if failed.class() != ErrorClass::Unreachable || waited >= PATIENCE {
                 let _ = self.0.set(failed);

@@ -83,7 +83,7 @@ impl Blobs {
 
 fn parse(id: &str) -> Result<Id, EngineError> {
     id.parse()
-        .map_err(|_| crate::files::failed("the snapshot has an invalid object ID"))
+        .map_err(|_| crate::files::failed("the backup has an invalid object ID"))
 }
 
 impl Reader for Blobs {

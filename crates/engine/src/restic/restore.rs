@@ -31,7 +31,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const CONTEXT: &str = "cannot restore the snapshot";
+const CONTEXT: &str = "cannot restore the backup";
 
 /// Forwards rustic's byte progress.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl Connection {
         self.check_unique_id(CONTEXT)?;
         if !matches!(self.read(id), Some(Ok(_))) {
             return Err(EngineError::not_restored(format!(
-                "there is no readable snapshot `{name}`"
+                "there is no readable backup `{name}`"
             )));
         }
         let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
@@ -331,7 +331,7 @@ impl<'a> Reader<'a> {
 
     /// Classifies a failure to read `path` from the snapshot as damage or a backend error.
     fn error(&self, path: &Path, error: &RusticError) -> EngineError {
-        let context = format!("cannot read {} from the snapshot", path.display());
+        let context = format!("cannot read {} from the backup", path.display());
         if !convert::is_damage(error) {
             return failed(&context, error);
         }
@@ -425,7 +425,7 @@ fn existing_files(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<Vec<P
             Some(found) if !found.is_dir() => {
                 return Err(conflict(
                     &path,
-                    "is a directory in the snapshot but not in the target",
+                    "is a directory in the backup but not in the target",
                 ));
             }
             Some(_) | None => {}
@@ -498,7 +498,7 @@ fn prepare_directories(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<
         if !node.is_dir() {
             return Err(conflict(
                 &path,
-                "is a directory in the target but not in the snapshot",
+                "is a directory in the target but not in the backup",
             ));
         }
         // An earlier restore may have made the directory read-only.
@@ -559,7 +559,7 @@ fn compare(
             NodeType::Dev { .. } | NodeType::Chardev { .. } | NodeType::Fifo | NodeType::Socket => true,
         };
         if !matches {
-            return Err(conflict(&path, "differs from the snapshot in type or size"));
+            return Err(conflict(&path, "differs from the backup in type or size"));
         }
         compare_attributes(&path, &node, &found, options, &mut report);
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
-pub(super) const CONTEXT: &str = "cannot verify snapshots";
+pub(super) const CONTEXT: &str = "cannot verify backups";
 
 /// The first problem found, as `/<path>: <reason>`. Backend failures are errors.
 type Finding = RusticResult<Option<String>>;

@@ -86,7 +86,7 @@ impl WriteBackend for Writer {
             FileType::Snapshot if self.source_errors.any() => {
                 return Err(RusticError::new(
                     ErrorKind::InputOutput,
-                    "Part of the source is unreadable; the snapshot was not saved.",
+                    "Part of the source is unreadable; the backup was not saved.",
                 ));
             }
             // An index of pruned packs would also damage every later backup of the same data.

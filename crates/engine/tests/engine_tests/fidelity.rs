@@ -539,7 +539,7 @@ fn invalid_selection_writes_nothing(mut setup: Setup) {
     std::os::unix::fs::symlink(".", target.join("sub")).unwrap();
     let before = tree(&target);
     for (path, why) in [
-        ("missing", "not in the snapshot"),
+        ("missing", "not in the backup"),
         ("link/b", "through a symlink"),
         ("sub/b", "symlink in the target"),
         ("../a", "`..`"),

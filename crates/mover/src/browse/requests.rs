@@ -60,7 +60,7 @@ impl View<'_> {
 
     fn entry(&self, id: &str, path: &Path) -> tree::Found {
         let snapshot = self.listing.find(id);
-        let snapshot = snapshot.ok_or_else(|| failed(format!("the source has no snapshot {id}")))?;
+        let snapshot = snapshot.ok_or_else(|| failed(format!("the source has no backup {id}")))?;
         tree::look_up(&*self.reader, &[snapshot], path).remove(0)
     }
 
@@ -171,7 +171,7 @@ impl View<'_> {
         };
         self.reader.contents(&entries, &mut splitter)?;
         if splitter.left > 0 || !splitter.files.is_empty() {
-            return Err(failed("a file is shorter than the snapshot records"));
+            return Err(failed("a file is shorter than the backup records"));
         }
         Ok(())
     }
@@ -261,7 +261,7 @@ impl<W: Write> Write for Splitter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.left == 0 {
             let Some(((file, _), rest)) = self.files.split_first() else {
-                return Err(io::Error::other("a file is longer than the snapshot records"));
+                return Err(io::Error::other("a file is longer than the backup records"));
             };
             send(self.output, &Response::File(file.clone()))?;
             (self.files, self.left) = (rest, file.size);

@@ -174,7 +174,7 @@ impl<'a> Comparison<'a> {
                 }
             };
             let message = format!(
-                "/{} in the target volume differs from the snapshot, and this restore can neither keep nor replace it. \
+                "/{} in the target volume differs from the backup, and this restore can neither keep nor replace it. \
                  Nothing was written. {remedy}",
                 path.display()
             );

@@ -108,7 +108,7 @@ pub(crate) fn check_data(
     if is_exempt || !(target_has_data || item.dry_run) {
         return Ok(());
     }
-    log("checking the snapshot's data");
+    log("checking the backup's data");
     let read_all = item.data_check == Some(DataCheck::ReadAll);
     repository
         .check_data(snapshot, &item.paths, read_all)

@@ -173,7 +173,7 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
         let mut second = connect();
         assert_eq!(ask(&mut second, &ids, &open("token")), "");
         let answer = ask(&mut second, &ids, &read(hidden, "sub/b"));
-        assert!(answer.contains("has no snapshot"), "{answer}");
+        assert!(answer.contains("has no backup"), "{answer}");
     }
     drop(stream);
     let rest = log.collect::<Vec<_>>().join("\n");

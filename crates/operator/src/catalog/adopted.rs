@@ -92,7 +92,7 @@ fn recorded(
     status.timing.get_or_insert_default().end_time = Some(listed.start_time);
     let mut list = Vec::new();
     if adoptee.listed.partial {
-        let message = "The snapshot is incomplete: some files could not be read during the backup.";
+        let message = "The backup is incomplete: some files could not be read.";
         let kind = conditions::SECURITY_CONTEXT_COMPATIBLE;
         conditions::set(
             &mut list,
@@ -127,7 +127,7 @@ pub fn status(
 ) -> Value {
     let status = recorded(repository, adoptee, generation, now);
     let message = format!(
-        "This snapshot was found in the repository and adopted by SnapshotPolicy {}, which backs up the \
+        "This backup was found in the repository and adopted by SnapshotPolicy {}, which backs up the \
          same source.",
         ObjectKey::of(adoptee.policy.as_ref())
     );

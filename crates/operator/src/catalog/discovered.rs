@@ -97,12 +97,12 @@ pub fn status(
     let foreign = listed.cluster.as_deref().filter(|c| *c != cluster);
     let message = match foreign {
         None => {
-            "This snapshot was found in the repository with no other Snapshot object. Deleting this object \
+            "This backup was found in the repository with no other Snapshot object. Deleting this object \
              does not delete the data."
                 .to_owned()
         }
         Some(other) => format!(
-            "This snapshot was found in the repository; created by cluster {other}. Deleting this \
+            "This backup was found in the repository; created by cluster {other}. Deleting this \
                  object does not delete the data."
         ),
     };

@@ -221,7 +221,7 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
         .and_then(|c| c.without_namespace_count);
     if count > 0 && before != i64::try_from(count).ok() && view.allowed.is_some() {
         let note = format!(
-            "{count} snapshots have no Snapshot object because the namespace named by their hostname does \
+            "{count} backups have no Snapshot object because the namespace named by their hostname does \
              not exist or may not use this repository. Their data is kept. To recover missing namespaces, run \
              `kubectl holdfast restore --all -A`. If spec.allowedNamespaces excludes a namespace, add it first."
         );

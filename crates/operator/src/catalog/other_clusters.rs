@@ -30,7 +30,7 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
         .map(|catalog| &catalog.other_clusters);
     if !ids.is_empty() && known != Some(&ids) {
         let note = format!(
-            "Other clusters have snapshots in this repository: {}. These snapshots can be restored but are never \
+            "Other clusters have backups in this repository: {}. These backups can be restored but are never \
              pruned. If a cluster is permanently gone, add its ID to the annotation {} (in Git, if GitOps manages \
              the repository).",
             ids.join(", "),

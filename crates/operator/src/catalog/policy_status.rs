@@ -17,7 +17,7 @@ pub async fn publish(ctx: &Context, report: &PolicyReport, adopted: usize) -> Re
     let now = ctx.clock.now();
     if adopted > 0 {
         let note =
-            format!("{adopted} snapshots in the repository match this policy's source and were adopted.");
+            format!("{adopted} backups in the repository match this policy's source and were adopted.");
         event(ctx, policy, Reason::SnapshotsAdopted, &note, "ReviewAdoption").await;
     }
     let updated = |status: &SnapshotPolicyStatus| with_report(status.clone(), report, now);
@@ -57,7 +57,7 @@ pub fn with_report(
     if !report.contested_with.is_empty() {
         let others: Vec<&str> = report.contested_with.iter().map(String::as_str).collect();
         let message = format!(
-            "Existing snapshots in the repository are not adopted because they match both this policy \
+            "Existing backups in the repository are not adopted because they match both this policy \
              and {}. Set spec.adoption: Ignore on all but one of these policies.",
             others.join(", ")
         );
@@ -71,7 +71,7 @@ pub fn with_report(
             now,
         );
     } else if conditions::is_true(list, kind) {
-        let message = "No other policy matches the snapshots that this policy can adopt.";
+        let message = "No other policy matches the backups that this policy can adopt.";
         conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
     }
     let kind = conditions::ADOPTION_HELD;
@@ -80,7 +80,7 @@ pub fn with_report(
         let message = pause_message(paused);
         conditions::set(list, kind, true, reason, &message, generation, now);
     } else if conditions::is_true(list, kind) {
-        let message = "Adoption of existing snapshots is not paused.";
+        let message = "Adoption of existing backups is not paused.";
         conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
     }
     status
@@ -89,18 +89,18 @@ pub fn with_report(
 fn pause_message(paused: &PauseReason) -> String {
     match paused {
         PauseReason::JournalIncomplete => {
-            "Adoption of existing snapshots is paused: the record of retained snapshots is \
+            "Adoption of existing backups is paused: the record of retained backups is \
              incomplete. See the repository's JournalIncomplete condition."
                 .to_owned()
         }
         PauseReason::NoStatus(key, _) => format!(
-            "Adoption of existing snapshots is paused: Snapshot {key} has no status, so its data could \
+            "Adoption of existing backups is paused: Snapshot {key} has no status, so its data could \
                  be adopted without its deletion policy and pin. Restore its status, or delete it with \
                  the skip-snapshot-cleanup annotation, then request a scan by changing the repository's \
                  catalog-scan-requested-at annotation."
         ),
         PauseReason::Renamed(key) => format!(
-            "Adoption of existing snapshots is paused: Snapshot {key} has no start time and its ID is \
+            "Adoption of existing backups is paused: Snapshot {key} has no start time and its ID is \
                  not in the repository, so its data may exist under a new ID. If the data is gone, delete \
                  the Snapshot, then request a scan by changing the repository's catalog-scan-requested-at \
                  annotation."
@@ -121,7 +121,7 @@ async fn emit_events(
     };
     if let (None, Some(count)) = (skipped(before), skipped(after)) {
         let note = format!(
-            "{count} snapshots in the repository were not adopted because this policy's retention \
+            "{count} backups in the repository were not adopted because this policy's retention \
              would prune them immediately. Their data is kept."
         );
         event(

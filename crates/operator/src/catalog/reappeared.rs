@@ -62,7 +62,7 @@ pub async fn retain(
     let now = ctx.clock.now();
     // Before the journal write, so that a crash repeats the warning instead of losing it.
     let note = format!(
-        "Deleted snapshots are in the repository again: {}. This is expected after switching to a replica or \
+        "Deleted backups are in the repository again: {}. This is expected after switching to a replica or \
          restoring the storage. Holdfast keeps their data and lists them as Snapshots with origin: discovered. \
          If the storage was not changed on purpose, check whether it serves stale data.",
         reappeared.len()

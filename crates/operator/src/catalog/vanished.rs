@@ -112,7 +112,7 @@ pub async fn mark(
     drop(running);
     if reported > 0 && !emit_events {
         let note = format!(
-            "{reported} snapshots are missing from the repository although their Snapshot objects were \
+            "{reported} backups are missing from the repository although their Snapshot objects were \
              not deleted. They are marked Vanished and no longer count for retention; nothing is \
              deleted as a result. Check whether the bucket was rolled back or emptied, or another tool \
              deletes from it."

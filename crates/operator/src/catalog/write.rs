@@ -109,7 +109,7 @@ fn check_existing(existing: Option<Snapshot>, adoptee: &Adoptee<'_>) -> Result<C
         return Ok(Change::Postponed);
     }
     let message = format!(
-        "Cannot adopt a snapshot: the name of its object is taken by the unrelated Snapshot {}. Delete that \
+        "Cannot adopt a backup: the name of its object is taken by the unrelated Snapshot {}. Delete that \
          Snapshot, or set spec.adoption: Ignore on the policy",
         ObjectKey::of(&existing)
     );

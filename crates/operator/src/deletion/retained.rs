@@ -151,7 +151,7 @@ impl Reconciler<'_> {
                 Ok(()) => self.report_gap(&members).await?,
                 Err(Error::NotLeader) => return Err(Error::NotLeader),
                 Err(error) => {
-                    tracing::warn!(unique_id, %error, "cannot note in the Lease that retained snapshots were not recorded");
+                    tracing::warn!(unique_id, %error, "cannot note in the Lease that retained backups were not recorded");
                     members.retain(|(_, uninstalling)| !uninstalling);
                     blocked.extend(members.into_iter().map(|(member, _)| member));
                 }

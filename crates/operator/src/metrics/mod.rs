@@ -194,7 +194,7 @@ impl BackupMetrics {
             ),
             deletion_failures: runtime.metric(
                 "kopiur_snapshot_deletion_failures",
-                "Attempts to delete a snapshot that were not confirmed",
+                "Attempts to delete a backup that were not confirmed",
             ),
             orphaned: runtime.metric(
                 "kopiur_orphaned_snapshots",

@@ -110,7 +110,7 @@ const POLICY_GAUGES: [Definition<PolicySummary>; 9] = [
 const REPOSITORY_GAUGES: [Definition<RepositoryStatus>; 3] = [
     (
         "kopiur_repo_size_bytes",
-        "Total logical size of a repository's snapshots at the last scan",
+        "Total logical size of a repository's backups at the last scan",
         |s| s.storage_stats.as_ref()?.total_size,
     ),
     (

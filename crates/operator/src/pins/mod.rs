@@ -121,10 +121,7 @@ async fn drive(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestam
         Some("false") => "unpinning",
         _ => "pinning",
     };
-    let message = format!(
-        "Job {} is {action} the snapshot in the repository.",
-        job.job.key()
-    );
+    let message = format!("Job {} is {action} the backup in the repository.", job.job.key());
     let reason = PinReason::PinJobRunning;
     let generation = view.metadata.generation;
     update(ctx, view, |s| set_pinned(s, reason, &message, generation, now)).await?;

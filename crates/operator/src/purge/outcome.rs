@@ -50,7 +50,7 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
         return JobOutcome::Repository {
             reason: failure.map_or(Reason::JobResultMissing, |f| failure_reason(f.class)),
             message: error.unwrap_or_else(|| {
-                "The delete Job did not report one result per snapshot, so no deletion is confirmed. Check \
+                "The delete Job did not report one result per backup, so no deletion is confirmed. Check \
                  that the Helm values image.operator and image.mover have the same version."
                     .to_owned()
             }),
@@ -116,33 +116,32 @@ fn explanation(code: ResultCode, error: Option<&str>) -> String {
     match code {
         ResultCode::Deleted | ResultCode::Absent => String::new(),
         ResultCode::NotInRepository => {
-            "The snapshot is not in this repository and was never recorded there. It may be in another \
+            "The backup is not in this repository and was never recorded there. It may be in another \
          one, so it does not count as deleted."
                 .to_owned()
         }
         ResultCode::Failed => error
-            .unwrap_or("The snapshot could not be deleted; the delete Job gave no reason.")
+            .unwrap_or("The backup could not be deleted; the delete Job gave no reason.")
             .to_owned(),
         ResultCode::StillListed => {
-            "The delete command succeeded, but the snapshot is still listed in the repository.".to_owned()
+            "The delete command succeeded, but the backup is still listed in the repository.".to_owned()
         }
         ResultCode::Mismatch => {
-            "The snapshot was not deleted: its source or start time in the repository differs from this \
+            "The backup was not deleted: its source or start time in the repository differs from this \
          object's status."
                 .to_owned()
         }
         ResultCode::RepositoryReplaced => {
-            "The snapshot was not deleted: the repository's unique ID differs from the recorded one."
-                .to_owned()
+            "The backup was not deleted: the repository's unique ID differs from the recorded one.".to_owned()
         }
         ResultCode::KeptSnapshotMissing => {
-            "The snapshot was not pruned: some snapshots that retention kept instead are missing from the \
+            "The backup was not pruned: some backups that retention kept instead are missing from the \
          repository. The prune will be re-evaluated."
                 .to_owned()
         }
-        ResultCode::Pinned => "The snapshot is pinned in the repository.".to_owned(),
+        ResultCode::Pinned => "The backup is pinned in the repository.".to_owned(),
         ResultCode::OtherCluster => {
-            "The snapshot was not deleted: it is tagged as belonging to another cluster.".to_owned()
+            "The backup was not deleted: it is tagged as belonging to another cluster.".to_owned()
         }
     }
 }

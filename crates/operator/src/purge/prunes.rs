@@ -142,7 +142,7 @@ fn evaluate(ctx: &Context, queue: &QueueKey, member: &Member, currently_kept: Ve
 fn cancellation_message(missing: &[String]) -> String {
     let named = missing[..missing.len().min(MAX_NAMED)].join(", ");
     match missing.len() {
-        0 => "No other snapshot of the same source remains.".to_owned(),
+        0 => "No other backup of the same source remains.".to_owned(),
         1..=MAX_NAMED => format!("Missing from the repository: {named}."),
         n => format!("Missing from the repository: {named} and {} more.", n - MAX_NAMED),
     }

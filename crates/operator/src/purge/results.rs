@@ -154,13 +154,13 @@ impl Reconciler<'_> {
             let entry = member.entry().and_then(|_| ctx.cache.bin_entry(&member.key()));
             if entry.is_some_and(|entry| entry.is_undelete_requested()) {
                 let note =
-                    "Cannot undelete the snapshot: it had expired, and a delete Job had already started.";
+                    "Cannot undelete the backup: it had expired, and a delete Job had already started.";
                 ctx.events
                     .warn(member, Reason::OperationFailed, note, "Undelete")
                     .await;
             }
             remove_deleted(ctx, update.deleted(code.outcome())).await?;
-            tracing::info!(object = %member.key(), snapshot_id = member.snapshot_id(), %job, outcome = code.outcome(), "the snapshot is deleted from the repository");
+            tracing::info!(object = %member.key(), snapshot_id = member.snapshot_id(), %job, outcome = code.outcome(), "the backup is deleted from the repository");
             ctx.metrics.deletion(namespace, DeletionOutcome::Deleted);
             ctx.metrics.batch_members(MemberOutcome::Deleted, 1);
             return Ok(());
@@ -191,8 +191,7 @@ impl Reconciler<'_> {
                 .deletion()
                 .is_some_and(|before| before.attempts == WARN_AT_ATTEMPT - 1)
             {
-                let note =
-                    format!("The snapshot could not be deleted in {WARN_AT_ATTEMPT} attempts. {error}");
+                let note = format!("The backup could not be deleted in {WARN_AT_ATTEMPT} attempts. {error}");
                 ctx.events
                     .warn(member, Reason::OperationFailed, &note, "CheckRepository")
                     .await;
@@ -234,7 +233,7 @@ impl Reconciler<'_> {
                 && let Some(limit) = history.max_batch_size
             {
                 message +=
-                    &format!(" The next Jobs delete at most {limit} snapshots each, to isolate the cause.");
+                    &format!(" The next Jobs delete at most {limit} backups each, to isolate the cause.");
             }
             self.record_failure(&repository, uid, next, reason, &message)
                 .await?;

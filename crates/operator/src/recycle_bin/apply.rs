@@ -40,11 +40,11 @@ const MOVES_PER_RECONCILE: usize = 500;
 /// An older entry that an interrupted move left behind is replaced, so that the window starts with the move.
 const MAX_ENTRY_AGE: SignedDuration = SignedDuration::from_mins(5);
 const CACHE_SECONDS: u32 = 3;
-const PINNED: &str = "The snapshot was not deleted because it is pinned. Remove the pin, after undeleting the snapshot \
+const PINNED: &str = "The backup was not deleted because it is pinned. Remove the pin, after undeleting the backup \
     if it is in the recycle bin, and request the deletion again.";
-const DISPLACED: &str = "The snapshot was pinned, because an undeleted snapshot would displace it. To let retention prune \
+const DISPLACED: &str = "The backup was pinned, because an undeleted backup would displace it. To let retention prune \
     it, set spec.pin to false.";
-const MANAGED: &str = "The snapshot was not deleted because it belongs to a SnapshotPolicy. Delete the Snapshot, and then \
+const MANAGED: &str = "The backup was not deleted because it belongs to a SnapshotPolicy. Delete the Snapshot, and then \
     request the deletion on its DeletedSnapshot.";
 
 /// Whether the decision moves the Snapshot to the bin now.
@@ -127,7 +127,7 @@ impl Reconciler<'_> {
                 Err(Error::Conflict) => self.requeue_after(BLOCKED_DELAY),
                 Err(error) if error.is_rejection() => {
                     let message = format!(
-                        "Cannot move the snapshot to the recycle bin: {error}. Check for a ResourceQuota or \
+                        "Cannot move the backup to the recycle bin: {error}. Check for a ResourceQuota or \
                          admission webhook that rejects DeletedSnapshots."
                     );
                     blocked.push(
@@ -318,7 +318,7 @@ async fn finish_move(
         if entry.spec.cause != Cause::Routine {
             let key = ObjectKey::of(&*entry);
             let note = format!(
-                "The snapshot is in the recycle bin until {}. To get it back: kubectl -n {} annotate \
+                "The backup is in the recycle bin until {}. To get it back: kubectl -n {} annotate \
                  deletedsnapshot/{} {}=true",
                 entry.spec.expires_at,
                 key.namespace,

@@ -122,7 +122,7 @@ impl Reconciler<'_> {
         (!sources.is_empty()).then(|| {
             format!(
                 "Sources that lose more than half of their days of history when the recycle bin is emptied: {}, \
-                 including {}. To list the snapshots and undelete them: {}",
+                 including {}. To list the backups and undelete them: {}",
                 sources.len(),
                 named.collect::<Vec<_>>().join(", "),
                 list_command(view)
@@ -139,7 +139,7 @@ fn list_command(view: &RepositoryView) -> Command {
 fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> String {
     format!(
         "Snapshots in the recycle bin that cannot expire without approval: {count}. Deleting them would leave too \
-         many days without a snapshot, or a source without any. To list and undelete them: \
+         many days without a backup, or a source without any. To list and undelete them: \
          {}. To let them expire on their dates: {}",
         list_command(view),
         messages::acknowledge_command(ANNOTATION_KEYS, &view.key, since)

@@ -103,7 +103,7 @@ fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> Snapshot
     if snapshot.partial {
         let list = &mut status.conditions;
         let kind = conditions::SECURITY_CONTEXT_COMPATIBLE;
-        let message = "The snapshot is incomplete: some files could not be read during the backup.";
+        let message = "The backup is incomplete: some files could not be read.";
         conditions::set(
             list,
             kind,
@@ -126,15 +126,15 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
     let has_failed = has_policy && snapshot.restarted_pod.is_some();
     let message = match (&policy, pruned_again) {
         _ if has_failed => {
-            "The snapshot was undeleted. It may be inconsistent, because a pod restarted between its hooks, so only \
+            "The backup was undeleted. It may be inconsistent, because a pod restarted between its hooks, so only \
              a Restore that names this Snapshot uses it."
         }
         (None, _) => {
-            "The snapshot was undeleted. It is discovered, because its SnapshotPolicy no longer exists."
+            "The backup was undeleted. It is discovered, because its SnapshotPolicy no longer exists."
         }
-        (Some(_), false) => "The snapshot was undeleted and returned to its SnapshotPolicy.",
+        (Some(_), false) => "The backup was undeleted and returned to its SnapshotPolicy.",
         (Some(_), true) => {
-            "The snapshot was undeleted and pinned, because its SnapshotPolicy would prune it again. To let \
+            "The backup was undeleted and pinned, because its SnapshotPolicy would prune it again. To let \
              retention prune it, set spec.pin to false."
         }
     };

@@ -56,8 +56,8 @@ pub fn expiring(
     }
     let mut message = format!(
         "kopia retention policies stored in the repository apply to {sources} of this cluster's \
-         backup sources, including {first}. Any other kopia client that snapshots such a source or runs \
-         `kopia snapshot expire` will delete older snapshots. Holdfast disables this for each source at \
+         backup sources, including {first}. Any other kopia client that backs up such a source or runs \
+         `kopia snapshot expire` will delete older backups. Holdfast disables this for each source at \
          its next backup."
     );
     // A truncated name would identify a different source.
@@ -148,7 +148,7 @@ fn fill(
     } else {
         let others = facts.shared_with.join(", ");
         let message = format!(
-            "This object points to the same storage as {others}. Their snapshot deletions are \
+            "This object points to the same storage as {others}. Their backup deletions are \
              counted together, against the strictest mass-deletion threshold."
         );
         list.set(SHARED_REPOSITORY, true, Reason::SamePhysicalRepository, &message);

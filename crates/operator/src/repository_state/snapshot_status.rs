@@ -79,7 +79,7 @@ pub async fn mark_vanished(
 pub fn listed_again(status: &mut SnapshotStatusView, generation: Option<i64>, now: Timestamp) {
     let list = &mut status.conditions;
     if conditions::is_true(list, VANISHED) {
-        let message = "The snapshot is in the repository again and counts toward retention.";
+        let message = "The backup is in the repository again and counts toward retention.";
         conditions::set(
             list,
             VANISHED,
@@ -163,14 +163,14 @@ pub fn set_pinned(
     let (pinned, message) = match reason {
         PinReason::Pinned => (
             true,
-            "The snapshot is pinned in the repository, so retention never prunes it.",
+            "The backup is pinned in the repository, so retention never prunes it.",
         ),
         PinReason::PinnedInRepository => (
             true,
-            "The snapshot was pinned outside Holdfast, so retention never prunes it. To unpin it, use the \
+            "The backup was pinned outside Holdfast, so retention never prunes it. To unpin it, use the \
              kopia or restic CLI.",
         ),
-        PinReason::NotPinned => (false, "The snapshot is not pinned in the repository."),
+        PinReason::NotPinned => (false, "The backup is not pinned in the repository."),
         PinReason::PinJobFailed | PinReason::SharedSnapshot => (false, detail),
         PinReason::PinJobRunning => {
             conditions::set_unknown(list, PINNED, reason, detail, generation, now);

@@ -182,8 +182,8 @@ async fn select(
 ) -> Result<Next, Error> {
     release_job(ctx, facts).await?;
     let message = match &snapshot.kopia_snapshot_id {
-        Some(id) => format!("Selected snapshot {id}."),
-        None => "No snapshot was found, so the target stays unchanged.".to_owned(),
+        Some(id) => format!("Selected backup {id}."),
+        None => "No backup was found, so the target stays unchanged.".to_owned(),
     };
     status::update(ctx, facts, |status| {
         status.resolved = Some(snapshot);

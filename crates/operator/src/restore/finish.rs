@@ -183,7 +183,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
         .as_ref()
         .and_then(|resolved| resolved.larger_snapshot_time);
     let shrank = larger.map_or_else(String::new, |time| {
-        format!(" The snapshot of {time} is more than ten times as large. Check that no data is missing.")
+        format!(" The backup of {time} is more than ten times as large. Check that no data is missing.")
     });
     let owners = status
         .owner_change()

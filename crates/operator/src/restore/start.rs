@@ -17,7 +17,7 @@ use holdfast_protocol::work::Operation;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 
-const TARGET_SKIPPED: &str = "The snapshot exists and the restore has a user. The volume was not checked, because \
+const TARGET_SKIPPED: &str = "The backup exists and the restore has a user. The volume was not checked, because \
     it does not exist yet. Nothing was written, because spec.dryRun is set.";
 
 /// Starts the Job that searches the repository.
@@ -34,10 +34,7 @@ pub async fn lookup(
         None => vec!["/".to_owned()],
     };
     let mover = job::mover(ctx, facts, repository, Operation::Resolve { wanted });
-    let message = format!(
-        "Job {} is searching the repository for the snapshot.",
-        mover.key()
-    );
+    let message = format!("Job {} is searching the repository for the backup.", mover.key());
     lookup_job(ctx, facts, mover, &message, now).await
 }
 

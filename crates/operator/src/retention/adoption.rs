@@ -143,7 +143,7 @@ pub async fn request_scan(
     for repository in to_scan.into_values() {
         scan::request(ctx, repository, now).await?;
         let note = format!(
-            "Requested a scan of {} to find snapshots that this policy may adopt.",
+            "Requested a scan of {} to find backups that this policy may adopt.",
             repository.key
         );
         let normal = EventType::Normal;

@@ -254,7 +254,7 @@ fn plan_prunes(
     if is_adopting(&facts.policy) {
         // Retention must see all adopted Snapshots at once.
         decision.message =
-            "The policy is active. Retention is paused while existing snapshots are being adopted.".into();
+            "The policy is active. Retention is paused while existing backups are being adopted.".into();
         return;
     }
     let keep = facts.policy.spec.retention.as_ref().map(keep);
@@ -365,7 +365,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
         Ok(requested) => requested,
         Err(why) => {
             return Some(format!(
-                "{why}. New snapshots keep using the existing identity {}@{}. Correct the error, or \
+                "{why}. New backups keep using the existing identity {}@{}. Correct the error, or \
                  set spec.identity to the existing identity.",
                 named.username, named.hostname
             ));
@@ -374,9 +374,9 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
     let object = format!("kopiasp/{}", policy.metadata.name.as_deref().unwrap_or_default());
     let command = Approval::IdentityChange.command(policy.metadata.namespace.as_deref(), &object, NOW);
     Some(format!(
-        "The requested snapshot identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
-         snapshots use. Backups keep the existing identity, because a change starts a separate history: \
-         restores from this policy would not find older snapshots, and the next backup would read all \
+        "The requested identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
+         backups use. Backups keep the existing identity, because a change starts a separate history: \
+         restores from this policy would not find older backups, and the next backup would read all \
          files. To change it: {command}. To keep it, set spec.identity to the existing identity.",
         requested.username, requested.hostname, named.username, named.hostname,
     ))

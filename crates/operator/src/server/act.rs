@@ -104,7 +104,7 @@ fn risk(server: &Server) -> Option<&'static str> {
     match (anonymous, server.read_only) {
         (false, true) => None,
         (false, false) => Some(
-            "Users of the web UI can delete snapshots without deletion protection. Set \
+            "Users of the web UI can delete backups without deletion protection. Set \
              spec.server.readOnly: true.",
         ),
         (true, true) => Some(

@@ -559,7 +559,7 @@ async fn pin_waits_for_other_jobs_and_skips_deleted_snapshot() {
     assert!(job(&fixture).is_none());
     assert_eq!(pinned_condition(&fixture, "a"), pair("False", "RepositoryBusy"));
     let waiting = fixture.server.get(&snapshot_path("a")).unwrap();
-    fixture.assert_cause(&waiting, "Pinned", "RepositoryBusy", "snapshot deletion");
+    fixture.assert_cause(&waiting, "Pinned", "RepositoryBusy", "backup deletion");
     fixture.finish(&batch, Some("D"), None);
     fixture.reconcile().await;
 

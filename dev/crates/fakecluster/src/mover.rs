@@ -342,11 +342,11 @@ impl Mover<'_> {
             return rejection(
                 FailureClass::OperationFailed,
                 "SnapshotNotFound",
-                "the repository lacks the snapshot",
+                "the repository lacks the backup",
             );
         };
         if backup.damaged && !options.ignore_errors {
-            return self.before_writing(FailureClass::SnapshotsDamaged, "data of the snapshot is missing");
+            return self.before_writing(FailureClass::SnapshotsDamaged, "data of the backup is missing");
         }
         let must_be_empty =
             options.existing == Existing::Reject && !options.delete_extra && item.paths.is_empty();
@@ -407,7 +407,7 @@ fn verify(backups: &[StoredBackup], source: &SourceId) -> Value {
         .collect();
     let mut result = json!({ "snapshots": own.len(), "damaged": damaged.len(), "damagedIds": damaged });
     if !damaged.is_empty() {
-        let message = format!("{} of {} snapshots are damaged", damaged.len(), own.len());
+        let message = format!("{} of {} backups are damaged", damaged.len(), own.len());
         return failure(
             FailureClass::SnapshotsDamaged,
             &message,

@@ -582,9 +582,7 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
         ),
         Err(cause) => (
             Reason::JobResultMissing,
-            format!(
-                "The backup Job failed: {cause}. If it saved a snapshot, the next catalog scan finds it."
-            ),
+            format!("The backup Job failed: {cause}. If it saved a backup, the next catalog scan finds it."),
         ),
     };
     Err(Failure { reason, message })

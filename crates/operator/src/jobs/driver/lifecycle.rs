@@ -128,7 +128,7 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
         Err(blocker) => blocker,
     };
     let activity = match blocker.operation {
-        lock::Operation::Delete => "snapshot deletion",
+        lock::Operation::Delete => "backup deletion",
         lock::Operation::Maintenance => "maintenance",
         lock::Operation::Pin => "another pin or unpin",
         lock::Operation::Backup => "a backup",

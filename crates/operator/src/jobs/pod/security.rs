@@ -21,7 +21,7 @@ use kube::ResourceExt;
 
 const NO_POD: &str = "spec.mover.inheritSecurityContextFrom matches no container of a pod, Deployment or \
     StatefulSet. Start the workload, or set spec.mover.securityContext.runAsUser.";
-const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is set, but the snapshot does not record \
+const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is set, but the backup does not record \
     a user. Use a Restore that sets spec.mover.securityContext.runAsUser.";
 
 /// Whether the operator chooses a backup's user. With a group of its own, a policy's files in a repository on a volume

@@ -83,7 +83,7 @@ fn describe(
         (Ok(Replicated::Missing { count, first, token }), _) => (
             Reason::SourceSnapshotsMissing,
             format!(
-                "Replication is stopped, because the source lost {count} snapshots that Holdfast did not \
+                "Replication is stopped, because the source lost {count} backups that Holdfast did not \
                  delete, including ID {first}. The destination still has them. To remove them there too and \
                  resume: {}",
                 Approval::DestinationDeletion.command(
@@ -102,8 +102,8 @@ fn describe(
         ) => (
             Reason::SnapshotsDamaged,
             format!(
-                "{damaged} snapshots are damaged in the source. New data was copied, and no object was \
-                 deleted from the destination. Run verification to find the snapshots."
+                "{damaged} backups are damaged in the source. New data was copied, and no object was \
+                 deleted from the destination. Run verification to find the backups."
             ),
         ),
         (Ok(Replicated::Copied { blobs, .. }), Some(cause)) => (

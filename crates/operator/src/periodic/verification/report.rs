@@ -145,7 +145,7 @@ fn parse_result(
             Ok(apply_success_expr(policy, result, mode))
         }
         (OperationResult::Verified(_), None) => {
-            Err("the repository has no snapshots of this policy's source.".into())
+            Err("the repository has no backups of this policy's source.".into())
         }
         (_, None) => Err(UNEXPECTED_RESULT.into()),
     }
@@ -183,7 +183,7 @@ fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification
     let damaged: Vec<_> = result.damaged_ids.iter().map(describe).collect();
     let list = damaged.join(", ");
     format!(
-        "{} of {} checked snapshots cannot be fully restored. Newest first: {list}. {detail}",
+        "{} of {} checked backups cannot be fully restored. Newest first: {list}. {detail}",
         result.damaged, result.snapshots
     )
 }

@@ -25,11 +25,11 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::{SignedDuration, Timestamp};
 
 /// Message for entries that could not be written.
-pub const WRITE_FAILED: &str = "Adoption of existing snapshots is paused: Snapshots were deleted with their data \
+pub const WRITE_FAILED: &str = "Adoption of existing backups is paused: Snapshots were deleted with their data \
     retained, but their deletion policy and pin could not be saved in the holdfast-journal-* ConfigMaps. The operator's log \
     has the cause, such as a ResourceQuota or admission webhook that rejects ConfigMaps in its namespace.";
-const LOST: &str = "Adoption of existing snapshots is paused: holdfast-journal-* ConfigMaps in the operator's \
-    namespace, which store the deletion policy and pin of retained snapshots, were deleted or lost their \
+const LOST: &str = "Adoption of existing backups is paused: holdfast-journal-* ConfigMaps in the operator's \
+    namespace, which store the deletion policy and pin of retained backups, were deleted or lost their \
     label. Restore them and request a scan by changing the repository's catalog-scan-requested-at \
     annotation.";
 
@@ -108,11 +108,11 @@ impl<'a> Journal<'a> {
         {
             report_write_failure(status, self.repository, at);
         } else if let Some(until) = self.accepted_until {
-            let message = "A user accepted that the record of retained snapshots is incomplete.";
+            let message = "A user accepted that the record of retained backups is incomplete.";
             set_complete(status, Reason::Acknowledged, message, until, now);
         }
         if let Some(until) = all_recorded_at {
-            let message = "Every snapshot in the repository has a Snapshot object.";
+            let message = "Every backup in the repository has a Snapshot object.";
             set_complete(status, Reason::AsExpected, message, until, now);
         }
         track(status, &found);
@@ -161,7 +161,7 @@ fn set_incomplete(status: &mut RepositoryStatus, view: &RepositoryView, cause: &
         view.key.name()
     );
     let message = format!(
-        "{cause} Adoption resumes when a scan finds an object for every snapshot. To adopt without the lost \
+        "{cause} Adoption resumes when a scan finds an object for every backup. To adopt without the lost \
          settings, run: {}, then request a scan.",
         Approval::IncompleteJournal.command(view.key.namespace(), &object, &time_value(at)),
     );

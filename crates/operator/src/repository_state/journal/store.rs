@@ -79,7 +79,7 @@ pub async fn record(ctx: &Context, entries: Vec<NewEntry>) -> Result<WriteReport
     let mut report = WriteReport::default();
     for (unique_id, uids, result) in run_all(shards.into_iter().map(write).collect()).await {
         if let Err(error) = &result {
-            tracing::warn!(snapshots = uids.len(), %error, "cannot record retained snapshots");
+            tracing::warn!(snapshots = uids.len(), %error, "cannot record retained backups");
         }
         match result {
             Ok(names) => report.config_maps.entry(unique_id).or_default().extend(names),
@@ -114,7 +114,7 @@ async fn write_shard(
             return Ok(used);
         }
     }
-    let full = kube::core::Status::failure("all ConfigMaps for retained snapshots are full", "TooLarge");
+    let full = kube::core::Status::failure("all ConfigMaps for retained backups are full", "TooLarge");
     Err(kube::Error::Api(full.with_code(413).boxed()).into())
 }
 

@@ -271,7 +271,7 @@ impl Target<'_> {
         } else {
             "the target is unchanged"
         };
-        let message = format!("No snapshot was found and onMissingSnapshot is Continue, so {result}.");
+        let message = format!("No backup was found and onMissingSnapshot is Continue, so {result}.");
         step.unwrap_or(RestoreStep::Finish(RestoreReason::NoSnapshot, message))
     }
 

@@ -100,10 +100,10 @@ pub fn ownership_error(
         // Namespace names cannot contain a dot.
         if owning_namespace.contains('.') {
             format!(
-                "Cannot determine which namespace owns the snapshots of hostname {hostname}: the part after \
+                "Cannot determine which namespace owns the backups of hostname {hostname}: the part after \
                  the dot differs from the ClusterRepository's spec.identityDefaults.cluster. If this cluster \
-                 took the snapshot, create a new Restore with source.snapshotRef or source.fromPolicy. \
-                 Otherwise ask an administrator to set that field to the value it had when the snapshot was taken."
+                 took the backup, create a new Restore with source.snapshotRef or source.fromPolicy. \
+                 Otherwise ask an administrator to set that field to the value it had when the backup was taken."
             )
         } else {
             format!(

@@ -39,7 +39,7 @@ pub fn only_binned_message(facts: &RestoreFacts) -> String {
         .arg(format!("policy/{policy}"))
         .namespace(name_or_placeholder(facts.source_namespace()));
     format!(
-        "All snapshots of the source are in the recycle bin. The Restore continues when they are back: {undelete}. \
+        "All backups of the source are in the recycle bin. The Restore continues when they are back: {undelete}. \
          To ignore them, run: {}",
         command(facts)
     )

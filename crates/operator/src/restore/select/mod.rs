@@ -46,7 +46,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     let result = job::result(job).map(|(result, _)| result);
     if result == Some(RestoreResult::OnlyBinned) {
         if approval::allows_empty(facts) {
-            let problem = "All snapshots of the source are in the recycle bin";
+            let problem = "All backups of the source are in the recycle bin";
             return no_snapshot(facts, problem, 0, &[], now);
         }
         return RestoreStep::Retry(
@@ -81,7 +81,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     if !paths.is_empty() {
         let paths = paths.join(", ");
         let message = format!(
-            "The source identity (username and hostname) has snapshots of several paths: {paths}. Create a \
+            "The source identity (username and hostname) has backups of several paths: {paths}. Create a \
              new Restore that sets spec.source.identity.sourcePath."
         );
         return RestoreStep::Fail(RestoreReason::AmbiguousIdentity, message);
@@ -91,9 +91,9 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     let path = query.wanted.path.as_deref().unwrap_or("any path");
     let problem = match oldest {
         // The time keeps its fraction, so that it selects the snapshot as `asOf`.
-        Some(time) => format!("No snapshot of {path} is that old: the oldest started at {time}"),
+        Some(time) => format!("No backup of {path} is that old: the oldest started at {time}"),
         None => {
-            format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches")
+            format!("The repository has {of_identity} backups of {user}@{host} {path}, and none matches")
         }
     };
     no_snapshot(facts, &problem, of_identity, &others, now)
@@ -130,7 +130,7 @@ fn reject_empty_snapshot(facts: &RestoreFacts, found: &ResolvedRestore) -> Optio
     }
     let time = found.larger_snapshot_time?;
     let problem = format!(
-        "The newest snapshot is empty, but the snapshot of {time} has data. Nothing was written. To restore \
+        "The newest backup is empty, but the backup of {time} has data. Nothing was written. To restore \
          that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."
     );
     if !Target::of(&facts.restore).repeats() {
@@ -154,7 +154,7 @@ fn no_snapshot(
     let has_data = (own > 0 || !others.is_empty()) && !approval::allows_empty(facts);
     let suffix = match others {
         [] => String::new(),
-        _ => format!("; snapshots exist for {}", others.join(", ")),
+        _ => format!("; backups exist for {}", others.join(", ")),
     };
     let problem = format!("{problem}{suffix}");
     let policy = facts.restore.spec.policy.clone().unwrap_or_default();
@@ -189,7 +189,7 @@ fn no_snapshot(
             } else if policy.on_missing_snapshot.is_some() {
                 "Take a backup first."
             } else {
-                "Create a new Restore once a snapshot exists, or with spec.policy.onMissingSnapshot: Continue to \
+                "Create a new Restore once a backup exists, or with spec.policy.onMissingSnapshot: Continue to \
                  proceed without data."
             };
             RestoreStep::Fail(RestoreReason::SnapshotMissing, format!("{problem}. {remedy}"))
@@ -206,7 +206,7 @@ fn no_snapshot(
 fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, own: u64) -> RestoreStep {
     if own > 0 {
         let message = format!(
-            "{problem}. The Restore does not proceed with an empty volume while the source has snapshots. \
+            "{problem}. The Restore does not proceed with an empty volume while the source has backups. \
              Correct offset, asOf or snapshotID in spec.source."
         );
         return RestoreStep::Fail(RestoreReason::SnapshotMissing, message);

@@ -129,13 +129,13 @@ fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryV
         let key = &view.key;
         let actual = view.unique_id().unwrap_or_default();
         let message = format!(
-            "{key} was replaced: its unique ID is {actual}, but the snapshot is in {expected}. \
+            "{key} was replaced: its unique ID is {actual}, but the backup is in {expected}. \
              Nothing was written."
         );
         return RestoreStep::Fail(RestoreReason::RepositoryReplaced, message);
     }
     if !is_allowed(facts, &view) {
-        let message = "The snapshot in status.resolved belongs to another namespace. Nothing was written. \
+        let message = "The backup in status.resolved belongs to another namespace. Nothing was written. \
          Create a new Restore.";
         return RestoreStep::Fail(RestoreReason::IdentityNotAllowed, message.into());
     }
@@ -168,7 +168,7 @@ fn rejected(
             let id = snapshot.kopia_snapshot_id.as_deref().unwrap_or_default();
             let message = format!(
                 "Snapshot {id} was deleted from the repository after it was selected. Create a new \
-                 Restore for another snapshot."
+                 Restore for another backup."
             );
             RestoreStep::Fail(RestoreReason::SnapshotMissing, message)
         }

@@ -186,7 +186,7 @@ async fn an_emptied_repository_is_reported_and_loses_no_object() {
     assert_eq!(reported.len(), 1);
     assert_eq!(reported[0]["regarding"]["kind"], "Repository");
     assert!(
-        reported[0]["note"].as_str().unwrap().starts_with("30 snapshots"),
+        reported[0]["note"].as_str().unwrap().starts_with("30 backups"),
         "{}",
         reported[0]
     );

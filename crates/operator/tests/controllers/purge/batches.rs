@@ -465,7 +465,7 @@ async fn backup_waits_for_batch_then_has_priority() {
     let run = fixture.server.get(&snapshot_path("nightly")).unwrap();
     let (_, reason, message) = fixture.condition(&run, "Ready");
     assert_eq!(reason, "RepositoryBusy");
-    assert!(message.contains("Waiting for snapshot deletion"), "{message}");
+    assert!(message.contains("Waiting for backup deletion"), "{message}");
 
     fixture.snapshot("b", json!({}));
     fixture.finish(&path, Some("D"), None);

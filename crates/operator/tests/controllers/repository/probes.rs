@@ -183,15 +183,10 @@ async fn damage_that_a_persistent_cache_hides_is_reported_within_a_day() {
                 .to_string()
                 .contains("persistentVolumeClaim")
         );
-        let error = json!({ "class": "SnapshotsDamaged", "message": "cannot list snapshots" });
+        let error = json!({ "class": "SnapshotsDamaged", "message": "cannot list backups" });
         let outcome = json!({ "version": 1, "error": error, "result": "none" });
         fixture.end(&format!("{JOBS}/nas-bootstrap"), &outcome.to_string(), false);
         fixture.reconcile_repository().await;
-        fixture.assert_cause(
-            &fixture.nas(),
-            "Ready",
-            "SnapshotsDamaged",
-            "cannot list snapshots",
-        );
+        fixture.assert_cause(&fixture.nas(), "Ready", "SnapshotsDamaged", "cannot list backups");
     }
 }

@@ -148,7 +148,7 @@ async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<
         // Other backups wait and report why.
         let late = create_snapshot(scenario, "late").await?;
         let reported = held_back(scenario, "late").await?;
-        assert!(reported.contains("Waiting for snapshot deletion"), "{reported}");
+        assert!(reported.contains("Waiting for backup deletion"), "{reported}");
         let reported = held_back(scenario, "queued").await?;
         assert!(reported.contains("is suspended"), "{reported}");
         let suspended = jobs_of(scenario, &queued).await?;

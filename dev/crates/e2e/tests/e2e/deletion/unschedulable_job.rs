@@ -112,7 +112,7 @@ async fn backup_is_deferred(scenario: &Scenario, stuck: Instant) -> Result<()> {
         .snapshot_condition("meanwhile", conditions::READY, |c| c.reason == "RepositoryBusy")
         .await?;
     assert!(
-        reported.message.contains("Waiting for snapshot deletion"),
+        reported.message.contains("Waiting for backup deletion"),
         "{}",
         reported.message
     );

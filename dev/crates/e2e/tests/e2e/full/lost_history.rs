@@ -157,9 +157,7 @@ async fn slow_deletions_do_not_expire_until_approved() -> Result<()> {
 
         let approve = format!("approve repository/{REPOSITORY} --yes");
         editor.expect(&approve, 3, "holdfast-approver").await?;
-        admin
-            .expect(&approve, 0, "14 snapshots in the recycle bin")
-            .await?;
+        admin.expect(&approve, 0, "14 backups in the recycle bin").await?;
         scenario.binned(0).await?;
         stored(scenario, 0).await
     })

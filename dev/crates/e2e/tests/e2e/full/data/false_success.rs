@@ -37,7 +37,7 @@ async fn volume_that_awaits_its_restore_is_neither_backed_up_nor_restored() -> R
     api(&s, "Restore").delete("slow", &Default::default()).await?;
     s.succeeded("empty").await?;
     let message = restore(&s, "back", json!({ "source": source }), "SnapshotNotFound").await?;
-    assert!(message.contains("The newest snapshot is empty"), "{message}");
+    assert!(message.contains("The newest backup is empty"), "{message}");
     s.end().await
 }
 
