@@ -4,7 +4,6 @@ use crate::run::{Failed, log};
 use holdfast_engine::{EngineError, Listing, Maintainer, Repository, SourceId};
 use holdfast_protocol::outcome::{Expiring, MaintenanceOwner, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
 use holdfast_protocol::work::MoverJobSpec;
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -76,25 +75,14 @@ fn log_error<T>(done: Result<T, EngineError>) -> Result<T, EngineError> {
     done.inspect_err(|error| log(&format!("connected with a warning: {error}")))
 }
 
-/// Maximum sources whose policies are read, to stay within the Job's deadline.
-const MAX_SOURCES: usize = 500;
-
-/// This cluster's sources, most recently backed up first.
-fn sources(cluster: &str, listing: &Listing) -> Vec<SourceId> {
-    let mut ours: Vec<_> = listing
-        .snapshots
-        .iter()
-        .filter(|s| s.cluster.as_deref() == Some(cluster))
-        .collect();
-    ours.sort_by_key(|s| Reverse(s.start));
-    let mut seen = BTreeSet::new();
-    let first = ours.into_iter().filter(|s| seen.insert(&s.source));
-    first.take(MAX_SOURCES).map(|s| s.source.clone()).collect()
-}
-
 /// Finds this cluster's sources whose kopia policy expires snapshots.
 fn expiring(repository: &dyn Repository, cluster: &str, listing: &Listing) -> Result<Expiring, EngineError> {
-    let sources = sources(cluster, listing);
+    let ours = listing
+        .snapshots
+        .iter()
+        .filter(|s| s.cluster.as_deref() == Some(cluster));
+    let distinct: BTreeSet<_> = ours.map(|s| &s.source).collect();
+    let sources: Vec<SourceId> = distinct.into_iter().cloned().collect();
     if sources.is_empty() {
         return Ok(Expiring::default());
     }
@@ -104,39 +92,4 @@ fn expiring(repository: &dyn Repository, cluster: &str, listing: &Listing) -> Re
         sources: found.len() as u64,
         first: first.chars().take(SOURCE_LIMIT).collect(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use holdfast_engine::SnapshotInfo;
-    use jiff::Timestamp;
-
-    #[test]
-    fn sources_are_distinct_newest_first_and_bounded() {
-        let snapshot = |n: usize, cluster: &str| SnapshotInfo {
-            id: n.to_string(),
-            source: SourceId {
-                username: "policy".to_owned(),
-                hostname: "namespace".to_owned(),
-                path: format!("/{}", n / 2),
-            },
-            start: Timestamp::from_second(i64::try_from(n).unwrap()).unwrap(),
-            end: None,
-            cluster: Some(cluster.to_owned()),
-            snapshot_uid: None,
-            pinned: false,
-            pin_is_ours: false,
-            root: None,
-            tags: std::collections::BTreeMap::new(),
-            sizes: None,
-        };
-        let mut listing = Listing::default();
-        listing.snapshots.extend((0..4000).map(|n| snapshot(n, "ours")));
-        listing.snapshots.push(snapshot(9000, "another"));
-        let paths: Vec<String> = sources("ours", &listing).into_iter().map(|s| s.path).collect();
-        assert_eq!(paths.len(), MAX_SOURCES);
-        assert_eq!((paths[0].as_str(), paths[499].as_str()), ("/1999", "/1500"));
-    }
 }

@@ -9,9 +9,10 @@ use holdfast_engine::activity::{self, Idle, Monitor};
 use holdfast_protocol::outcome::{Failure, FailureClass};
 use holdfast_protocol::work::{MoverJobSpec, Operation};
 use jiff::SignedDuration;
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, io, thread};
 
 /// Default `failurePolicy.progressDeadlineSeconds`.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30 * 60);
@@ -43,7 +44,8 @@ pub(crate) fn start(settings: &Settings) {
     };
     let settings = settings.clone();
     thread::spawn(move || {
-        wait_for_stall(deadline, &settings);
+        let mut monitor = Monitor::new(deadline);
+        wait_for_stall(deadline, &settings.heartbeat, || monitor.has_progressed());
         let message = format!(
             "the Job made no progress for {:#}: it transferred no data and scanned no files. Check that the \
              repository's storage, the network path to it and the Job's volumes respond",
@@ -81,29 +83,32 @@ fn deadline(spec: &MoverJobSpec, configured: Option<Duration>) -> Option<Duratio
     Some(configured.unwrap_or(deadline.max(Duration::from_secs(pause.unwrap_or(0)))))
 }
 
-fn wait_for_stall(deadline: Duration, settings: &Settings) {
+fn wait_for_stall(
+    deadline: Duration,
+    heartbeat: &Path,
+    mut has_progressed: impl FnMut() -> io::Result<bool>,
+) {
     let _idle = Idle::current_thread();
     let interval = MAX_INTERVAL.min(deadline / 10);
-    let mut monitor = Monitor::new(deadline);
-    let mut is_first_error = true;
+    let mut unmeasured = Duration::ZERO;
     // Intervals are counted instead of reading a clock, so that a paused node does not cause a stall when it resumes.
     let mut stalled = Duration::ZERO;
     while stalled < deadline {
-        if fs::write(&settings.heartbeat, "").is_err() {
+        // A run that cannot be measured may be healthy, so it continues. Without the heartbeat, the operator reports it.
+        if unmeasured < deadline && fs::write(heartbeat, "").is_err() {
             // An old heartbeat would report a process that works.
-            let _ = fs::remove_file(&settings.heartbeat);
+            let _ = fs::remove_file(heartbeat);
         }
         thread::sleep(interval);
-        let has_progressed = monitor.has_progressed().unwrap_or_else(|error| {
-            if std::mem::take(&mut is_first_error) {
-                log(&format!("cannot detect stalls ({error}); the Job continues"));
+        (stalled, unmeasured) = match has_progressed() {
+            Ok(true) => (Duration::ZERO, Duration::ZERO),
+            Ok(false) => (stalled + interval, Duration::ZERO),
+            Err(error) => {
+                if unmeasured.is_zero() {
+                    log(&format!("cannot detect stalls ({error}); the Job continues"));
+                }
+                (Duration::ZERO, unmeasured + interval)
             }
-            true
-        });
-        stalled = if has_progressed {
-            Duration::ZERO
-        } else {
-            stalled + interval
         };
     }
 }
@@ -113,4 +118,27 @@ pub(crate) fn is_responding(settings: &Settings) -> bool {
     let written = fs::metadata(&settings.heartbeat).and_then(|file| file.modified());
     let age = written.ok().and_then(|time| time.elapsed().ok());
     age.is_none_or(|age| age < MAX_HEARTBEAT_AGE)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn unmeasurable_run_continues_but_loses_its_heartbeat_at_the_deadline() {
+        let directory = tempfile::tempdir().unwrap();
+        let heartbeat = directory.path().join("heartbeat");
+        let mut beats = Vec::new();
+        wait_for_stall(Duration::from_millis(10), &heartbeat, || {
+            beats.push(fs::remove_file(&heartbeat).is_ok());
+            if beats.len() < 20 {
+                Err(io::Error::other("no counters"))
+            } else {
+                Ok(false)
+            }
+        });
+        assert_eq!(beats[..20], [[true; 10], [false; 10]].concat());
+        assert!(beats[20], "the heartbeat returns with the counters");
+    }
 }

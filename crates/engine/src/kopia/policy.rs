@@ -49,6 +49,22 @@ struct EffectivePolicy {
     splitter: Splitter,
 }
 
+/// A row of `policy list`, which has no inherited values.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct DefinedPolicy {
+    target: Target,
+    retention: Retention,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Target {
+    user_name: String,
+    host: String,
+    path: String,
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Splitter {
@@ -256,8 +272,18 @@ fn effective(
 /// If kopia fails, or if no expiring source was found and a source was skipped.
 pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
     const CONTEXT: &str = "cannot read the repository's kopia retention policies";
-    let (requested, skipped): (Vec<&SourceId>, Vec<_>) =
-        sources.iter().partition(|source| super::is_unambiguous(source));
+    // Resolving an effective policy scans all manifests. One listing settles the sources that still have Holdfast's policy.
+    let call = Call::new(CONTEXT, Access::ReadOnly, ["policy", "list", "--json"]);
+    let defined: Vec<DefinedPolicy> = output::parse(CONTEXT, &session.run_checked(&call)?.stdout)?;
+    let keeping: BTreeSet<_> = defined
+        .iter()
+        .filter(|policy| policy.retention.keep_latest >= Some(ALL))
+        .map(|DefinedPolicy { target, .. }| (&target.user_name, &target.host, &target.path))
+        .collect();
+    let (requested, skipped): (Vec<&SourceId>, Vec<_>) = sources
+        .iter()
+        .filter(|source| !keeping.contains(&(&source.username, &source.hostname, &source.path)))
+        .partition(|source| super::is_unambiguous(source));
     let mut found = Vec::new();
     for chunk in requested.chunks(SOURCES_PER_CALL) {
         let named: Vec<String> = chunk.iter().map(ToString::to_string).collect();

@@ -78,6 +78,7 @@ fn ambiguous_source_is_never_passed_to_kopia() {
     for flag in ["--global", "-h", "@file", "a:b", ""] {
         let both = [source(flag), source("wiki")];
         let fake = FakeKopia::new();
+        fake.responses("policy-list", &[success("[]"), success("[]")]);
         fake.responses("policy-show", &[success(&keeps), success(fresh)]);
         let repository = fake.connect().unwrap();
         assert!(
@@ -89,6 +90,31 @@ fn ambiguous_source_is_never_passed_to_kopia() {
             assert!(call.ends_with("policy show --json wiki@apps:/data"), "{call}");
         }
     }
+}
+
+#[test]
+fn retention_of_a_thousand_sources_takes_two_calls() {
+    let source = |n: usize| SourceId {
+        username: "wiki".to_owned(),
+        hostname: "apps".to_owned(),
+        path: format!("/{n}"),
+    };
+    let row = |n: usize| {
+        serde_json::json!({
+            "target": { "userName": "wiki", "host": "apps", "path": source(n).path },
+            "retention": { "keepLatest": if n == 999 { 10 } else { i32::MAX } },
+        })
+    };
+    let fake = FakeKopia::new();
+    let rows: serde_json::Value = (0..1000).map(row).collect();
+    fake.responses("policy-list", &[success(&rows.to_string())]);
+    fake.responses(
+        "policy-show",
+        &[recorded("show global policy (a fresh repository)")],
+    );
+    let sources: Vec<_> = (0..1000).map(source).collect();
+    assert_eq!(fake.connect().unwrap().expiring(&sources).unwrap(), [source(999)]);
+    assert_eq!(fake.called("policy show").len(), 1);
 }
 
 #[test]

@@ -376,7 +376,21 @@ async fn start(
     if metadata.volume.is_some_and(|volume| volume.is_block()) {
         jobs::volumes::block::read_device(&mut mover);
     }
+    let queued = limits::queued_for(ctx, &Dirty::Snapshot(view.key()));
     jobs::start(ctx, mover).await?;
+    if queued.as_secs() > 0 {
+        // The wait for a concurrency limit does not use up the time for retries.
+        update(ctx, view, |status| {
+            if let Some(until) = status
+                .interrupted
+                .as_mut()
+                .and_then(|run| run.retry_until.as_mut())
+            {
+                *until = until.checked_add(queued).unwrap_or(*until);
+            }
+        })
+        .await?;
+    }
     Ok(Next::Settled)
 }
 
@@ -457,6 +471,12 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             (Some(_), Some(key)) => ctx.cache.repository(&key),
             _ => None,
         };
+        // A central Job owns its copy, and repeated hooks discard a clone, so a slow copy would never be ready.
+        let would_lose_copy = jobs::central::is_central(ctx, &job.job)
+            || (view.has_hooks_finalizer() && BackupVolume::is_staged(view));
+        if !would_lose_copy && limits::requeue::delete_if_due(ctx, job).await? {
+            return Ok(Next::After(Duration::from_secs(2)));
+        }
         let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
             Progress::Replaced => return Ok(Next::After(Duration::from_secs(2))),
             Progress::Blocked(blocked) => blocked.reason,

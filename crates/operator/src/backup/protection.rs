@@ -39,8 +39,9 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
     let selector = selected.find_map(|(index, _)| spec.sources.get(index)?.pvc_selector.as_ref());
     let defaults = inputs.repository.spec.schedule_defaults.clone();
     let defaults = defaults.unwrap_or_default();
-    let schedules = cache.schedules_of(policy).into_iter().take(SCHEDULES_LIMIT);
-    let schedules = schedules.map(|schedule| {
+    let schedules = cache.schedules_of(policy);
+    let truncated = schedules.len() > SCHEDULES_LIMIT;
+    let schedules = schedules.into_iter().take(SCHEDULES_LIMIT).map(|schedule| {
         let times = &schedule.spec.schedule;
         RecordedSchedule {
             cron: times.cron.clone(),
@@ -81,7 +82,7 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         last_good_backup_time: entry.and_then(|entry| Some(entry.last_good_backup.as_ref()?.start_time)),
         pvc_recreated: entry.is_some_and(|entry| entry.problem(Reason::PvcRecreated).is_some()),
         unrecorded: UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect(),
-        truncated: false,
+        truncated,
     })
 }
 

@@ -31,7 +31,7 @@ pub(crate) use credentials::prerequisites::Credentials;
 pub use credentials::prerequisites::{check_prerequisites, check_storage, require_secret};
 pub use driver::lifecycle::{check_capacity, delete, pod_template, set_ttl, start, start_if, stop, suspend};
 pub use driver::output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
-pub use driver::stuck::{cause_to_requeue, is_outdated};
+pub use driver::stuck::is_outdated;
 pub use driver::{Inputs, Progress, drive, monitor};
 pub use holdfast_core::jobs::{job_name, short_hash};
 pub(crate) use mover::MOVER_UID;

@@ -2,6 +2,7 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
+use crate::jobs::driver::limits::requeue;
 use crate::jobs::{self, Blocked, Inputs, Mover, MoverJob, Owner, Progress, StartError};
 use holdfast_api::names;
 use holdfast_core::periodic::{Recurrence, due_runs};
@@ -119,6 +120,9 @@ async fn advance<P: PeriodicJob>(ctx: &Context, periodic: &P, job: &MoverJob) ->
     let is_terminating = job.job.metadata.deletion_timestamp.is_some();
     if is_terminating || (!job.is_finished() && periodic.must_stop(ctx, job)) {
         jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+        return Ok(Progress::Replaced);
+    }
+    if requeue::delete_if_due(ctx, job).await? {
         return Ok(Progress::Replaced);
     }
     let record_once = async {

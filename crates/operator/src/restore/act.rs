@@ -287,6 +287,9 @@ async fn retry(
     {
         jobs::stop(ctx, job).await?;
     }
+    if let Some((requeue, job)) = facts.requeue.as_ref().zip(job) {
+        requeue.record(ctx, job);
+    }
     let attempts = facts.status().attempts.unwrap_or(0).saturating_add(1);
     let backoff = if facts.stage().is_under_way() {
         backoff::RESTORE

@@ -69,11 +69,8 @@ fn precondition(facts: &RestoreFacts, target: Target<'_>) -> Option<RestoreStep>
 /// Ends an attempt whose pod cannot start, so that it does not keep other Restores waiting. The volume stays.
 fn requeue(facts: &RestoreFacts) -> Option<RestoreStep> {
     let job = facts.job.as_ref()?;
-    if let Some(cause) = &facts.cause_to_requeue {
-        let message = format!(
-            "Job {} was stopped to let other restores run, because {cause}.",
-            job.job.key()
-        );
+    if let Some(requeue) = &facts.requeue {
+        let message = requeue.message.clone();
         return Some(RestoreStep::Retry(Reason::PodNotStarted.into(), message, None));
     }
     // The step stops the Job with a deadline before it writes the status. If that write failed, the deadline must not

@@ -5,6 +5,7 @@ use super::stage::Stage;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::driver::interruption::Interruption;
+use crate::jobs::driver::limits::requeue::Requeue;
 use crate::jobs::{Blocked, MoverJob};
 use holdfast_api::Restore;
 use holdfast_api::restore::{ResolvedRestore, RestoreStatus, TargetStatus};
@@ -45,8 +46,8 @@ pub struct RestoreFacts {
     pub job: Option<MoverJob>,
     /// What stopped `job`, if it did not end by itself.
     pub interruption: Option<Interruption>,
-    /// Why `job` has to give its slot to a waiting object.
-    pub cause_to_requeue: Option<String>,
+    /// Set if `job` cannot start and keeps another object waiting.
+    pub requeue: Option<Requeue>,
     /// A pod of an earlier attempt that may still write.
     pub previous_pod: Option<String>,
     /// Other Jobs that still run, or hold a volume or a slot that is no longer needed.
@@ -96,7 +97,7 @@ impl RestoreFacts {
             conflicting_pod: None,
             job: None,
             interruption: None,
-            cause_to_requeue: None,
+            requeue: None,
             previous_pod: None,
             obsolete_jobs: Vec::new(),
         }

@@ -10,6 +10,7 @@ use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
 use crate::jobs::driver::completion::{as_unfinished, is_completing};
 use crate::jobs::driver::interruption;
+use crate::jobs::driver::limits::requeue::Requeue;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, Owner, StartError, blocked, central};
 use crate::repository_state;
@@ -48,10 +49,9 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
     }
     let owner = Owner::of(&*facts.restore);
     facts.job = owner.find(ctx, None, Some(&job::name(facts))).await?;
-    facts.cause_to_requeue = facts
-        .job
-        .as_ref()
-        .and_then(|job| jobs::cause_to_requeue(ctx, job));
+    if let Some(job) = &facts.job {
+        facts.requeue = Box::pin(Requeue::of(ctx, job)).await?;
+    }
     if facts.stage() == Stage::Selecting {
         facts.source = Some(source::observe(ctx, facts).await?);
     }

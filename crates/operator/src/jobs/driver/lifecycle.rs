@@ -56,11 +56,14 @@ pub async fn start_if(
     };
     // Boxed because these futures are large: inlined into every caller, they overflow the stack in debug builds.
     let created = Box::pin(with_credentials(ctx, &mover, create)).await;
+    if let Ok(uid) = &created {
+        limits::requeue::record_start(ctx, &mover, uid);
+    }
     if let (Some(permit), Some(object)) = (permit, limits::waiting_object(&mover)) {
         drop(permit);
         match &created {
             Ok(_) => {
-                // Once the grant ends, only the cached Job marks the slot as occupied.
+                // Once the grant ends, only the cached Job counts toward the limit.
                 let key = mover.key();
                 wait_until(2, || ctx.cache.job(&key).is_some()).await;
                 limits::release(ctx, &object);

@@ -83,7 +83,8 @@ pub enum NoResult {
     /// The container of this pod is running, but its readiness probe fails.
     #[error(
         "the process in pod {0} does not respond: it is frozen, or cannot exit because a volume hangs. Check the node \
-         and the storage of the pod's volumes, then delete the pod"
+         and the storage of the pod's volumes, then delete the pod. If its log says \"cannot detect stalls\", the Job may \
+         only be slow: raise failurePolicy.progressDeadlineSeconds"
     )]
     NotResponding(String),
     /// Kubernetes stopped the Job after this many seconds.
@@ -197,7 +198,8 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
     {
         observed.output = Output::Missing(cause);
     }
-    super::stuck::detect(&mut observed, &pods, ctx.clock.now());
+    let earlier = super::limits::requeue::earlier_startup_time(ctx, &observed.job);
+    super::stuck::detect(&mut observed, &pods, earlier, ctx.clock.now());
     if observed.is_finished() {
         log_details(&observed.job, &observed.output);
         ctx.last_success.record(ctx, &observed.job, &observed.output);

@@ -1,7 +1,7 @@
 //! Handles Jobs that would otherwise stay unfinished for good: the pod cannot start, its node is lost, its process is
 //! frozen, or an injected sidecar keeps running after the backup or restore container has exited.
 
-use super::{completion, limits, lost_node};
+use super::{completion, lost_node};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::operation::Profile;
@@ -19,11 +19,6 @@ const ENDED_EARLY: &str = "EndedByOperator";
 
 /// How long a running mover may be unready. It also is when it has just started, and after a restart of the kubelet.
 const UNREADY_MARGIN: SignedDuration = SignedDuration::from_mins(2);
-
-/// How long a pod that is rejected or unschedulable keeps a slot for which other objects wait.
-const PENDING_PATIENCE: SignedDuration = SignedDuration::from_mins(2);
-/// The same for a pod whose node pulls the image or mounts the volumes, which can be slow and still succeed.
-const CREATING_PATIENCE: SignedDuration = SignedDuration::from_mins(10);
 
 fn end_early(observed: &mut MoverJob, succeeded: bool) {
     add_condition(observed, succeeded, ENDED_EARLY);
@@ -47,10 +42,10 @@ pub fn ended_early(job: &JobView) -> bool {
 }
 
 /// Marks an unfinished Job as finished if it is about to complete, only sidecars are left, its node is lost or its
-/// startup deadline has passed.
-pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
+/// startup deadline has passed. Requeued Jobs have used up `earlier` of that deadline.
+pub fn detect(observed: &mut MoverJob, pods: &[Pod], earlier: SignedDuration, now: Timestamp) {
     let job = &observed.job;
-    if job.is_terminal() || job.spec.suspend == Some(true) || job.metadata.deletion_timestamp.is_some() {
+    if !is_active(job) {
         return;
     }
     if completion::is_imminent(job, pods) {
@@ -74,9 +69,24 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     let configured = job
         .annotation(names::POD_STARTUP_SECONDS)
         .and_then(|s| s.parse().ok());
-    // Resuming the Job, a failed attempt or a new pod restarts the clock.
+    if let Some(cause) = startup_obstacle(observed)
+        && let Some(limit) = configured.or_else(|| Profile::of_job(job)?.startup_seconds)
+        && startup_time(job, pods, now).saturating_add(earlier).as_secs() >= limit
+    {
+        observed.output = Output::Missing(NoResult::StartupTimeout(limit, cause));
+        end_early(observed, false);
+    }
+}
+
+/// Whether the Job controller still tries to run a pod for the Job.
+pub(super) fn is_active(job: &JobView) -> bool {
+    !job.is_terminal() && job.spec.suspend != Some(true) && job.metadata.deletion_timestamp.is_none()
+}
+
+/// How long the Job has tried to start a pod. Resuming the Job, a failed attempt or a new pod restarts the clock.
+pub(super) fn startup_time(job: &JobView, pods: &[Pod], now: Timestamp) -> SignedDuration {
     let transitions = job.status.iter().flat_map(|status| &status.conditions);
-    let since = transitions
+    transitions
         .filter_map(|c| c.last_transition_time.clone())
         .chain(pods.iter().filter_map(|pod| pod.creation_timestamp()))
         .chain(
@@ -84,15 +94,9 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
                 .filter_map(|pod| termination(pod)?.finished_at.clone()),
         )
         .chain(job.metadata.creation_timestamp.clone())
-        .map(|time| time.0)
-        .max();
-    if let Some(cause) = startup_obstacle(observed)
-        && let Some(limit) = configured.or_else(|| Profile::of_job(job)?.startup_seconds)
-        && since.is_some_and(|since| now.duration_since(since).as_secs() >= limit)
-    {
-        observed.output = Output::Missing(NoResult::StartupTimeout(limit, cause));
-        end_early(observed, false);
-    }
+        .map(|time| now.duration_since(time.0))
+        .min()
+        .unwrap_or_default()
 }
 
 /// Whether the readiness probe of a running mover keeps failing (`docs/design/backups.md#stalls`).
@@ -132,19 +136,6 @@ pub(crate) fn startup_obstacle(job: &MoverJob) -> Option<String> {
         NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_)
     )
     .then(|| cause.to_string())
-}
-
-/// Why the Job has to give up its slot: its pod does not start, and other objects wait. A running pod never has to.
-pub fn cause_to_requeue(ctx: &Context, job: &MoverJob) -> Option<String> {
-    let cause = startup_obstacle(job)?;
-    let is_creating = job.output == Output::Missing(NoResult::Creating);
-    let patience = if is_creating {
-        CREATING_PATIENCE
-    } else {
-        PENDING_PATIENCE
-    };
-    let age = ctx.clock.now().duration_since(job.job.creation_timestamp()?.0);
-    (age >= patience && limits::is_contended(ctx, &job.job)).then_some(cause)
 }
 
 /// Fingerprints the settings that can keep a pod from starting.

@@ -1,6 +1,9 @@
 //! Tests the order and the API cost of backups that wait for `maxConcurrentJobs`.
 
-use crate::fixture::{Fixture, settle, snapshot_path};
+use super::csi;
+use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
+use crate::jobs::stuck_jobs::reject_pods;
+use crate::periodic::advance_clock;
 use axum::http::StatusCode;
 use futures::FutureExt;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -151,4 +154,40 @@ async fn status_does_not_change_as_soon_as_the_slot_has_passed_on() {
     tokio::time::sleep(Duration::from_secs(10)).await;
     fixture.reconcile_snapshot("a").await;
     assert_eq!(reason(&fixture, "a"), "ConcurrencyLimitReached");
+}
+
+#[tokio::test]
+async fn backup_whose_pod_cannot_start_is_requeued_with_its_copy_and_its_deadline() {
+    let mut fixture = csi::csi(json!({ "copyMethod": "Clone" }));
+    fixture.ctx.settings.max_concurrent_jobs = 1;
+    let mut other = fixture.server.get(&snapshot_path("a")).unwrap();
+    (other["metadata"]["name"], other["metadata"]["uid"]) = (json!("b"), json!("u-b"));
+    csi::advance(&fixture).await;
+    let job = format!("{JOBS}/a");
+    let copy = fixture.server.get(csi::PVC).unwrap();
+    // The deadline of a backup from a copy is 900 seconds.
+    reject_pods(&fixture, &job, 500);
+    csi::advance(&fixture).await;
+    assert!(fixture.job_of("a").is_some(), "no other backup waits");
+
+    fixture.server.put(&snapshot_path("b"), other);
+    fixture.runs("b").await;
+    csi::advance(&fixture).await;
+    fixture.runs("b").await;
+    fixture.complete_backup("b").await;
+    csi::advance(&fixture).await;
+    let waiting = fixture.server.get(&snapshot_path("a")).unwrap();
+    fixture.assert_cause(
+        &waiting,
+        "Ready",
+        "ConcurrencyLimitReached",
+        "limits.cpu. Retrying at",
+    );
+
+    advance_clock(&mut fixture, 1);
+    csi::advance(&fixture).await;
+    assert_eq!(fixture.server.get(csi::PVC), Some(copy));
+    reject_pods(&fixture, &job, 400);
+    csi::advance(&fixture).await;
+    assert_eq!(reason(&fixture, "a"), "SnapshotFailed");
 }

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const NAME: &str = "holdfast-stage-u-a";
 pub const SNAPSHOT: &str =
     "/apis/snapshot.storage.k8s.io/v1/namespaces/backup/volumesnapshots/holdfast-stage-u-a";
-const PVC: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/holdfast-stage-u-a";
+pub const PVC: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/holdfast-stage-u-a";
 pub const SOURCE: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
 const CONTENTS: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotcontents";
 const VOLUMES: &str = "/api/v1/persistentvolumes";

@@ -490,17 +490,39 @@ fn skips_pack_check(job: &Value) -> bool {
     work(job)["operation"]["verify"]["tuning"]["skipPackCheck"] == true
 }
 
+/// A limit of one verification, and the key of a second policy that is due.
+fn contended() -> (Fixture, ObjectKey) {
+    let fixture = verifying(json!({ "quick": yearly() }));
+    fixture.server.edit(&repository_path(), |repository| {
+        repository["spec"]["concurrency"] = json!({ "maxConcurrentVerifications": 1 });
+    });
+    let mut other = fixture.server.get(&policy_path()).unwrap();
+    (other["metadata"]["name"], other["metadata"]["uid"]) = (json!("p2"), json!("p2"));
+    fixture.server.put(&format!("{}2", policy_path()), other);
+    (fixture, ObjectKey::new("backup", "p2"))
+}
+
+#[tokio::test]
+async fn verification_whose_pod_cannot_start_is_requeued() {
+    let (fixture, other) = contended();
+    reconcile(&fixture).await;
+    crate::jobs::stuck_jobs::reject_pods(&fixture, &fixture.only_job().0, 121);
+    for _ in 0..2 {
+        Box::pin(verification::reconcile(&fixture.ctx, &other))
+            .await
+            .unwrap();
+        reconcile(&fixture).await;
+    }
+    assert!(fixture.only_job().0.contains("/p2-"));
+    let (_, reason, message) = verified(&fixture);
+    assert_eq!(reason, "ConcurrencyLimitReached");
+    assert!(message.contains("limits.cpu"), "{message}");
+}
+
 #[tokio::test]
 async fn policies_take_turns_and_share_a_pack_check_that_found_nothing() {
     for (is_intact, is_requested) in [(true, false), (false, false), (true, true)] {
-        let fixture = verifying(json!({ "quick": yearly() }));
-        fixture.server.edit(&repository_path(), |repository| {
-            repository["spec"]["concurrency"] = json!({ "maxConcurrentVerifications": 1 });
-        });
-        let mut other = fixture.server.get(&policy_path()).unwrap();
-        (other["metadata"]["name"], other["metadata"]["uid"]) = (json!("p2"), json!("p2"));
-        fixture.server.put(&format!("{}2", policy_path()), other);
-        let key = ObjectKey::new("backup", "p2");
+        let (fixture, key) = contended();
         let reconcile_other = async || {
             Box::pin(verification::reconcile(&fixture.ctx, &key))
                 .await

@@ -164,3 +164,22 @@ async fn lasting_failure_and_a_limit_of_the_user_are_final() {
         assert_eq!(run(&fixture, &name).await["failure"]["kopiaErrorClass"], reason);
     }
 }
+
+#[tokio::test]
+async fn wait_for_the_concurrency_limit_does_not_use_up_the_retries() {
+    let (mut fixture, name) = started("Forbid").await;
+    fixture.ctx.settings.max_concurrent_jobs = 1;
+    obstruct(&fixture, &name, "JobInterrupted");
+    run(&fixture, &name).await;
+    fixture.run("long");
+    fixture.runs("long").await;
+    end_backoff(&fixture, &name);
+    run(&fixture, &name).await;
+    crate::periodic::advance_clock(&mut fixture, 25 * 60);
+    fixture.complete_backup("long").await;
+    fixture.reconcile_snapshot(&name).await;
+    obstruct(&fixture, &name, "JobInterrupted");
+    fixture.reconcile_snapshot(&name).await;
+    let status = fixture.server.get(&snapshot_path(&name)).unwrap()["status"].take();
+    assert_eq!(status["interrupted"]["attempts"], 2, "{status}");
+}

@@ -27,17 +27,20 @@ const PAUSE_PER_RESTORE: Duration = Duration::from_millis(5);
 struct Pending {
     restore: Restore,
     blocked: BlockedTime,
-    progressed: Instant,
+    checked: Instant,
+    /// The total over all Jobs, because a pod that cannot start is requeued while other Restores wait.
+    startup_time: Duration,
     result: oneshot::Sender<Result<Restore>>,
 }
 
 impl Pending {
     /// Records the Restore's state, and returns whether it stays blocked until a user acts.
     fn is_stuck(&mut self) -> bool {
-        if !runs::has_reason(&self.restore, &[Reason::WaitingForVolume, Reason::PodNotStarted]) {
-            self.progressed = Instant::now();
+        let elapsed = std::mem::replace(&mut self.checked, Instant::now()).elapsed();
+        if runs::has_reason(&self.restore, &[Reason::WaitingForVolume, Reason::PodNotStarted]) {
+            self.startup_time += elapsed;
         }
-        self.blocked.needs_fix(&self.restore) || self.progressed.elapsed() > MAX_STARTUP
+        self.blocked.needs_fix(&self.restore) || self.startup_time > MAX_STARTUP
     }
 }
 
@@ -52,7 +55,8 @@ impl Waiter {
         self.0.borrow_mut().push(Pending {
             restore,
             blocked: BlockedTime::default(),
-            progressed: Instant::now(),
+            checked: Instant::now(),
+            startup_time: Duration::ZERO,
             result,
         });
         receiver.await?

@@ -1,9 +1,11 @@
 //! Makes backups, restores and verifications wait while their repository runs as many of them as it allows
 //! (`docs/design/backups.md#concurrency-limits`).
 //!
-//! Objects wait in memory. A free slot is granted to the namespace that occupies the fewest slots, round-robin among
-//! equals, and only that object is requeued. Grants decide the order only: an uncached count enforces the limit.
+//! Objects wait in memory. When a concurrency limit has room, one object gets a grant, which is the permission to create
+//! its Job, and is reconciled. The namespace with the fewest Jobs goes first, round-robin among equals. Grants decide the
+//! order only: an uncached count enforces the limit.
 
+pub mod requeue;
 mod slots;
 
 pub(crate) use slots::Class;
@@ -17,6 +19,7 @@ use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
+use jiff::{SignedDuration, Timestamp};
 use kube::api::{Api, ListParams};
 use parking_lot::{Mutex, MutexGuard};
 use slots::{Capacity, Request, Slot};
@@ -24,15 +27,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a released slot is remembered. Covers the reconcile that the object's own status update causes.
+/// How long an unused grant is remembered. Covers the reconcile that the object's own status update causes.
 const RECENT: Duration = Duration::from_secs(5);
 /// When an object tries again if no grant will requeue it.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// The objects that are waiting for a slot, or have been granted a slot and have no Job yet.
+/// The objects that are waiting for a concurrency limit, or have a grant and no Job yet.
 #[derive(Default)]
 pub struct WaitList {
     state: Mutex<State>,
+    /// By the UID of the object.
+    requeues: Mutex<HashMap<String, requeue::Requeues>>,
     /// Serializes counting and creating backup Jobs. Taken before a repository's lock.
     starting_backup: tokio::sync::Mutex<()>,
     /// The same for other Jobs, which must not wait while a backup takes that lock.
@@ -48,7 +53,7 @@ struct State {
     /// The sequence number of each namespace's last grant.
     last_grant: HashMap<(Class, String), u64>,
     sequence: u64,
-    /// When each object last released a slot without using it.
+    /// When each object last released a grant without using it.
     released: HashMap<Dirty, Instant>,
 }
 
@@ -56,13 +61,14 @@ struct Waiter {
     request: Request,
     namespace: String,
     arrival: u64,
+    since: Timestamp,
     /// Stays in the list when the current reconcile ends.
     keep: bool,
 }
 
 impl State {
     /// Adds an object to the end of its queue, unless it has already made this request.
-    fn join(&mut self, object: &Dirty, namespace: &str, request: &Request) {
+    fn join(&mut self, object: &Dirty, namespace: &str, request: &Request, now: Timestamp) {
         if self
             .waiters
             .get(object)
@@ -79,6 +85,7 @@ impl State {
             request: request.clone(),
             namespace: namespace.to_owned(),
             arrival: self.sequence,
+            since: now,
             keep: false,
         };
         self.waiters.insert(object.clone(), waiter);
@@ -106,8 +113,8 @@ impl State {
         self.grants.remove(object).is_some()
     }
 
-    /// Grants all free slots and requeues their objects. Returns the occupied slots. The `requester` is already being
-    /// reconciled, and a requeue would bypass its backoff if the Job cannot be created.
+    /// Issues grants until the limits are reached, and returns the Jobs and grants that count toward them. Enqueues each
+    /// object except the `requester`, which is being reconciled and would bypass its backoff if its Job is rejected.
     fn grant(&mut self, ctx: &Context, requester: Option<&Dirty>) -> Vec<Slot> {
         let jobs = ctx.cache.unfinished_jobs();
         let mut slots: Vec<_> = jobs.iter().filter_map(|job| Slot::of_job(ctx, job)).collect();
@@ -126,7 +133,7 @@ impl State {
         slots
     }
 
-    /// Looks only at the first object of each namespace, and at none while the repository has no free slot.
+    /// Looks only at the first object of each namespace, and at none while the repository is at its limit.
     fn next_in_line(&self, ctx: &Context, slots: &[Slot]) -> Option<(Dirty, Slot)> {
         let mut candidates = Vec::new();
         for (request, namespaces) in &self.queues {
@@ -171,14 +178,14 @@ fn state(ctx: &Context) -> MutexGuard<'_, State> {
     ctx.wait_list.state.lock()
 }
 
-/// Grants free slots to waiting objects. Call after a Job or a repository has changed in the cache.
+/// Lets waiting objects start as far as the limits allow. Call after a Job or a repository has changed in the cache.
 pub fn grant_free_slots(ctx: &Context) {
     let mut state = state(ctx);
     if state.waiters.is_empty() {
         state.last_grant.clear();
         return;
     }
-    // No slot of a deleted repository will become free, so its objects have to report their new obstacle.
+    // A deleted repository issues no grants, so its objects have to report their new obstacle.
     let orphaned = state
         .queues
         .iter()
@@ -188,7 +195,7 @@ pub fn grant_free_slots(ctx: &Context) {
     state.grant(ctx, None);
 }
 
-/// Keeps the object's place or slot beyond the current reconcile.
+/// Keeps the object's place or grant beyond the current reconcile.
 pub fn keep(ctx: &Context, object: &Dirty) {
     if let Some(waiter) = state(ctx).waiters.get_mut(object) {
         waiter.keep = true;
@@ -196,7 +203,7 @@ pub fn keep(ctx: &Context, object: &Dirty) {
 }
 
 /// Calls [`keep`] if this result of a status update leads to another reconcile at once. An object whose updates are
-/// rejected must not keep a slot.
+/// rejected must not keep a grant.
 pub fn keep_after<T>(ctx: &Context, object: &Dirty, written: Result<T, Error>) -> Result<T, Error> {
     if matches!(written, Ok(_) | Err(Error::Conflict)) {
         keep(ctx, object);
@@ -204,7 +211,7 @@ pub fn keep_after<T>(ctx: &Context, object: &Dirty, written: Result<T, Error>) -
     written
 }
 
-/// Gives up the object's place or slot.
+/// Gives up the object's place or grant.
 pub fn release(ctx: &Context, object: &Dirty) {
     let mut state = state(ctx);
     if state.remove(object) {
@@ -212,9 +219,9 @@ pub fn release(ctx: &Context, object: &Dirty) {
     }
 }
 
-/// When to reconcile an object again whose wait for a slot must not be reported yet.
+/// When to reconcile an object again whose wait for a concurrency limit must not be reported yet.
 ///
-/// An object that cannot start passes its slot on, and then waits for a slot again. Reporting that wait would change its
+/// An object that cannot start passes its grant on, and then waits again. Reporting that wait would change its
 /// status, which requeues it, so two such objects would reconcile each other forever.
 pub fn postpone_report(ctx: &Context, object: &Dirty, reason: Reason) -> Option<Next> {
     let is_recent = state(ctx)
@@ -230,8 +237,16 @@ pub fn is_queued(ctx: &Context, object: &Dirty) -> bool {
     state.waiters.get(object).is_some_and(|waiter| waiter.keep) && !state.grants.contains_key(object)
 }
 
+/// How long the object has been in the wait list.
+pub fn queued_for(ctx: &Context, object: &Dirty) -> SignedDuration {
+    let since = state(ctx).waiters.get(object).map(|waiter| waiter.since);
+    since.map_or(SignedDuration::ZERO, |since| {
+        ctx.clock.now().duration_since(since)
+    })
+}
+
 /// Whether any object waits for the limit toward which the Job counts.
-pub fn is_contended(ctx: &Context, job: &JobView) -> bool {
+fn is_contended(ctx: &Context, job: &JobView) -> bool {
     let Some(slot) = Slot::of_job(ctx, job) else {
         return false;
     };
@@ -241,7 +256,7 @@ pub fn is_contended(ctx: &Context, job: &JobView) -> bool {
     })
 }
 
-/// Spans one reconcile. On drop, the object gives up its place or slot unless it is still waiting for the limit or
+/// Spans one reconcile. On drop, the object gives up its place or grant unless it is still waiting for the limit or
 /// running its hooks, so that an object that is blocked for another reason delays no other.
 pub struct ReleaseOnDrop<'a>(pub &'a Context, pub Dirty);
 
@@ -263,12 +278,12 @@ impl Drop for ReleaseOnDrop<'_> {
     }
 }
 
-/// A Snapshot keeps its slot while its `beforeSnapshot` hooks run, so that it does not pause the application and then wait.
+/// A Snapshot keeps its grant while its `beforeSnapshot` hooks run, so that it does not pause the application and then wait.
 fn runs_hooks(ctx: &Context, snapshot: &ObjectKey) -> bool {
     ctx.cache.snapshot(snapshot).is_some_and(|view| {
         let hooks = view.status.as_ref().and_then(|status| status.hooks.as_ref());
         // The finalizer marks that time, because it reaches the cache before the status does. A terminating Snapshot is
-        // excluded: it creates no Job, and no later reconcile would release the slot.
+        // excluded: it creates no Job, and no later reconcile would release the grant.
         view.metadata.deletion_timestamp.is_none()
             && view.has_hooks_finalizer()
             && hooks.is_none_or(|hooks| hooks.post_attempts == 0 || hooks.post_completed_at.is_some())
@@ -276,7 +291,7 @@ fn runs_hooks(ctx: &Context, snapshot: &ObjectKey) -> bool {
     })
 }
 
-/// The object that waits for the Job's slot. A replication has none: it occupies a slot, but never waits.
+/// The object that waits to create the Job. A replication has none: it counts toward a limit, but never waits.
 pub(super) fn waiting_object(mover: &Mover) -> Option<Dirty> {
     let key = mover.owner.key.clone();
     match mover.profile.label {
@@ -287,15 +302,16 @@ pub(super) fn waiting_object(mover: &Mover) -> Option<Dirty> {
     }
 }
 
-/// Adds the Job's object to the wait list, and blocks unless it has been granted a slot. Returns the class of that
-/// slot, or `None` if the Job needs no grant. Sends no request.
+/// Adds the Job's object to the wait list, and blocks unless it has a grant. Returns the concurrency limit of that
+/// grant, or `None` if the Job needs no grant. Sends no request.
 pub(crate) fn request_slot(ctx: &Context, mover: &Mover) -> Result<Option<Class>, Blocked> {
     let (Some(object), Some(request)) = (waiting_object(mover), &Request::of(ctx, mover)) else {
         return Ok(None);
     };
+    requeue::check_backoff(ctx, mover)?;
     let namespace = &mover.owner.key.namespace;
     let mut state = state(ctx);
-    state.join(&object, namespace, request);
+    state.join(&object, namespace, request, ctx.clock.now());
     let slots = &state.grant(ctx, Some(&object));
     if let Some(slot) = state.grants.get(&object) {
         return Ok(Some(slot.class));
@@ -316,7 +332,7 @@ pub(crate) fn request_slot(ctx: &Context, mover: &Mover) -> Result<Option<Class>
 
 /// The permission to create a Job. Hold it until the Job exists, so that the next caller counts the Job.
 pub(super) struct Permit<'a> {
-    /// The class of the slot that the Job occupies.
+    /// The concurrency limit toward which the Job counts.
     pub class: Option<Class>,
     _guard: tokio::sync::MutexGuard<'a, ()>,
 }
@@ -337,7 +353,7 @@ pub(super) async fn acquire<'a>(ctx: &'a Context, mover: &Mover) -> Result<Optio
     }
     let mut class = mover.profile.class;
     if let (Some(object), Some(mut request)) = (waiting_object(mover), Request::of(ctx, mover)) {
-        // The namespace's slot above the limits may have been granted to another object.
+        // Another object may have the grant for the namespace's one Job above the limits.
         request.is_rollback = granted == Some(Class::Rollback);
         let capacity = Capacity {
             ctx,
@@ -345,7 +361,7 @@ pub(super) async fn acquire<'a>(ctx: &'a Context, mover: &Mover) -> Result<Optio
             request: &request,
             slots: &other_jobs(ctx, mover).await?,
         };
-        // A replication, or a Job that the cache lacks, can have the slot. The object then keeps its grant and polls.
+        // A replication, or a Job that the cache lacks, can have used up the limit. The object then keeps its grant and polls.
         let slot = capacity
             .admit(&mover.owner.key.namespace)
             .inspect_err(|_| keep(ctx, &object))?;
@@ -354,7 +370,7 @@ pub(super) async fn acquire<'a>(ctx: &'a Context, mover: &Mover) -> Result<Optio
     Ok(Some(Permit { class, _guard: guard }))
 }
 
-/// The slots of all other Jobs, uncached.
+/// All other Jobs that count toward a limit, uncached.
 async fn other_jobs(ctx: &Context, mover: &Mover) -> Result<Vec<Slot>, StartError> {
     let counted = operation::ALL.iter().filter(|profile| profile.class.is_some());
     let labels = counted.map(|profile| profile.label).collect::<Vec<_>>().join(",");

@@ -1,4 +1,4 @@
-//! Decides whether a Job fits within the concurrency limits, given the slots that other Jobs occupy.
+//! Decides whether a Job fits within the concurrency limits, given the Jobs that already count toward them.
 
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{JobView, RepositoryView};
@@ -10,7 +10,7 @@ use holdfast_api::names;
 use holdfast_api::repository::Concurrency;
 use holdfast_core::reasons::Reason;
 
-/// The Jobs that share a limit. No class waits for another.
+/// Identifies a concurrency limit. The limits are independent of each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Class {
     Backup,
@@ -34,7 +34,7 @@ impl Class {
         }
     }
 
-    /// The value of [`names::CONCURRENCY_SLOT`] for a Job of this class.
+    /// The value of [`names::CONCURRENCY_SLOT`] for a Job under this limit.
     pub fn slot_in(self, repository: &RepositoryView) -> String {
         format!("{}/{}", self.as_str(), repository.unique_id().unwrap_or_default())
     }
@@ -62,7 +62,7 @@ impl Class {
     }
 }
 
-/// A place within a limit, which an unfinished Job or a grant occupies.
+/// An unfinished Job or a grant that counts toward a concurrency limit.
 #[derive(Clone)]
 pub(super) struct Slot {
     pub class: Class,
@@ -88,7 +88,7 @@ impl Slot {
         })
     }
 
-    /// Whether the slot counts toward the repository's limit for `class`. A tenant can claim any unique ID.
+    /// Whether this counts toward the repository's limit for `class`. A tenant can claim any unique ID.
     pub fn is_in(&self, ctx: &Context, repository: &RepositoryView, class: Class) -> bool {
         self.class == class
             && repository.unique_id() == Some(&self.unique_id)
@@ -135,7 +135,7 @@ pub(super) struct Capacity<'a> {
 }
 
 impl Capacity<'_> {
-    /// Returns the slot that a Job of `namespace` would occupy, or the limit that it has to wait for.
+    /// Returns how a Job of `namespace` would be counted, or the limit that it has to wait for.
     pub fn admit(&self, namespace: &str) -> Result<Slot, Blocked> {
         let own = || self.slots.iter().filter(|slot| slot.namespace == namespace);
         let class = if self.request.is_rollback && own().all(|slot| slot.class != Class::Rollback) {
