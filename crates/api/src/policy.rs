@@ -96,7 +96,8 @@ pub struct SnapshotPolicySpec {
     pub mover: Option<MoverSpec>,
     /// Retry limit and deadlines of backup Jobs. `progressDeadlineSeconds` also applies to verification.
     pub failure_policy: Option<crate::snapshot::FailurePolicy>,
-    /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them.
+    /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them. If unset, they are copied
+    /// whenever the ClusterRepository and the Helm chart allow it.
     pub credential_projection: Option<ProjectionUse>,
     /// Not supported yet.
     pub extra_args: Option<UnsupportedValue>,

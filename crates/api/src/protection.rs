@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 /// Maximum size of a record in bytes of JSON.
-pub const SIZE_LIMIT: usize = 16 * 1024;
+pub const SIZE_LIMIT: usize = holdfast_core::catalog::PROTECTION_LIMIT;
 /// Maximum number of recorded schedules.
 pub const SCHEDULES_LIMIT: usize = 8;
 

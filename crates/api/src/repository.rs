@@ -140,7 +140,7 @@ pub enum ExecutionMode {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProjectionGrant {
-    /// Allow SnapshotPolicies and Restores to request copies.
+    /// Allow copies in every allowed namespace.
     #[serde(default)]
     pub allowed: bool,
 }

@@ -55,7 +55,8 @@ pub struct RestoreSpec {
     pub failure_policy: Option<FailurePolicy>,
     /// Pod settings for restore Jobs. Each field overrides the repository's `moverDefaults`.
     pub mover: Option<MoverSpec>,
-    /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them.
+    /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them. If unset, they are copied
+    /// whenever the ClusterRepository and the Helm chart allow it.
     pub credential_projection: Option<ProjectionUse>,
 }
 

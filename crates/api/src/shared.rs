@@ -180,11 +180,12 @@ pub struct RepositoryRef {
     pub namespace: Option<String>,
 }
 
-/// A consumer's opt-in to credential projection (`docs/movers.md`).
+/// Whether the Jobs of a SnapshotPolicy or Restore use credential projection (`docs/movers.md`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProjectionUse {
-    /// Request the copies. The ClusterRepository and the Helm chart must also allow credential projection.
+    /// If true, Jobs wait until the ClusterRepository and the Helm chart allow the copies. If false, Jobs read the
+    /// namespace's own Secrets.
     #[serde(default)]
     pub enabled: bool,
 }

@@ -292,6 +292,12 @@ impl Cache {
             .collect()
     }
 
+    /// The index of the policy's source whose selector matches the PVC.
+    #[must_use]
+    pub fn selector_of(&self, policy: &SnapshotPolicy, pvc: &str) -> Option<usize> {
+        self.read().selection.selector_of(policy, pvc)
+    }
+
     #[must_use]
     pub fn restores_in(&self, namespace: &str) -> Vec<Arc<Restore>> {
         let state = self.read();

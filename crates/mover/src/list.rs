@@ -7,6 +7,7 @@ use crate::backup::restore_needs_root;
 use crate::post::ResultsClient;
 use crate::run::{Failed, failure, log};
 use crate::settings::Settings;
+use holdfast_core::catalog::PROTECTION_LIMIT;
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::chunks::{self, ListedMetadata, ListedSnapshot};
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
@@ -20,8 +21,6 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 
 /// How many snapshots of a source are listed with their policy's settings. The newest may be in the recycle bin.
 const WITH_PROTECTION: usize = 5;
-/// Maximum bytes of the settings of one snapshot, which is the limit of `holdfast_api::protection`.
-const PROTECTION_LIMIT: usize = 16 * 1024;
 
 /// The IDs of the snapshots that are listed with their policy's settings. Large settings are left out first, so that no
 /// tenant can make the listing exceed its limit.

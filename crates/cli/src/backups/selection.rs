@@ -7,19 +7,17 @@ use holdfast_api::mover::{InheritSecurityContext, MoverCache, MoverSpec};
 use holdfast_api::restore::{
     FromIdentity, FromPolicy, OnMissingSnapshot, ResolvedRestore, RestorePolicy, RestoreSource, SnapshotRef,
 };
-use holdfast_api::shared::{Identity, Origin, ProjectionUse};
-use holdfast_api::{ClusterRepository, DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, conditions};
+use holdfast_api::shared::{Identity, Origin};
+use holdfast_api::{DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, names};
+use holdfast_core::catalog::discovered_name;
 use holdfast_core::command::Command;
-use holdfast_core::deletion::RepositoryKey;
-use holdfast_core::reasons::Reason;
 use holdfast_core::restore::choose;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
 
 use crate::backups::choice;
-use crate::backups::runs::Run as _;
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::{deletions, policy_runs, snapshots};
 use crate::client::clock;
@@ -68,28 +66,10 @@ pub struct SelectedBackup {
 }
 
 impl SelectedBackup {
-    /// Selects one Snapshot and looks up its policy. Without a policy that uses the Snapshot's repository, the Job gets a
-    /// ClusterRepository's credentials if the user can see that the ClusterRepository offers them.
+    /// Selects one Snapshot and looks up its policy.
     pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
-        let mut source = Self::of_snapshot(snapshot, policy);
-        if source
-            .policy
-            .iter()
-            .all(|policy| policy_runs::former_repository(snapshot, policy).is_some())
-            && let Some(RepositoryKey::ClusterRepository { name }) =
-                snapshots::view_of(snapshot)?.recorded_repository()
-            && let Ok(shared) = Api::<ClusterRepository>::all(connection.client.clone())
-                .get(&name)
-                .await
-            && shared
-                .spec
-                .credential_projection
-                .is_some_and(|projection| projection.allowed)
-        {
-            source.spec.credential_projection = Some(ProjectionUse { enabled: true });
-        }
-        Ok(source)
+        Ok(Self::of_snapshot(snapshot, policy))
     }
 
     /// Selects one Snapshot. `policy` is its policy, if that exists.
@@ -105,18 +85,8 @@ impl SelectedBackup {
             }),
             ..RestoreSource::default()
         };
-        let mut spec = spec(source, policy.as_ref());
-        if policy
-            .iter()
-            .any(|policy| policy_runs::former_repository(snapshot, policy).is_some())
-        {
-            // The policy's setting is for its new repository.
-            let credentials = conditions::get(snapshot.conditions(), conditions::CREDENTIALS_AVAILABLE);
-            let was_projected = credentials.is_some_and(|condition| condition.reason == Reason::Projected);
-            spec.credential_projection = was_projected.then_some(ProjectionUse { enabled: true });
-        }
         Self {
-            spec,
+            spec: spec(source, policy.as_ref()),
             selection: Selection::of_snapshot(snapshot),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
             id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
@@ -217,6 +187,8 @@ impl Selection {
         } else if let Some(entry) = deletions::find_entry(connection, name).await? {
             let policy = find_policy(connection, entry.spec.snapshot.policy.as_deref()).await?;
             of_entry(&entry, policy.as_ref())
+        } else if let Some(snapshot) = find_adopted(connection, name).await? {
+            SelectedBackup::read(connection, &snapshot).await?
         } else if self.source.contains('/') {
             return Err(not_found(connection, name).await);
         } else {
@@ -258,7 +230,9 @@ impl Selection {
             format!(
                 "PVC {pvc} has no backup{}, other than safety backups and inconsistent ones. To list its backups, run \
                  `{}`",
-                self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default(),Command::new("snapshots").namespace(&connection.namespace)            )
+                self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default(),
+                Command::new("snapshots").namespace(&connection.namespace)
+            )
         })?;
         let mut source = SelectedBackup::read(connection, choice.snapshot).await?;
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
@@ -365,6 +339,24 @@ async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Opti
     }
 }
 
+/// The Snapshot that replaced the discovered Snapshot `name` when a policy adopted it. Commands that were printed before
+/// the adoption have the former name.
+async fn find_adopted(connection: &Connection, name: &str) -> Result<Option<Snapshot>> {
+    let former_name = |snapshot: &Snapshot| {
+        let uid = snapshot.labels().get(names::REPOSITORY_UID_LABEL)?;
+        Some(discovered_name(
+            snapshots::repository(snapshot)?,
+            uid,
+            snapshots::id(snapshot)?,
+        ))
+    };
+    let adopted = format!("{}={}", names::ORIGIN_LABEL, Origin::Adopted.as_str());
+    let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), Some(&adopted)).await?;
+    Ok(all
+        .into_iter()
+        .find(|snapshot| former_name(snapshot).as_deref() == Some(name)))
+}
+
 async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
     anyhow!(
         "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {}, and no matching backup of a \
@@ -418,7 +410,12 @@ fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
         ..RestoreSpec::default()
     };
     let Some(policy) = policy else { return spec };
-    spec.credential_projection = policy.spec.credential_projection.clone();
+    // A request for copies would block a restore from the policy's other repositories, and the default covers it.
+    spec.credential_projection = policy
+        .spec
+        .credential_projection
+        .clone()
+        .filter(|setting| !setting.enabled);
     if let Some(mut mover) = policy.spec.mover.clone() {
         // The workload may be stopped, so inherit the user that the backup recorded.
         if let Some(from) = &mut mover.inherit_security_context_from {

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use holdfast_api::policy::{PolicySource, PvcSelector};
 use holdfast_api::restore::{FromPolicy, Populator};
-use holdfast_api::shared::{LabelSelector, LocalRef, PeriodicSchedule, ProjectionUse};
+use holdfast_api::shared::{LabelSelector, LocalRef, PeriodicSchedule};
 use holdfast_api::source_options::{Compression, Files};
 use holdfast_api::verification::{QuickVerification, Verification};
 use holdfast_api::{Restore, RestoreSpec, SnapshotPolicy, SnapshotPolicySpec};
@@ -11,7 +11,6 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::runs;
-use crate::client::any_object::AnyObject;
 use crate::client::objects;
 
 /// Weekly, after the default time of the backup. Each policy gets its own day and minute.
@@ -42,13 +41,6 @@ pub fn fixed_settings() -> SnapshotPolicySpec {
         }),
         ..SnapshotPolicySpec::default()
     }
-}
-
-/// A policy's `spec.credentialProjection`, which is enabled if its repository is known to allow that.
-pub fn credential_projection(repository: Option<&AnyObject>) -> Option<ProjectionUse> {
-    repository?
-        .allows_projection()
-        .then_some(ProjectionUse { enabled: true })
 }
 
 /// The sources for `pvcs`. Uses the selector, so that later replicas are backed up too, unless it also matches another

@@ -16,6 +16,7 @@ use crate::backups::runs;
 use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
+use crate::client::failure::is_forbidden;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
@@ -34,28 +35,73 @@ pub async fn wait(connection: &Connection, repository: Repository, deadline: Opt
 /// Fails if `deadline` passes or the repository cannot be read.
 pub async fn wait_for(
     connection: &Connection,
-    mut repository: AnyObject,
+    repository: AnyObject,
+    deadline: Option<Instant>,
+) -> Result<bool> {
+    let requested_at = imminent_request(&catalog(&repository), clock::now());
+    let has_ended = |_: &AnyObject, catalog: &CatalogStatus| {
+        catalog.last_error.is_some() || is_listed(catalog, requested_at, clock::now())
+    };
+    wait_until(connection, repository, deadline, has_ended).await
+}
+
+/// Requests a scan, which starts at once, and waits until it has ended or cannot start. For a user who may not patch
+/// the repository, calls [`wait_for`] instead.
+///
+/// # Errors
+/// Fails if `deadline` passes or the repository cannot be read.
+pub async fn request(
+    connection: &Connection,
+    repository: &AnyObject,
     deadline: Option<Instant>,
 ) -> Result<bool> {
     let kind = repository.kind;
+    let patch = MergePatch::annotation(names::SCAN_REQUESTED_AT, clock::now());
+    let namespace = repository.namespace();
+    let patched = match kind
+        .patch(connection, namespace.as_deref(), &repository.name_any(), &patch)
+        .await
+    {
+        Err(error) if is_forbidden(&error) => {
+            return wait_for(connection, repository.clone(), deadline).await;
+        }
+        patched => AnyObject::decode(kind, patched?),
+    };
+    let failures = catalog(&patched).failures;
+    let has_ended = |current: &AnyObject, catalog: &CatalogStatus| {
+        // Another command may have replaced the request with a later one.
+        let requested = current.annotations().get(names::SCAN_REQUESTED_AT);
+        catalog.scan_request_honored.as_ref() == requested || catalog.failures > failures
+    };
+    wait_until(connection, patched, deadline, has_ended).await
+}
+
+/// Polls the repository until the scan `has_ended` or cannot start. Returns whether it had to wait.
+async fn wait_until(
+    connection: &Connection,
+    mut repository: AnyObject,
+    deadline: Option<Instant>,
+    has_ended: impl Fn(&AnyObject, &CatalogStatus) -> bool,
+) -> Result<bool> {
+    let connection = &connection.in_namespace(&repository.namespace().unwrap_or_default());
+    let kind = repository.kind;
     let name = repository.name_any();
-    let requested_at = imminent_request(&catalog(&repository), clock::now());
     let mut has_waited = false;
     loop {
         let catalog = catalog(&repository);
         let obstacle = runs::obstacle(repository.conditions()).map(|ready| &ready.message);
-        if let Some(cause) = catalog.last_error.as_ref().or(obstacle) {
-            transcript::warn(&format!(
-                "the list of backups in {} {name} may be incomplete: {}",
-                kind.name,
-                printable(cause)
-            ));
-            return Ok(has_waited);
-        }
-        if is_listed(&catalog, requested_at, clock::now())
+        if has_ended(&repository, &catalog)
+            || obstacle.is_some()
             || repository.is_suspended()
             || repository.decoding_error().is_some()
         {
+            if let Some(cause) = catalog.last_error.as_ref().or(obstacle) {
+                transcript::warn(&format!(
+                    "the list of backups in {} {name} may be incomplete: {}",
+                    kind.name,
+                    printable(cause)
+                ));
+            }
             return Ok(has_waited);
         }
         ensure!(
@@ -69,46 +115,6 @@ pub async fn wait_for(
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         repository = AnyObject::read(connection, kind, &name).await?;
-    }
-}
-
-/// Requests a scan and waits until it has ended or cannot start.
-///
-/// # Errors
-/// Fails if the user may not patch the repository, or if `deadline` passes.
-pub async fn request(
-    connection: &Connection,
-    repository: &AnyObject,
-    deadline: Option<Instant>,
-) -> Result<()> {
-    let kind = repository.kind;
-    let name = repository.name_any();
-    let patch = MergePatch::annotation(names::SCAN_REQUESTED_AT, clock::now());
-    let namespace = repository.namespace();
-    let patched = kind
-        .patch(connection, namespace.as_deref(), &name, &patch)
-        .await?;
-    let mut current = AnyObject::decode(kind, patched);
-    let failures = catalog(&current).failures;
-    tell!("{}/{name}: Listing the backups.", kind.name.to_lowercase());
-    loop {
-        let catalog = catalog(&current);
-        // Another command may have replaced the request with a later one.
-        let requested = current.annotations().get(names::SCAN_REQUESTED_AT);
-        if catalog.scan_request_honored.as_ref() == requested
-            || catalog.failures > failures
-            || runs::obstacle(current.conditions()).is_some()
-            || current.is_suspended()
-        {
-            return wait_for(connection, current, deadline).await.map(drop);
-        }
-        ensure!(
-            deadline.is_none_or(|deadline| Instant::now() < deadline),
-            "timed out waiting for the list of backups in {} {name}: run the command again",
-            kind.name
-        );
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        current = AnyObject::read(connection, kind, &name).await?;
     }
 }
 

@@ -5,6 +5,7 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity::{self, IdentityError};
+use crate::jobs::credentials::projection;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, BackupVolume, Blocked, MoverJob, StartError, Workloads, backup, blocked};
 use crate::repository_state::access;
@@ -164,7 +165,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         blocked(reason, format!("SnapshotPolicy {key}: {}", error.message()))
     })?;
     let project_credentials =
-        !repository.central && policy.spec.credential_projection.iter().any(|c| c.enabled);
+        projection::is_used(ctx, &repository, policy.spec.credential_projection.as_ref());
     jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await?;
     let source = BackupVolume::from_policy(&policy.spec);
     source.check(ctx, &view.key()).await?;

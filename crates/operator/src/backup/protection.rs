@@ -34,9 +34,8 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
     // The policy of the inputs is reduced to one source, which has lost its selector.
     let policy = &*cache.policy(&key)?;
     let spec = &policy.spec;
-    let selected = cache.selected_pvcs(policy, usize::MAX).into_iter();
-    let mut selected = selected.filter(|(_, pvc)| pvc == inputs.source.pvc());
-    let selector = selected.find_map(|(index, _)| spec.sources.get(index)?.pvc_selector.as_ref());
+    let index = cache.selector_of(policy, inputs.source.pvc());
+    let selector = index.and_then(|index| spec.sources.get(index)?.pvc_selector.as_ref());
     let defaults = inputs.repository.spec.schedule_defaults.clone();
     let defaults = defaults.unwrap_or_default();
     let schedules = cache.schedules_of(policy);

@@ -8,7 +8,6 @@ use crate::jobs::pod::privileged;
 use crate::jobs::{StartError, Workloads};
 use crate::repository_state::access;
 use holdfast_api::policy::{CopyMethod, PolicySource};
-use holdfast_api::shared::ProjectionUse;
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec};
 use holdfast_core::restore::FileAccess;
 use std::sync::Arc;
@@ -33,9 +32,6 @@ pub async fn default_policy(
             pvc: Some(pvc.clone()),
             ..PolicySource::default()
         }],
-        credential_projection: repository
-            .allows_projection
-            .then_some(ProjectionUse { enabled: true }),
         ..SnapshotPolicySpec::default()
     };
     // Central movers read only VolumeSnapshots, and a tenant's namespace cannot allow root for them.

@@ -13,7 +13,7 @@ use holdfast_api::snapshot::{
     SnapshotSpec, Timing,
 };
 use holdfast_api::{conditions, names};
-use holdfast_core::hash::hex_digest;
+use holdfast_core::catalog::discovered_name;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
@@ -26,15 +26,7 @@ const LIMIT: usize = 63;
 /// Returns `<repository>-<ID prefix>-<hash>`.
 #[must_use]
 pub fn name(repository: &RepositoryView, id: &str) -> String {
-    let hash = hex_digest(format!("{}/{id}", repository.uid()), 6);
-    let prefix: String = repository.key.name().chars().take(40).collect();
-    let id_prefix: String = id
-        .chars()
-        .filter(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
-        .take(8)
-        .collect();
-    let prefix = prefix.trim_end_matches(['-', '.']);
-    format!("{prefix}-{id_prefix}-{hash}")
+    discovered_name(repository.key.name(), repository.uid(), id)
 }
 
 /// Converts a snapshot ID to a valid label value.

@@ -3,6 +3,7 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
+use crate::jobs::credentials::projection;
 use crate::jobs::{self, Mover, Owner, StartError, backup, blocked, job_name, short_hash};
 use crate::repository_state::access;
 use crate::repository_state::snapshot_status::{pin_status, update};
@@ -19,7 +20,8 @@ const DEADLINE_SECONDS: i64 = 600;
 /// Records the Job's name in one reconcile and creates the Job in the next.
 pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), StartError> {
     let repository = usable_repository(ctx, view)?;
-    let project = backup::credential_consumer(ctx, view).requested;
+    let setting = backup::credential_consumer(ctx, view).setting;
+    let project = projection::is_used(ctx, &repository, setting.as_ref());
     jobs::check_prerequisites(ctx, &repository, &view.key().namespace, project).await?;
     let name = name(ctx, view);
     if pin_status(view).and_then(|pin| pin.job.as_ref()) != Some(&name) {

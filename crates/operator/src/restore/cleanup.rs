@@ -19,7 +19,7 @@ pub async fn sync_credentials(
         owner: Owner::of(&*facts.restore),
         repository: facts.repository_key(),
         unique_id: facts.resolved().and_then(|r| r.unique_id.as_deref()),
-        requested: job::projects_credentials(&facts.restore),
+        setting: facts.restore.spec.credential_projection.clone(),
     };
     Ok(match consumer.sync(ctx, job).await? {
         Some(Projection::Revoked(message)) => Some(message),

@@ -5,6 +5,7 @@ use super::facts::RestoreFacts;
 use super::stage::Stage;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
+use crate::jobs::credentials::projection;
 use crate::jobs::driver::limits::Class;
 use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
 use holdfast_api::mover::MoverSpec;
@@ -78,17 +79,16 @@ pub fn mover(
     let RestoreSpec {
         mover: settings,
         failure_policy,
+        credential_projection,
         // Read by `select`.
         source: _,
         repository: _,
         policy: _,
-        // Read by `target` and `write`.
+        // Read by `destination` and `write`.
         target: _,
         selection: _,
         options: _,
         dry_run: _,
-        // Read by `projects_credentials`.
-        credential_projection: _,
     } = &facts.restore.spec;
     let mut mover = Mover::new(
         ctx,
@@ -98,19 +98,13 @@ pub fn mover(
         operation,
     );
     mover.configure(settings.as_ref(), failure_policy.as_ref(), None);
-    mover.project_credentials = projects_credentials(&facts.restore);
+    mover.project_credentials = projection::is_used(ctx, repository, credential_projection.as_ref());
     mover.is_rollback = facts.restore.labels().contains_key(names::ROLLBACK);
     if facts.restore.is_test() {
         mover.profile.class = Some(Class::Verification);
     }
     mover.report_to_operator(ctx, &progress_id(facts));
     mover
-}
-
-#[must_use]
-pub fn projects_credentials(restore: &Restore) -> bool {
-    let requested = restore.spec.credential_projection.as_ref();
-    requested.is_some_and(|projection| projection.enabled)
 }
 
 /// Whether the namespace must allow privileged movers.

@@ -8,6 +8,7 @@ use super::write::request;
 use super::{job, pvcs};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
+use crate::jobs::credentials::projection;
 use crate::jobs::driver::completion::{as_unfinished, is_completing};
 use crate::jobs::driver::interruption;
 use crate::jobs::driver::limits::requeue::Requeue;
@@ -129,13 +130,8 @@ async fn usable_repository(ctx: &Context, facts: &RestoreFacts) -> Result<Arc<Re
         );
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
-    jobs::check_prerequisites(
-        ctx,
-        &view,
-        &key.namespace,
-        job::projects_credentials(&facts.restore),
-    )
-    .await?;
+    let project = projection::is_used(ctx, &view, facts.restore.spec.credential_projection.as_ref());
+    jobs::check_prerequisites(ctx, &view, &key.namespace, project).await?;
     if job::is_privileged(&facts.restore) {
         privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }

@@ -14,7 +14,7 @@ use super::{Args, NIGHTLY, choose, describe_schedule};
 use crate::client::any_object::AnyObject;
 use crate::client::objects;
 use crate::protection::copy_method;
-use crate::protection::new_policy::{credential_projection, fixed_settings, sources};
+use crate::protection::new_policy::{fixed_settings, sources};
 use crate::protection::{persistent_cache, schedule};
 use crate::workloads::pvc_group::Group;
 
@@ -49,13 +49,6 @@ pub fn plan(
         pvc_names.join(", "),
         Command::new("init s3://BUCKET/PREFIX").namespace(&state.namespace)
     );
-    // A tenant cannot read a ClusterRepository, but another policy shows how to use it.
-    let like_others = || {
-        let mut others = state.inventory.iter::<SnapshotPolicy>();
-        let other =
-            others.find(|other| repository.is_none() && other.spec.repository.as_ref() == Some(&reference));
-        other?.spec.credential_projection.clone()
-    };
     let selector = group.labels.clone().map(|match_labels| LabelSelector {
         match_labels,
         ..LabelSelector::default()
@@ -65,7 +58,6 @@ pub fn plan(
         sources: sources(selector, pvcs, &state.inventory.pvcs),
         copy_method: method,
         retention: Some(retention),
-        credential_projection: credential_projection(repository).or_else(like_others),
         ..fixed_settings()
     };
     let (requests_root, user) = user(state, args, &pvc_names, repository);

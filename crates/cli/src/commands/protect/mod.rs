@@ -148,6 +148,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         quota::warn_before_backups(connection, &planned).await;
     }
     if flags.dry_run.is_none() {
+        confirm_shared_schedules(&plans, &groups, args)?;
         confirm_pruning(&state, &plans, args)?;
     }
     if root::settle(connection, &state, &plans, args).await? == root::Consent::Declined {
@@ -227,6 +228,27 @@ async fn wait_for_earlier_backups(
     }
     let has_changed = current.resource_version() != seen.resource_version();
     Ok(scan::wait_for(connection, current, args.flags.deadline()).await? || has_changed)
+}
+
+/// Asks before the schedule changes for PVCs that the user did not name. `--name` names all PVCs of a policy.
+fn confirm_shared_schedules(plans: &[PolicyPlan], groups: &[Group], args: &Args) -> Result<()> {
+    for plan in plans {
+        let changes = plan
+            .schedule
+            .iter()
+            .any(|schedule| schedule.patch.is_some() && schedule.changes());
+        let mut others = plan.pvcs.clone();
+        others.retain(|pvc| groups.iter().all(|group| !group.pvcs.contains(pvc)));
+        if changes && !others.is_empty() && args.flags.name.is_none() {
+            args.flags.say(&format!(
+                "Policy {} also backs up PVC {}.",
+                plan.name(),
+                others.join(", ")
+            ))?;
+            prompt::confirm("Change the schedule of all its PVCs?", args.yes)?;
+        }
+    }
+    Ok(())
 }
 
 /// Asks before existing backups come under other retention rules.

@@ -190,7 +190,7 @@ impl NamespaceState {
     }
 
     /// The namespace's Repositories or, if it has none, the ClusterRepositories that it may use. For a user who may not
-    /// list the latter, those are the ones that the namespace's policies use.
+    /// list the latter, those are the ones that the namespace's policies use or, without policies, its backups.
     fn default_repositories(&self) -> (RepositoryKind, BTreeSet<String>) {
         for kind in [RepositoryKind::Repository, RepositoryKind::ClusterRepository] {
             let names: BTreeSet<_> = self.repositories(kind).map(|object| object.name_any()).collect();
@@ -200,8 +200,17 @@ impl NamespaceState {
         }
         let kind = RepositoryKind::ClusterRepository;
         let policies = self.inventory.iter::<SnapshotPolicy>();
-        let used = policies.flat_map(|policy| policy.spec.repository_refs());
-        let shared = used.filter(|reference| reference.kind == kind);
+        let mut used: Vec<_> = policies
+            .flat_map(|policy| policy.spec.repository_refs())
+            .collect();
+        if used.is_empty() {
+            used.extend(
+                self.inventory
+                    .iter::<Snapshot>()
+                    .filter_map(snapshots::repository_ref),
+            );
+        }
+        let shared = used.into_iter().filter(|reference| reference.kind == kind);
         (kind, shared.map(|reference| reference.name.clone()).collect())
     }
 

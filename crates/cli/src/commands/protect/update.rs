@@ -15,7 +15,6 @@ use crate::backups::retention;
 use crate::client::clock;
 use crate::client::objects::Object;
 use crate::client::patch::MergePatch;
-use crate::protection::new_policy;
 use crate::protection::schedule;
 
 /// Plans the update of an existing policy. Only the settings that the flags name are changed.
@@ -145,7 +144,7 @@ pub fn is_privileged(policy: &SnapshotPolicy) -> bool {
 fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotPolicy) -> Result<()> {
     let name = policy.name_any();
     let namespace = &state.namespace;
-    let (wanted, repository) = state.repository(Some(argument))?;
+    let (wanted, _) = state.repository(Some(argument))?;
     let mut all: Vec<_> = policy.spec.repository_refs().cloned().collect();
     if all
         .iter()
@@ -155,7 +154,7 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
     }
     if policy.spec.repository.is_some() && !state.has_backups(&name) {
         policy.spec.repository = Some(wanted);
-        policy.spec.credential_projection = new_policy::credential_projection(repository);
+        policy.spec.credential_projection = None;
         return Ok(());
     }
     all.push(wanted);

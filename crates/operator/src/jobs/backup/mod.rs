@@ -60,24 +60,15 @@ pub fn is_untrusted(ctx: &Context, view: &SnapshotView, job: &JobView) -> bool {
     super::central::is_untrusted(ctx, repository.as_deref(), job)
 }
 
-/// The Snapshot's current entitlement to projected credentials, which its policy requests.
+/// The Snapshot as a user of projected credentials, with its policy's current setting.
 #[must_use]
 pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consumer<'a> {
     let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
-    // A safety backup without a policy takes what the repository offers.
-    let without_policy = || {
-        let repository = view
-            .recorded_repository()
-            .and_then(|key| ctx.cache.repository(&key));
-        view.is_safety_backup() && repository.is_some_and(|own| own.allows_projection && !own.central)
-    };
     Consumer {
         owner: Owner::of(view),
         repository: view.recorded_repository(),
         unique_id: view.recorded_unique_id(),
-        requested: policy.map_or_else(without_policy, |p| {
-            p.spec.credential_projection.iter().any(|c| c.enabled)
-        }),
+        setting: policy.and_then(|policy| policy.spec.credential_projection.clone()),
     }
 }
 

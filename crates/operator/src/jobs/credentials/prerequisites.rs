@@ -27,16 +27,24 @@ pub async fn check_prerequisites(
     crate::jobs::central::check_enabled(ctx, repository)?;
     let central = crate::jobs::central::namespace(ctx, repository);
     let namespace = central.unwrap_or(namespace);
-    let project = project && central.is_none();
     let mut secret_namespace = namespace;
     if project {
         projection::check_allowed(ctx, repository)
             .map_err(|message| blocked(Reason::CredentialProjectionNotAllowed, message))?;
         secret_namespace = repository.job_namespace(&ctx.settings.namespace);
     }
-    let version = Credentials::read(ctx, repository, secret_namespace)
-        .await?
-        .version;
+    let version = match Credentials::read(ctx, repository, secret_namespace).await {
+        // The repository's owner expects copies, so the missing Helm value is the likelier mistake.
+        Err(StartError::Blocked(missing))
+            if missing.reason == Reason::MissingCredentialsSecret
+                && repository.allows_projection
+                && secret_namespace != repository.job_namespace(&ctx.settings.namespace)
+                && let Err(message) = projection::check_allowed(ctx, repository) =>
+        {
+            return Err(blocked(Reason::CredentialProjectionNotAllowed, message));
+        }
+        read => read?.version,
+    };
     let fallback = ca_bundle::fallback(ctx, repository);
     check_references(ctx, repository.storage(), namespace, fallback, version).await
 }

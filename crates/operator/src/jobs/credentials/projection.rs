@@ -1,7 +1,7 @@
 //! Copies a ClusterRepository's credentials into a temporary Secret in the namespace where a Job runs.
 //!
-//! - Three opt-ins are required: the Helm release, the ClusterRepository, and the SnapshotPolicy or Restore. They are
-//!   checked on every reconcile, and the Secret is deleted when one is revoked. Job metadata is never trusted.
+//! - The Helm release and the ClusterRepository must opt in, and a SnapshotPolicy or Restore can opt out. All three are
+//!   checked on every reconcile, and the Secret is deleted when one objects. Job metadata is never trusted.
 //! - The Secret holds only the keys that the mover reads, and tracks changes to the originals.
 //! - It is deleted when the Job's result is recorded, and is garbage-collected with the Job at the latest.
 //! - A Secret that Holdfast did not create for the same owner is never modified.
@@ -15,6 +15,7 @@ use crate::jobs::owner::controller_reference;
 use crate::jobs::{Owner, StartError, blocked, job_name, managed_metadata, name_repository, short_hash};
 use crate::repository_state::access;
 use holdfast_api::names;
+use holdfast_api::shared::ProjectionUse;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
@@ -22,6 +23,18 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::PropagationPolicy;
 use serde_json::{Value, json};
+
+/// Whether a Job gets projected credentials. `setting` is `spec.credentialProjection` of its SnapshotPolicy or Restore.
+///
+/// Without a setting, the Job gets them wherever they are allowed. That grants nothing new, because the namespace could
+/// request them, and a tenant often may not read the ClusterRepository to find out.
+#[must_use]
+pub fn is_used(ctx: &Context, view: &RepositoryView, setting: Option<&ProjectionUse>) -> bool {
+    match setting {
+        Some(setting) => setting.enabled && !view.central,
+        None => check_allowed(ctx, view).is_ok(),
+    }
+}
 
 /// Checks that the repository and the installation allow projection. The error is a message for a condition.
 pub(crate) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), String> {
@@ -46,7 +59,7 @@ pub(crate) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), 
     };
     Err(format!(
         "The credentials of {key} may not be copied to this namespace. {remedy}, or unset \
-         spec.credentialProjection.enabled and create the Secret here."
+         spec.credentialProjection and create the Secret here."
     ))
 }
 
@@ -225,8 +238,8 @@ pub struct Consumer<'a> {
     pub repository: Option<RepositoryKey>,
     /// The recorded unique ID of that repository, if already known.
     pub unique_id: Option<&'a str>,
-    /// Whether the current spec requests projection.
-    pub requested: bool,
+    /// The current value of `spec.credentialProjection`.
+    pub setting: Option<ProjectionUse>,
 }
 
 impl Consumer<'_> {
@@ -240,8 +253,9 @@ impl Consumer<'_> {
         }
         let job_key = job.key();
         let secret = ProjectedSecret::new(&self.owner, &job_key.name);
+        let enabled = self.setting.as_ref().map(|setting| setting.enabled);
         let cause = match ctx.cache.repository(key) {
-            _ if !self.requested => "spec.credentialProjection.enabled is no longer set.".to_owned(),
+            _ if enabled == Some(false) => "spec.credentialProjection.enabled is false.".to_owned(),
             None => format!("{key} was deleted."),
             Some(view) => match self.check(ctx, &view) {
                 Ok(()) => return secret.refresh(ctx, &view, job.uid()).await,
@@ -257,7 +271,7 @@ impl Consumer<'_> {
         } else {
             format!("{cause} The existing copy will be garbage-collected with Job {job_key}.")
         };
-        Ok((deleted || self.requested).then_some(Projection::Revoked(message)))
+        Ok((deleted || enabled == Some(true)).then_some(Projection::Revoked(message)))
     }
 
     fn check(&self, ctx: &Context, view: &RepositoryView) -> Result<(), String> {

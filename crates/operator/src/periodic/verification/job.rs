@@ -1,10 +1,11 @@
 //! Describes the Job that verifies a SnapshotPolicy's backups.
 
-use super::{Mode, known_damage, last_run, projects_credentials, recurrence, request_id};
+use super::{Mode, known_damage, last_run, recurrence, request_id};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::identity;
+use crate::jobs::credentials::projection;
 use crate::jobs::{self, Mover, Owner, StartError, blocked};
 use crate::repository_state::access;
 use crate::targets::Target;
@@ -44,7 +45,8 @@ pub(super) async fn mover(
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved =
         identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
-    jobs::check_prerequisites(ctx, &repository, &key.namespace, projects_credentials(policy)).await?;
+    let project = projection::is_used(ctx, &repository, policy.spec.credential_projection.as_ref());
+    jobs::check_prerequisites(ctx, &repository, &key.namespace, project).await?;
     // Another sample could miss known damage and clear the alert.
     let damaged = [Mode::Quick, Mode::Deep]
         .into_iter()
@@ -77,7 +79,7 @@ pub(super) async fn mover(
         ..FailurePolicy::default()
     };
     mover.configure(pod_settings(policy).as_ref(), Some(&failure), None);
-    mover.project_credentials = projects_credentials(policy);
+    mover.project_credentials = project;
     mover.annotate(names::VERIFICATION_TARGET, target.id());
     mover.annotate(names::RUN_MODE, mode.as_str());
     if deep {

@@ -120,7 +120,7 @@ impl PeriodicJob for VerificationJob {
                 owner: Owner::of(self.object()),
                 repository,
                 unique_id: None,
-                requested: projects_credentials(&self.policy),
+                setting: self.policy.spec.credential_projection.clone(),
             }),
         }
     }
@@ -226,10 +226,6 @@ fn target_of(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Opt
 /// The key in `status.verifications`.
 fn run_key(target: &Target, mode: Mode) -> String {
     format!("{}/{}", mode.as_str(), target.id())
-}
-
-fn projects_credentials(policy: &SnapshotPolicy) -> bool {
-    policy.spec.credential_projection.iter().any(|c| c.enabled)
 }
 
 fn last_run(target: &Target, mode: Mode) -> Option<&VerificationRun> {

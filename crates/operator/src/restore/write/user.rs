@@ -179,10 +179,21 @@ impl Inputs<'_> {
         }
     }
 
+    /// The value of [`Users::former`].
     fn former_user(&self) -> Option<i64> {
         non_root(self.workload.uid)?;
+        if !self.had_application {
+            // Another tool's backup records no application. One that runs as a single user would own some of its files.
+            let owns_none = self.access == Some(FileAccess::OneUser)
+                && self.owners.iter().all(|owner| owner.uid != self.workload.uid);
+            return self
+                .owners
+                .iter()
+                .find_map(|owner| non_root(owner.uid))
+                .filter(|_| owns_none);
+        }
         let ids = |user: &RecordedUser| (user.uid, user.fs_group);
-        let has_changed = self.had_application && ids(&self.workload) != ids(&self.recorded);
+        let has_changed = ids(&self.workload) != ids(&self.recorded);
         // A container that names no user usually runs as root.
         has_changed.then_some(self.recorded.uid.unwrap_or(0))
     }

@@ -165,7 +165,7 @@ async fn disallowed_namespace_gets_no_job_or_secret() {
 }
 
 #[tokio::test]
-async fn projection_requires_all_three_opt_ins() {
+async fn projection_requires_both_opt_ins_and_no_opt_out() {
     for (missing, expected) in [
         (0, "Set spec.credentialProjection.allowed: true"),
         (1, "features.credentialProjection.enabled: true"),
@@ -179,7 +179,7 @@ async fn projection_requires_all_three_opt_ins() {
             }),
             1 => fixture.ctx.settings.credential_projection = false,
             _ => fixture.server.edit(&policy_path(), |p| {
-                p["spec"]["credentialProjection"] = Value::Null;
+                p["spec"]["credentialProjection"] = json!({ "enabled": false });
             }),
         }
         fixture.runs("a").await;
@@ -188,6 +188,31 @@ async fn projection_requires_all_three_opt_ins() {
         assert_eq!(status, "False");
         assert!(message.contains(expected), "{message}");
         assert!(fixture.server.writes(&Method::POST, "/secrets").is_empty());
+    }
+}
+
+#[tokio::test]
+async fn policy_without_a_setting_gets_a_copy_only_where_that_is_allowed() {
+    for (chart, repository, expected) in [
+        (true, true, "Projected"),
+        (false, true, "CredentialProjectionNotAllowed"),
+        (true, false, "MissingCredentialsSecret"),
+    ] {
+        let mut fixture = projection_fixture();
+        fixture.ctx.settings.credential_projection = chart;
+        fixture.server.edit(SHARED, |r| {
+            r["spec"]["credentialProjection"]["allowed"] = json!(repository)
+        });
+        fixture.projecting("a");
+        fixture.server.edit(&policy_path(), |p| {
+            p["spec"]["credentialProjection"] = Value::Null
+        });
+        fixture.runs("a").await;
+        assert_eq!(fixture.credentials_condition("a").1, expected);
+        assert_eq!(
+            fixture.projected_secrets().len(),
+            usize::from(chart && repository)
+        );
     }
 }
 
@@ -340,7 +365,7 @@ async fn job_annotations_cannot_obtain_secret_of_other_repository() {
     assert_eq!(copies[0]["data"], json!({ "KOPIA_PASSWORD": "eA==" }));
     // With projection disabled, it gets none.
     fixture.server.edit(&policy_path(), |p| {
-        p["spec"]["credentialProjection"] = Value::Null;
+        p["spec"]["credentialProjection"] = json!({ "enabled": false });
     });
     fixture.reconcile_snapshot("a").await;
     fixture.reconcile_snapshot("a").await;
@@ -534,7 +559,7 @@ async fn snapshot_can_be_deleted_after_projecting_policy_is_gone() {
     assert!(fixture.server.get(&snapshot_path("a")).is_none(), "released");
 }
 
-/// Creates a Restore with projection enabled and returns its path.
+/// Creates a Restore from the ClusterRepository and returns its path.
 pub fn restoring(fixture: &Fixture) -> String {
     let path = snapshot_path("back").replace("/snapshots/", "/restores/");
     fixture.server.put(
@@ -547,7 +572,6 @@ pub fn restoring(fixture: &Fixture) -> String {
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Restore",
             "metadata": { "name": "back", "namespace": "backup", "uid": "r-uid", "generation": 1 },
             "spec": {
-                "credentialProjection": { "enabled": true },
                 "repository": { "kind": "ClusterRepository", "name": "shared" },
                 "source": { "identity": { "username": "p", "hostname": "backup" } },
                 "target": { "pvcRef": { "name": "data" } },

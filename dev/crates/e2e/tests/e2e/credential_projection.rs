@@ -130,8 +130,7 @@ impl Shared {
         let ns = &self.scenario.namespace;
         lab.create(objects::pvc(ns, name)).await?;
         let source = json!({ "fromPolicy": { "name": policy } });
-        let mut wanted = restore(ns, name, source, json!({ "pvcRef": { "name": name } }));
-        wanted["spec"]["credentialProjection"] = json!({ "enabled": true });
+        let wanted = restore(ns, name, source, json!({ "pvcRef": { "name": name } }));
         lab.create(wanted).await?;
         Ok(())
     }
@@ -156,7 +155,7 @@ async fn projection_requires_every_opt_in_and_ends_with_the_job() -> Result<()> 
     let ns = scenario.namespace.as_str();
     let available = conditions::CREDENTIALS_AVAILABLE;
 
-    // Nothing is copied until both the policy and the repository opt in.
+    // Nothing is copied until the repository opts in, whatever the policy requests.
     shared.policy(POLICY, USERNAME, false).await?;
     shared.snapshot("one").await?;
     scenario

@@ -149,7 +149,6 @@ fn cluster_repository_is_used_without_a_flag() {
         spec["repository"],
         json!({ "kind": "ClusterRepository", "name": "shared" })
     );
-    assert_eq!(spec["credentialProjection"], json!({ "enabled": true }));
 
     // A tenant cannot list ClusterRepositories, but sees the policy.
     let mut state = with_cluster_repository(json!({}));
@@ -161,9 +160,7 @@ fn cluster_repository_is_used_without_a_flag() {
     add_pvc(&mut state, "new", json!({}));
     let plan = NamespacePlan::new(state, Vec::new(), &args(""));
     let next = json!(plan.policies[0].policy.object.spec);
-    for field in ["repository", "credentialProjection"] {
-        assert_eq!(next[field], spec[field]);
-    }
+    assert_eq!(next["repository"], spec["repository"]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use holdfast_api::catalog::UnplacedNamespace;
-use holdfast_api::names;
+use holdfast_api::{health, names};
 use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::Timestamp;
@@ -136,10 +136,20 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
     let mut chosen = Vec::new();
     for own in missing {
         let ended_at = choice::lags(own.start_time, own.previous_start_time, last).then_some(own.start_time);
-        if recovery.args.namespaces.all_namespaces && recovery.backups.is_accepted(&own) {
+        let accepted_in = recovery.backups.accepted_in(&own);
+        if !accepted_in.is_empty() && recovery.args.namespaces.all_namespaces {
             recovery
                 .tally
                 .skip(subject(&own), "A user has accepted the loss.");
+        } else if !accepted_in.is_empty() {
+            // In a new namespace, each PVC would inherit the acceptance and be left out.
+            let reason = format!(
+                "A user has accepted the loss. To restore it anyway, first withdraw the acceptance:\n    \
+                 kubectl annotate {} {}-",
+                accepted_in.join(" "),
+                health::namespace_key(&own.name)
+            );
+            recovery.tally.fail(subject(&own), reason);
         } else if own.not_allowed {
             let reason = "The repository's spec.allowedNamespaces excludes it. Add it there, or create it with the \
                           labels that the selector requires.";
@@ -218,8 +228,8 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
 
 /// Creates the connection's namespace, unless it exists.
 ///
-/// With `allows_root`, the namespace enforces the baseline Pod Security Standard, which root Jobs meet. Its original
-/// labels are unknown, and it must not allow more than those Jobs need.
+/// If `allows_root` is set, the namespace gets the annotation that lets Jobs run as root. That annotation would also let
+/// its users request a privileged pod, so the namespace also enforces the `baseline` Pod Security Standard.
 async fn create(connection: &Connection, allows_root: bool) -> Result<()> {
     let name = &connection.namespace;
     if read::exists(connection, name).await? {

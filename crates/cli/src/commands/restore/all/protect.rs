@@ -19,7 +19,7 @@ use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
 use crate::client::{objects, operator};
-use crate::protection::{new_policy, persistent_cache, restore_test};
+use crate::protection::{persistent_cache, restore_test};
 use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::plan::Plan;
 use crate::recovery::protection::{self, LostPolicy, Setting};
@@ -240,7 +240,6 @@ fn add_local_settings(
         .next()
         .and_then(|backup| recovery.backups.repository_of(backup));
     let spec = &mut policy.spec;
-    spec.credential_projection = new_policy::credential_projection(repository);
     spec.copy_method = recovery.storage.copy_method(spec.copy_method, pvcs);
     let pvcs: Vec<_> = pvcs.iter().copied().cloned().collect();
     for schedule in &lost.record.schedules {

@@ -16,7 +16,6 @@ use crate::backups::catalog::catalog;
 use crate::backups::{runs, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
-use crate::client::failure::is_forbidden;
 use crate::client::{clock, objects};
 use crate::commands::restore::Args;
 use crate::recovery::elsewhere;
@@ -43,6 +42,22 @@ impl Backups {
     /// With the remedy, if there is no backup.
     pub async fn read(connection: &Connection, args: &Args) -> Result<Self> {
         let mut this = Self::list(connection, args).await?;
+        // The operator delays its scan until deletions have ended. An earlier scan would miss the Snapshots that are about
+        // to disappear. Without any, the command requests the scan below instead of waiting for it.
+        let is_deleting = this
+            .snapshots
+            .values()
+            .flatten()
+            .any(|own| own.metadata.deletion_timestamp.is_some());
+        let mut has_waited = false;
+        for repository in &this.repositories {
+            if is_deleting || catalog(repository).last_refresh_at.is_none() {
+                has_waited |= scan::wait_for(connection, repository.clone(), args.flags.deadline()).await?;
+            }
+        }
+        if has_waited {
+            this = Self::list(connection, args).await?;
+        }
         // The last scan may predate a namespace, or the deletion of the namespace that had the Snapshots.
         let mut is_stale = false;
         for namespace in this.missing() {
@@ -68,33 +83,16 @@ impl Backups {
         Ok(this)
     }
 
-    /// Like [`Self::read`], but requests no scan.
+    /// Like [`Self::read`], but neither requests nor awaits a scan.
     pub async fn list(connection: &Connection, args: &Args) -> Result<Self> {
         let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
-        let mut repositories = Vec::new();
-        let mut all = repositories_of(connection, scope).await?;
+        let mut repositories = repositories_of(connection, scope).await?;
         // A namespace with its own Repository must not depend on a ClusterRepository that it does not use.
-        let has_own = scope.is_some() && all.iter().any(|own| own.kind.namespaced);
-        let mut others: Vec<_> = all
+        let has_own = scope.is_some() && repositories.iter().any(|own| own.kind.namespaced);
+        let mut others: Vec<_> = repositories
             .extract_if(.., |own| has_own && !own.kind.namespaced)
             .collect();
-        for repository in all {
-            let name = repository.name_any();
-            if args
-                .backup
-                .repository
-                .as_ref()
-                .is_some_and(|wanted| *wanted != name)
-            {
-                continue;
-            }
-            let connection = connection.in_namespace(&repository.namespace().unwrap_or_default());
-            let has_waited = scan::wait_for(&connection, repository.clone(), args.flags.deadline()).await?;
-            repositories.push(match has_waited {
-                true => AnyObject::read(&connection, repository.kind, &name).await?,
-                false => repository,
-            });
-        }
+        repositories.retain(|own| args.backup.repository.iter().all(|name| *name == own.name_any()));
         let mut snapshots = BTreeMap::<_, Vec<_>>::new();
         for snapshot in objects::list::<Snapshot>(connection, scope, None).await? {
             if args.backup.matches(&snapshot) {
@@ -173,13 +171,14 @@ impl Backups {
         self.newest.min(args.backup.at.unwrap_or_else(clock::now))
     }
 
-    /// Whether a user has accepted the loss of the namespace since its newest backup.
-    pub fn is_accepted(&self, namespace: &UnplacedNamespace) -> bool {
+    /// The repositories in which a user has accepted the loss of the namespace since its newest backup.
+    pub fn accepted_in(&self, namespace: &UnplacedNamespace) -> Vec<String> {
         let key = health::namespace_key(&namespace.name);
-        let mut times = self
-            .shared()
-            .filter_map(|own| own.annotations().get(&key)?.parse::<Timestamp>().ok());
-        times.any(|time| namespace.start_time < time)
+        let accepted_at = |own: &AnyObject| own.annotations().get(&key)?.parse::<Timestamp>().ok();
+        self.shared()
+            .filter(|own| accepted_at(own) > Some(namespace.start_time))
+            .map(|own| own.object_name().to_string())
+            .collect()
     }
 
     /// Whether the namespace is a repository's `fallbackNamespace`.
@@ -225,22 +224,21 @@ impl Backups {
         }
     }
 
-    /// Scans the `wanted` repositories again. Skips those that the user may not change, and all in a dry run.
+    /// Scans the `wanted` repositories again. A dry run only waits for the operator's own scans.
     pub async fn scan(
         &self,
         connection: &Connection,
         args: &Args,
         wanted: impl Fn(&AnyObject) -> bool,
     ) -> Result<()> {
-        if args.flags.dry_run.is_some() {
-            return Ok(());
-        }
+        let deadline = args.flags.deadline();
         let scans =
             stream::iter(self.repositories.iter().filter(|own| wanted(own))).map(|repository| async move {
-                let connection = connection.in_namespace(&repository.namespace().unwrap_or_default());
-                match scan::request(&connection, repository, args.flags.deadline()).await {
-                    Err(error) if is_forbidden(&error) => Ok(()),
-                    result => result,
+                match args.flags.dry_run {
+                    Some(_) => scan::wait_for(connection, repository.clone(), deadline)
+                        .await
+                        .map(drop),
+                    None => scan::request(connection, repository, deadline).await.map(drop),
                 }
             });
         scans
