@@ -53,8 +53,7 @@ enum Name {
     /// Memory and API writes of quota accounting with 100,000 Backups. Needs 16 GiB of memory.
     Account,
     /// Backup and restore of 100,000 small files and of a 5 GiB file, compared with the restic and kopia CLIs, and the
-    /// requests and time of small operations. Needs 21 GiB of disk, and kopia for the Kopia parts;
-    /// takes 30 to 80 minutes.
+    /// time of the plugin's commands. Needs 21 GiB of disk, and kopia for the Kopia parts.
     DataPath,
 }
 

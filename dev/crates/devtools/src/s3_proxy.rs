@@ -1,4 +1,4 @@
-//! An HTTP proxy in front of an S3 server that counts, delays, breaks or rejects requests.
+//! An HTTP proxy in front of an S3 server that delays, breaks or rejects requests.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
@@ -71,8 +71,6 @@ struct State {
     stalls_bucket: Option<BucketFilter>,
     affected: BTreeSet<Request>,
     latency: Duration,
-    count: u32,
-    downloaded: u64,
 }
 
 /// A handle to a proxy that runs until the process exits.
@@ -85,16 +83,6 @@ impl Proxy {
         let proxy = Self::default();
         proxy.state().latency = latency;
         proxy
-    }
-
-    /// The number of requests since the previous call.
-    pub fn take_count(&self) -> u32 {
-        std::mem::take(&mut self.state().count)
-    }
-
-    /// The bytes of all responses, including their headers, since the previous call.
-    pub fn take_downloaded(&self) -> u64 {
-        std::mem::take(&mut self.state().downloaded)
     }
 
     /// Starts forwarding from a free port of `host` to `server`, and returns the proxy's address.
@@ -134,7 +122,6 @@ impl Proxy {
 
     /// Waits while the request is stalled, and returns the mode that then applies to the request.
     fn admit(&self, request: &Request) -> Mode {
-        self.state().count += 1;
         let latency = self.state().latency;
         thread::sleep(latency);
         loop {
@@ -233,7 +220,6 @@ impl Proxy {
             if self.state().mode == Mode::Dropping {
                 return client.write_all(&buffer[..length / 2]);
             }
-            self.state().downloaded += length as u64;
             client.write_all(&buffer[..length])?;
         }
         Ok(())

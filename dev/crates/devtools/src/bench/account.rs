@@ -66,7 +66,7 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         let etcd = Etcd::connect(&running).await?;
         populate(&cluster, &etcd, launch).await?;
         let report = measure(&cluster, launch, limits, harness.runs as i64).await?;
-        harness.finish(PART, &report);
+        harness.finish(PART, Ok(report));
         anyhow::Ok(())
     });
     let result = tokio::runtime::Runtime::new()?.block_on(benchmark);

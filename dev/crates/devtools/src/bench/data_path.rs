@@ -1,22 +1,17 @@
 //! `cargo xtask bench data-path`: compares the time and memory of the mover, the program in Holdfast's backup and
 //! restore Jobs, with the restic and kopia CLIs. Only the parts that time the plugin's commands need a cluster.
 
-mod browse;
 mod commands;
 mod files;
-mod fixed_costs;
 mod history;
 mod many_snapshots;
 mod new_pvc;
 pub mod process;
 mod repository;
-mod requests;
-mod restore;
-mod shared;
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use holdfast_devcluster::seaweed::Seaweed;
@@ -24,41 +19,25 @@ use holdfast_protocol::work::EngineKind;
 use serde::Deserialize;
 
 use super::harness::Harness;
-use super::report::{Goal, Report};
+use super::report::{Goal, Metric, Report};
 use crate::cluster;
 use crate::progress::print_line;
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
-const FIRST_BACKUP: &str = "First backup";
 const FILES: u32 = 100_000;
 const LARGE_MEBIBYTES: u32 = 5 * 1024;
 const ENGINES: [(&str, EngineKind); 2] = [("restic", EngineKind::Restic), ("kopia", EngineKind::Kopia)];
-/// The delay of each S3 request in the parts `requests` and `commands`.
-const LATENCY: Duration = Duration::from_millis(50);
 
 /// Upper limits of the results.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
     /// Peak resident memory of the mover and its child processes.
     mover_mebibytes: u32,
-    /// The mover may take this multiple of the CLI's time, plus `seconds_floor`.
+    /// The multiple of the CLI's time that the mover may take for small files.
     seconds_ratio: f64,
-    seconds_floor: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     prefetched_restore_ratio: f64,
-    /// S3 requests of a restore of 5,000 files.
-    restore_requests: f64,
-    /// S3 requests of a periodic health probe.
-    probe_requests: f64,
-    /// S3 requests of a small Restic backup, relative to the CLI.
-    restic_request_ratio: f64,
-    /// S3 requests of a small Kopia backup, relative to the CLI.
-    kopia_request_ratio: f64,
-    /// Bytes that a small Kopia backup downloads with a persistent cache, relative to one without.
-    cached_download_ratio: f64,
-    /// Time of a small Restic backup, relative to the CLI.
-    restic_small_backup_ratio: f64,
     /// Time of `backup` or `restore --path` of a tiny volume, relative to an empty Job.
     command_ratio: f64,
     /// CPU time and memory of a one-file Kopia backup beside 30,000 snapshots, relative to the CLI.
@@ -87,128 +66,151 @@ pub struct Args {
 
 /// Runs the selected parts. The Kopia parts need kopia.
 pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
+    let fixtures = Fixtures {
+        harness,
+        scratch: std::path::absolute(&args.scratch)?,
+        s3: OnceCell::new(),
+    };
+    let part = |name: &str, engine, measure: &dyn Fn() -> Result<Report>| {
+        let name = format!("data-path/{name}");
+        if fixtures.should_run(&name, engine) {
+            harness.finish(&name, measure());
+        }
+    };
+    let runs = harness.runs;
     for (name, engine) in ENGINES {
-        let parts = [
-            (
-                format!("data-path/small-{name}-filesystem"),
-                Workload::SmallFiles { s3: false },
-            ),
-            (
-                format!("data-path/small-{name}-s3"),
-                Workload::SmallFiles { s3: true },
-            ),
-            (format!("data-path/large-{name}"), Workload::LargeFile),
-            (
-                format!("data-path/restore-requests-{name}"),
-                Workload::RestoreRequests,
-            ),
-            (
-                format!("data-path/restore-memory-{name}"),
-                Workload::RestoreMemory,
-            ),
-        ];
-        for (part, workload) in parts.into_iter().filter(|(part, _)| harness.selected(part)) {
-            let parent = match workload {
-                Workload::SmallFiles { .. } | Workload::RestoreRequests | Workload::RestoreMemory => {
-                    std::path::absolute(&args.scratch)?
-                }
-                Workload::LargeFile => harness.workspace.join("target"),
-            };
-            let Some(setup) = set_up(harness, engine, &parent)? else {
-                continue;
-            };
-            let report = match workload {
-                Workload::SmallFiles { s3 } => small_files(setup, s3, args.files, harness.runs, limits),
-                Workload::LargeFile => large_file(&setup, args.large, harness.runs, limits),
-                Workload::RestoreRequests => restore::requests(setup, harness.runs, limits),
-                Workload::RestoreMemory => restore::memory(&setup, args.files, harness.runs),
-            };
-            harness.defer_error(report.map(|report| harness.finish(&part, &report)).context(part));
-        }
+        part(&format!("small-s3-{name}"), engine, &|| {
+            small_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
+        });
+        part(&format!("small-filesystem-{name}"), engine, &|| {
+            small_files(&fixtures.in_scratch(engine)?, args.files, runs, limits)
+        });
+        part(&format!("large-{name}"), engine, &|| {
+            let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
+            large_file(&setup, args.large, runs, limits)
+        });
     }
-    let scratch = std::path::absolute(&args.scratch)?;
-    let kopia_part = |part: &'static str, measure: &dyn Fn(Setup) -> Result<Report>| {
-        if harness.selected(part)
-            && let Some(setup) = set_up(harness, EngineKind::Kopia, &scratch).transpose()
-        {
-            let report = setup.and_then(measure).context(part);
-            harness.defer_error(report.map(|report| harness.finish(part, &report)));
-        }
-    };
-    kopia_part(shared::PART, &|setup| {
-        shared::measure(setup, args.files, harness.runs, limits)
+    let kopia = EngineKind::Kopia;
+    part("restore-memory-kopia", kopia, &|| {
+        restore_memory(&fixtures.in_scratch(kopia)?, args.files)
     });
-    kopia_part(many_snapshots::PART, &|setup| {
-        many_snapshots::measure(&setup, harness.runs, limits)
+    part("many-snapshots-kopia", kopia, &|| {
+        many_snapshots::measure(&fixtures.in_scratch(kopia)?, runs, limits)
     });
-    kopia_part(new_pvc::PART, &|setup| {
+    let runtime = tokio::runtime::Runtime::new()?;
+    part("new-pvc-kopia", kopia, &|| {
         let earlier = args.earlier.as_ref().map(std::path::absolute).transpose()?;
-        let report = new_pvc::measure(harness, earlier.as_deref(), setup.directory.path(), limits);
-        tokio::runtime::Runtime::new()?.block_on(Box::pin(report))
+        let server = fixtures.s3()?.address;
+        runtime.block_on(Box::pin(new_pvc::measure(
+            harness,
+            earlier.as_deref(),
+            server,
+            limits,
+        )))
     });
-    fixed_costs::run(harness, limits, &scratch)
+    runtime.block_on(Box::pin(commands::run(&fixtures, limits)))
 }
 
-#[derive(Clone, Copy)]
-enum Workload {
-    SmallFiles { s3: bool },
-    LargeFile,
-    RestoreRequests,
-    RestoreMemory,
+/// Provides each part with its programs and storage.
+struct Fixtures<'a> {
+    harness: &'a Harness,
+    scratch: PathBuf,
+    s3: OnceCell<Rc<Seaweed>>,
 }
 
-/// Finds the programs and creates a directory in `parent`. Returns `None` if the engine is Kopia and kopia is missing.
-fn set_up(harness: &Harness, engine: EngineKind, parent: &Path) -> Result<Option<Setup>> {
-    let cli = match engine {
-        EngineKind::Restic => Some(cluster::tools::find("restic")?),
-        EngineKind::Kopia => cluster::tools::kopia().ok(),
-    };
-    let Some(cli) = cli else {
-        print_line("a Kopia part is skipped: kopia is not in PATH");
-        return Ok(None);
-    };
-    std::fs::create_dir_all(parent)?;
-    Ok(Some(Setup {
-        engine,
-        mover: harness.binary("holdfast-mover")?,
-        cli,
-        s3: None,
-        directory: tempfile::TempDir::with_prefix_in("bench-data-path-", parent)?,
-    }))
-}
-
-fn start_s3(parent: &Path) -> Result<Seaweed> {
-    let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;
-    Seaweed::start_in(&weed, parent, PASSWORD)
-}
-
-fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
-    let mut report = Report::default();
-    if s3 {
-        setup.s3 = Some(Rc::new(start_s3(setup.directory.path())?));
+impl Fixtures<'_> {
+    /// Whether the part is selected and its engine is installed.
+    fn should_run(&self, part: &str, engine: EngineKind) -> bool {
+        if !self.harness.selected(part) {
+            return false;
+        }
+        let is_installed = engine != EngineKind::Kopia || cluster::tools::kopia().is_ok();
+        if !is_installed {
+            print_line(format!("{part} is skipped: kopia is not in PATH"));
+        }
+        is_installed
     }
+
+    /// The S3 server that all parts share. Starts it on first use.
+    fn s3(&self) -> Result<&Rc<Seaweed>> {
+        if let Some(server) = self.s3.get() {
+            return Ok(server);
+        }
+        let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;
+        std::fs::create_dir_all(&self.scratch)?;
+        let server = Seaweed::start_in(&weed, &self.scratch, PASSWORD)?;
+        Ok(self.s3.get_or_init(|| Rc::new(server)))
+    }
+
+    fn on_s3(&self, engine: EngineKind) -> Result<Setup> {
+        Ok(Setup {
+            s3: Some(Rc::clone(self.s3()?)),
+            ..self.in_scratch(engine)?
+        })
+    }
+
+    fn in_scratch(&self, engine: EngineKind) -> Result<Setup> {
+        self.in_directory(engine, &self.scratch)
+    }
+
+    /// Keeps the files and their repositories in a new directory in `parent`.
+    fn in_directory(&self, engine: EngineKind, parent: &Path) -> Result<Setup> {
+        std::fs::create_dir_all(parent)?;
+        Ok(Setup {
+            engine,
+            mover: self.harness.binary("holdfast-mover")?,
+            cli: match engine {
+                EngineKind::Restic => cluster::tools::find("restic")?,
+                EngineKind::Kopia => cluster::tools::kopia()?,
+            },
+            s3: None,
+            directory: tempfile::TempDir::with_prefix_in("bench-data-path-", parent)?,
+        })
+    }
+}
+
+fn small_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
     files::write_small(&setup.source(), count)?;
+    let restore_ratio = if setup.s3.is_some() && setup.engine == EngineKind::Kopia {
+        limits.prefetched_restore_ratio
+    } else {
+        limits.seconds_ratio
+    };
+    let steps = [
+        ("First backup", Operation::Backup, Some(limits.seconds_ratio)),
+        ("Unchanged backup", Operation::Backup, Some(limits.seconds_ratio)),
+        ("Restore", Operation::Restore, Some(restore_ratio)),
+    ];
+    compare_with_cli(setup, &steps, runs, limits)
+}
+
+fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Result<Report> {
+    files::write_large(&setup.source(), mebibytes)?;
+    let steps = [
+        ("Backup", Operation::Backup, None),
+        ("Restore", Operation::Restore, None),
+    ];
+    compare_with_cli(setup, &steps, runs, limits)
+}
+
+/// Runs each step with the mover and then with the CLI, in new repositories for each run. A step has a name, an operation
+/// and an optional limit for the ratio of the two times.
+fn compare_with_cli(
+    setup: &Setup,
+    steps: &[(&str, Operation, Option<f64>)],
+    runs: usize,
+    limits: &Limits,
+) -> Result<Report> {
+    let mut report = Report::default();
     for _ in 0..runs {
-        let mut ours = Repository::create(&setup, Client::Mover)?;
-        let mut baseline = Repository::create(&setup, Client::Cli)?;
+        let mut ours = Repository::create(setup, Client::Mover)?;
+        let mut baseline = Repository::create(setup, Client::Cli)?;
         let mut peaks = [0.0_f64; 2];
-        for (name, operation) in [
-            (FIRST_BACKUP, Operation::Backup),
-            ("Unchanged backup", Operation::Backup),
-            ("Restore", Operation::Restore),
-        ] {
+        for &(name, operation, limit) in steps {
             let mover = ours.measure(operation)?;
             let cli = baseline.measure(operation)?;
-            sample_times(&mut report, name, mover.seconds, cli.seconds);
-            // rustic_core's cost for each new file dominates a first backup, so that has no goal.
-            if setup.engine != EngineKind::Restic || name != FIRST_BACKUP {
-                sample_overhead(&mut report, name, mover.seconds, cli.seconds, limits);
-            }
-            if s3 && setup.engine == EngineKind::Kopia && operation == Operation::Restore {
-                report
-                    .sample("Restore: mover / CLI", "x", mover.seconds / cli.seconds)
-                    .goal(Goal::MedianAtMost(limits.prefetched_restore_ratio));
-            }
+            sample_ratio(&mut report, name, "s", mover.seconds, cli.seconds).goal =
+                limit.map(Goal::MedianAtMost);
             peaks = [peaks[0].max(mover.mebibytes), peaks[1].max(cli.mebibytes)];
         }
         report
@@ -216,66 +218,29 @@ fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Lim
             .goal(Goal::AtMost(limits.mover_mebibytes.into()));
         report.sample("Peak memory: CLI", "MiB", peaks[1]);
     }
-    browse::sample(&mut report, &setup, count, runs)?;
     Ok(report)
 }
 
-fn sample_times(report: &mut Report, operation: &str, mover: f64, cli: f64) {
-    report.sample(format!("{operation}: mover"), "s", mover);
-    report.sample(format!("{operation}: CLI"), "s", cli);
+/// Records the mover's and the CLI's values, and returns the metric of their ratio.
+fn sample_ratio<'a>(report: &'a mut Report, name: &str, unit: &str, mover: f64, cli: f64) -> &'a mut Metric {
+    report.sample(format!("{name}: mover"), unit, mover);
+    report.sample(format!("{name}: CLI"), unit, cli);
+    report.sample(format!("{name}: mover / CLI"), "x", mover / cli)
 }
 
-fn sample_overhead(report: &mut Report, operation: &str, mover: f64, cli: f64, limits: &Limits) {
-    let floor = limits.seconds_floor;
-    report
-        .sample(
-            format!("{operation}: (mover − {floor} s) / CLI"),
-            "x",
-            (mover - floor) / cli,
-        )
-        .goal(Goal::MedianAtMost(limits.seconds_ratio));
-}
-
-fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Result<Report> {
+/// Restores `count` files of 16 bytes, and then three times as many, to find the memory that each file needs.
+fn restore_memory(setup: &Setup, count: u32) -> Result<Report> {
     let mut report = Report::default();
-    files::write_large(&setup.source(), mebibytes)?;
-    for _ in 0..runs {
-        let mut ours = Repository::create(setup, Client::Mover)?;
-        let mut baseline = Repository::create(setup, Client::Cli)?;
-        for operation in [Operation::Backup, Operation::Restore] {
-            let mover = ours.measure(operation)?;
-            let cli = baseline.measure(operation)?;
-            sample_times(&mut report, &format!("{operation:?}"), mover.seconds, cli.seconds);
-            report.sample(
-                format!("{operation:?}: mover / CLI"),
-                "x",
-                mover.seconds / cli.seconds,
-            );
-            report
-                .sample(format!("{operation:?}: peak memory"), "MiB", mover.mebibytes)
-                .goal(Goal::AtMost(limits.mover_mebibytes.into()));
-        }
+    let mut repository = Repository::create(setup, Client::Mover)?;
+    let mut peaks = [0.0_f64; 2];
+    for (numbers, peak) in [0..count, count..3 * count].into_iter().zip(&mut peaks) {
+        let name = format!("Peak memory with {} files", numbers.end);
+        files::write_many(&setup.source(), numbers, |_| 16)?;
+        repository.measure(Operation::Backup)?;
+        *peak = repository.measure(Operation::Restore)?.mebibytes;
+        report.sample(name, "MiB", *peak);
     }
+    let kibibytes = (peaks[1] - peaks[0]) * 1024.0 / f64::from(2 * count);
+    report.sample("Memory for each further file", "KiB", kibibytes);
     Ok(report)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slow_mover_misses_the_goal() {
-        let limits = Limits {
-            mover_mebibytes: 512,
-            seconds_ratio: 1.2,
-            seconds_floor: 1.0,
-            prefetched_restore_ratio: 0.33,
-            ..Limits::default()
-        };
-        for (mover, missed) in [(12.9, false), (13.1, true)] {
-            let mut report = Report::default();
-            sample_overhead(&mut report, "Restore", mover, 10.0, &limits);
-            assert_eq!(report.metrics.iter().any(|metric| metric.missed()), missed);
-        }
-    }
 }

@@ -60,13 +60,13 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         let installation = Installation::start(harness, "bench-drain", &[], &[]).await?;
         if harness.selected(WRITES_PART) {
             let size = args.deletions.map_or(LARGE, usize::from);
-            let report = Box::pin(writes(&installation, limits, size, harness.runs)).await?;
-            harness.finish(WRITES_PART, &report);
+            let report = Box::pin(writes(&installation, limits, size, harness.runs)).await;
+            harness.finish(WRITES_PART, report);
         }
         if harness.selected(SPEEDUP_PART) {
             let size = args.deletions.map_or(COMPARED, usize::from);
-            let report = Box::pin(speedup(&installation, limits, size, harness.runs)).await?;
-            harness.finish(SPEEDUP_PART, &report);
+            let report = Box::pin(speedup(&installation, limits, size, harness.runs)).await;
+            harness.finish(SPEEDUP_PART, report);
         }
         Ok(())
     }))

@@ -1,9 +1,10 @@
 //! Provides every benchmark with release binaries and a disposable cluster, and prints its results.
 //!
-//! A benchmark consists of parts, such as `drain/speedup`. Each part is printed as soon as it finishes, also if
-//! it misses a goal, so that a later failure loses nothing.
+//! A benchmark consists of parts, such as `drain/speedup`. As soon as a part ends, its table is printed and saved in
+//! `target/bench/`, so that a later failure loses nothing.
 
 use std::cell::{Cell, RefCell};
+use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
@@ -54,10 +55,19 @@ impl Harness {
         selected
     }
 
-    /// Builds a release binary, or finds it in `HOLDFAST_PREBUILT`.
+    /// Builds a release binary, or finds it in `HOLDFAST_PREBUILT`. `cargo xtask dist` uses the same build.
     pub fn binary(&self, name: &str) -> Result<PathBuf> {
+        self.build(name, deploy::RELEASE)
+    }
+
+    /// The binary with the tests' S3 server. It is not measured, so it needs no release build.
+    pub fn testkit(&self) -> Result<PathBuf> {
+        self.build("holdfast-testkit", &[])
+    }
+
+    fn build(&self, name: &str, cargo_args: &[&str]) -> Result<PathBuf> {
         let step = ProgressStep::start(format!("building {name}"));
-        deploy::build_binaries(&self.workspace, &step, &[name], deploy::RELEASE)?
+        deploy::build_binaries(&self.workspace, &step, &[name], cargo_args)?
             .pop()
             .context("cargo built no binary")
     }
@@ -103,14 +113,26 @@ impl Harness {
         Ok((cluster::up_with(&options, api_server_flags)?, guard))
     }
 
-    /// Prints the report of `part`. A missed goal fails the command at the end.
-    pub fn finish(&self, part: &str, report: &Report) {
-        println!("\n{part}\n\n{}", report.table());
-        for metric in report.metrics.iter().filter(|metric| metric.missed()) {
-            self.problems
-                .borrow_mut()
-                .push(format!("{part}: missed the goal for \"{}\"", metric.name));
-        }
+    /// Prints and saves the report of `part`. An error or a missed goal fails the command at the end.
+    pub fn finish(&self, part: &str, report: Result<Report>) {
+        let published = report.and_then(|report| {
+            let text = format!("{part}\n\n{}", report.table());
+            println!("\n{text}");
+            for metric in report.metrics.iter().filter(|metric| metric.missed()) {
+                self.problems
+                    .borrow_mut()
+                    .push(format!("{part}: missed the goal for \"{}\"", metric.name));
+            }
+            Ok(fs::write(self.output(part, "md")?, text)?)
+        });
+        self.defer_error(published.context(part.to_owned()));
+    }
+
+    /// The path for a result of `part`, such as `target/bench/drain-speedup.md`. Creates the directory.
+    pub fn output(&self, part: &str, extension: &str) -> Result<PathBuf> {
+        let directory = self.workspace.join("target/bench");
+        fs::create_dir_all(&directory)?;
+        Ok(directory.join(part.replace('/', "-")).with_extension(extension))
     }
 
     /// Defers an error to the end of the command, so that the remaining benchmarks still run.

@@ -15,7 +15,7 @@ use kube::api::ListParams;
 use kube::runtime::wait::{await_condition, conditions::is_job_completed};
 
 use super::repository::{PASSWORD, Repository};
-use super::{LATENCY, Limits};
+use super::{ENGINES, Fixtures, Limits, history};
 use crate::bench::TIMEOUT;
 use crate::bench::harness::Harness;
 use crate::bench::report::{Goal, Report};
@@ -26,6 +26,36 @@ use crate::s3_proxy::{self, Proxy};
 
 /// The name of the application's Deployment, PVC and policy.
 pub const APP: &str = "app";
+/// The delay of each S3 request.
+const LATENCY: Duration = Duration::from_millis(50);
+
+/// Runs the selected `commands` parts, on one cluster.
+pub(super) async fn run(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<()> {
+    let harness = fixtures.harness;
+    let mut parts = Vec::new();
+    for storage in ["pvc", "s3"] {
+        for (name, engine) in ENGINES {
+            let part = format!("data-path/commands-{storage}-{name}");
+            if fixtures.should_run(&part, engine) {
+                parts.push((part, name, engine, storage == "s3"));
+            }
+        }
+    }
+    if parts.is_empty() {
+        return Ok(());
+    }
+    let cluster = Cluster::start(harness, None).await?;
+    for (part, name, engine, is_on_s3) in parts {
+        let report = async {
+            let setup = is_on_s3.then(|| fixtures.on_s3(engine)).transpose()?;
+            let existing = setup.as_ref().map(history::create).transpose()?;
+            let application = cluster.protect(name, existing.as_ref()).await?;
+            application.measure(harness.runs, limits).await
+        };
+        harness.finish(&part, report.await);
+    }
+    Ok(())
+}
 
 /// A cluster with Holdfast installed. Dropping it deletes the cluster.
 pub struct Cluster<'a> {
@@ -67,7 +97,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Starts and protects an application in a new namespace. It uses the repository `existing`, or else a new one on a PVC.
-    pub async fn protect(&self, engine: &str, existing: Option<&Repository<'_>>) -> Result<Application<'_>> {
+    async fn protect(&self, engine: &str, existing: Option<&Repository<'_>>) -> Result<Application<'_>> {
         let namespace = format!("{engine}-{}", if existing.is_some() { "s3" } else { "pvc" });
         let application = self.application(&namespace).await?;
         let init = if let Some(repository) = existing {
@@ -134,7 +164,7 @@ impl Application<'_> {
     }
 
     /// Changes, backs up, deletes and restores the file `runs` times. Fails if the restored file differs.
-    pub async fn measure(&self, runs: usize, limits: &Limits) -> Result<Report> {
+    async fn measure(&self, runs: usize, limits: &Limits) -> Result<Report> {
         let mut report = Report::default();
         let backup = format!("kubectl holdfast backup {APP}");
         let restore = format!("kubectl holdfast restore {APP} --path file --yes");
@@ -160,15 +190,20 @@ impl Application<'_> {
         Ok(report)
     }
 
-    /// Returns the seconds that `work` takes in one of several `runs`. It starts after all Jobs in the cluster have completed.
+    /// Returns the seconds that `work` takes in one of several `runs`. It starts after all Jobs in the cluster have ended.
     pub async fn time(&self, run: usize, runs: usize, work: impl Future<Output = Result<()>>) -> Result<f64> {
         let jobs = kube::Api::<Job>::all(self.terminal.lab.client.clone());
-        eventually("all Jobs to complete", || async {
+        eventually("all Jobs to end", || async {
             for job in jobs.list(&ListParams::default()).await? {
-                let completed = job.status.and_then(|status| status.completion_time);
+                // A Job that failed in an earlier part must not fail this one.
+                let conditions = job.status.and_then(|status| status.conditions);
+                let mut types = conditions
+                    .iter()
+                    .flatten()
+                    .map(|condition| condition.type_.as_str());
                 ensure!(
-                    completed.is_some(),
-                    "Job {} has not completed",
+                    types.any(|name| matches!(name, "Complete" | "Failed")),
+                    "Job {} has not ended",
                     job.metadata.name.unwrap_or_default()
                 );
             }

@@ -16,7 +16,7 @@ use super::{files, process};
 use crate::progress::ProgressStep;
 
 /// The number of snapshots in the repository.
-pub const SNAPSHOTS: usize = 500;
+const SNAPSHOTS: usize = 500;
 /// The Restic backups of one mover process.
 const BATCH: usize = 50;
 

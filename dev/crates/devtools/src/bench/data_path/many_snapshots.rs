@@ -5,12 +5,11 @@ use anyhow::{Result, ensure};
 use tempfile::TempDir;
 
 use super::repository::{Client, Operation, Repository, Setup};
-use super::{Limits, files, process};
+use super::{Limits, files, process, sample_ratio};
 use crate::bench::report::{Goal, Report};
 use crate::progress::ProgressStep;
 use crate::sh;
 
-pub const PART: &str = "data-path/many-snapshots-kopia";
 /// The number of namespaces, of policies in each namespace, and of PVCs in each policy.
 const FAN_OUT: usize = 10;
 const SNAPSHOTS_PER_PVC: usize = 30;
@@ -34,10 +33,7 @@ pub fn measure(setup: &Setup, runs: usize, limits: &Limits) -> Result<Report> {
             ("CPU time", "s", mover.cpu_seconds, cli.cpu_seconds),
             ("Peak memory", "MiB", mover.mebibytes, cli.mebibytes),
         ] {
-            report.sample(format!("{name}: mover"), unit, mover);
-            report.sample(format!("{name}: CLI"), unit, cli);
-            report
-                .sample(format!("{name}: mover / CLI"), "x", mover / cli)
+            sample_ratio(&mut report, name, unit, mover, cli)
                 .goal(Goal::MedianAtMost(limits.many_snapshots_ratio));
         }
     }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::Limits;
 use super::commands::{APP, Cluster};
-use super::restore::{FILE_BYTES, FILES};
-use super::{Limits, start_s3};
 use crate::bench::harness::Harness;
 use crate::bench::report::{Goal, Report};
 
-pub const PART: &str = "data-path/new-pvc-kopia";
+const FILES: u32 = 5_000;
+const FILE_BYTES: usize = 20_000;
 /// The delay of each S3 request.
 const LATENCY: Duration = Duration::from_millis(30);
 const COMMANDS: [&str; 2] = ["`init`", "`restore --to`"];
@@ -22,17 +22,20 @@ const COMMANDS: [&str; 2] = ["`init`", "`restore --to`"];
 pub async fn measure(
     harness: &Harness,
     earlier: Option<&Path>,
-    scratch: &Path,
+    server: SocketAddr,
     limits: &Limits,
 ) -> Result<Report> {
-    let server = start_s3(scratch)?;
     let time = async |build, name| {
         let cluster = Cluster::start(harness, build).await?;
-        time_commands(&cluster, server.address, name, harness.runs).await
+        time_commands(&cluster, server, name, harness.runs).await
     };
     let current = time(None, "current").await?;
     let earlier = match earlier {
-        Some(build) => time(Some(build), "earlier").await?,
+        Some(build) => time(Some(build), "earlier").await.unwrap_or_else(|error| {
+            // The times of this checkout are still reported.
+            harness.defer_error(Err(error.context("cannot measure the earlier build")));
+            Vec::new()
+        }),
         None => Vec::new(),
     };
     let mut report = Report::default();

@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{OperationResult, Outcome};
-use holdfast_protocol::work::{CacheSizes, EngineKind};
+use holdfast_protocol::work::EngineKind;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -64,10 +64,8 @@ pub enum Operation {
 pub struct Repository<'a> {
     pub setup: &'a Setup,
     pub client: Client,
-    /// The address of the S3 server or its proxy. `None` selects the filesystem backend.
+    /// The address of the S3 server. `None` selects the filesystem backend.
     pub endpoint: Option<SocketAddr>,
-    /// The directory of the mover's persistent cache. `None` starts every operation without a cache.
-    pub cache: Option<PathBuf>,
     /// On S3, only the name is used, as the prefix.
     directory: TempDir,
     unique_id: Option<String>,
@@ -86,7 +84,6 @@ impl<'a> Repository<'a> {
             setup,
             client,
             endpoint,
-            cache: None,
             directory,
             unique_id: None,
             snapshot_ids: Vec::new(),
@@ -111,18 +108,6 @@ impl<'a> Repository<'a> {
             files::compare(&self.setup.source(), &target)?;
         }
         Ok(usage)
-    }
-
-    /// Runs the periodic health probe. Fails unless it finds the repository healthy.
-    pub fn probe(&mut self) -> Result<()> {
-        let home = TempDir::new_in(&self.setup.directory)?;
-        self.run_mover(home.path(), json!("probe"))?;
-        let result = read_outcome(home.path())?.result;
-        ensure!(
-            matches!(result, OperationResult::Probed { fingerprint: Some(_) }),
-            "the probe returned {result:?}"
-        );
-        Ok(())
     }
 
     /// The directory of a repository on the filesystem.
@@ -166,7 +151,6 @@ impl<'a> Repository<'a> {
             "repository": {
                 "engine": self.setup.engine, "backend": backend,
                 "passwordKey": "KOPIA_PASSWORD", "uniqueId": self.unique_id,
-                "cache": self.cache.is_some().then(CacheSizes::default),
             },
             "operation": operation,
         });
@@ -180,12 +164,11 @@ impl<'a> Repository<'a> {
             .env("HOLDFAST_TERMINATION_PATH", home.join("outcome"))
             .env("HOLDFAST_SECRET_DIR", home)
             .env("HOLDFAST_BACKEND_DIR", home)
-            .envs(self.cache.iter().map(|path| ("HOLDFAST_CACHE_DIR", path)))
             .env("KOPIA_BIN", &self.setup.cli)
             // As in the mover image.
             .env("MALLOC_ARENA_MAX", "2");
         let usage = process::measure(vec![mover])?;
-        let outcome = read_outcome(home)?;
+        let outcome = Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?;
         ensure!(outcome.error.is_none(), "the mover failed: {:?}", outcome.error);
         self.unique_id = self.unique_id.take().or(outcome.unique_id);
         if let OperationResult::BackedUp { first, .. } = outcome.result {
@@ -257,10 +240,6 @@ pub fn backup_item(uid: &str, read_from: &Path) -> Value {
         .into_iter()
         .collect();
     json!({ "uid": uid, "source": source(), "readFrom": read_from, "tags": tags })
-}
-
-fn read_outcome(home: &Path) -> Result<Outcome> {
-    Ok(Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?)
 }
 
 /// A command that keeps its configuration, cache and temporary files in `home`.

@@ -73,7 +73,7 @@ pub async fn run(harness: &Harness, limits: &super::Limits, namespaces: usize) -
     let wrapper = scratch.join("mover");
     fs::write(&wrapper, script)?;
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
-    let storage = S3::start_in(scratch, &harness.binary("holdfast-testkit")?, false)?;
+    let storage = S3::start_in(scratch, &harness.testkit()?, false)?;
     storage.bucket("backups")?;
 
     let (mut running, _guard) = harness.cluster_in(Mode::Rootless, "bench-recovery", false, &[])?;
@@ -93,8 +93,11 @@ pub async fn run(harness: &Harness, limits: &super::Limits, namespaces: usize) -
     step.done("done");
     let mut report = Report::default();
     let result = benchmark.recover(&running, limits, &mut report).await;
-    harness.finish(PART, &report);
-    result
+    harness.finish(PART, Ok(report));
+    // The cluster's logs are deleted with it.
+    let log = harness.output(PART, "log")?;
+    fs::copy(running.paths.logs().join(format!("{DEPLOYMENT}.log")), &log)?;
+    result.with_context(|| format!("the recovery failed; the operator's log is {}", log.display()))
 }
 
 impl Benchmark<'_> {

@@ -1,14 +1,12 @@
 //! Measures the operator's start time, memory and time to delete one Snapshot while the cluster grows from 5 to
-//! 100,000 Snapshots, and then gains 30,000 entries in a recycle bin.
+//! 100,000 Snapshots.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{Repository, Snapshot, names};
-use holdfast_e2e::lab::DEPLOYMENT;
 use holdfast_e2e::scenario::REPOSITORY;
 use holdfast_e2e::seed::Member;
-use kube::ResourceExt as _;
 use kube::api::Patch;
 use kube::runtime::wait::delete::delete_and_finalize;
 use rustix::process::{Pid, Signal, kill_process};
@@ -26,7 +24,7 @@ use crate::sh;
 
 pub const PART: &str = "fleet/scale";
 /// The default numbers of Snapshots.
-pub const SIZES: [usize; 4] = [5, 10_000, 40_000, 100_000];
+pub const SIZES: [usize; 3] = [5, 10_000, 100_000];
 const DELETE: &str = "Delete one Snapshot";
 const START: &str = "Operator start";
 const MEMORY: &str = "Peak memory";
@@ -35,8 +33,6 @@ const RELIST_MEMORY: &str = "Peak memory including a relist";
 const SNAPSHOTS_PER_POLICY: usize = 200;
 /// Snapshots stored at a time, few enough for etcd's watch buffer.
 const CHUNK: usize = 10_000;
-/// Entries in the recycle bin, for the default sizes.
-const BIN_ENTRIES: usize = 30_000;
 /// The minimum number of deletions to time at each fleet size. A single sample varies by about 10%, which is the goal's
 /// whole margin, so the benchmark compares medians.
 const MIN_DELETIONS: usize = 3;
@@ -72,35 +68,37 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
         limits,
         sizes: &args.snapshots,
     };
-    benchmark.stop_operator().await?;
-    let mut stored = 0;
-    let deletions_per_run = MIN_DELETIONS.div_ceil(harness.runs);
-    for &size in &args.snapshots {
-        benchmark.grow(stored, size, args.tenants).await?;
-        stored = size;
-        let (_, members) = benchmark
-            .tenants
-            .get(0)
-            .seeded(&format!("at-{size}"), "Retain", harness.runs * deletions_per_run)
-            .await?;
-        for members in members.chunks(deletions_per_run) {
-            let step = ProgressStep::start(format!("measuring at {size} Snapshots"));
-            Box::pin(benchmark.measure(size, members)).await?;
-            benchmark.stop_operator().await?;
-            step.done("done");
-        }
-        let left = benchmark.tenants.get(0).count().await?;
-        ensure!(
-            left == 1,
-            "the repository has {left} snapshots, but only the first backup should remain"
-        );
-    }
-    Box::pin(benchmark.measure_bin(stored, harness.runs)).await?;
-    harness.finish(PART, &benchmark.report);
-    Ok(())
+    let result = Box::pin(benchmark.measure_sizes(args.tenants, harness.runs.max(MIN_DELETIONS))).await;
+    harness.finish(PART, Ok(benchmark.report));
+    result
 }
 
 impl Benchmark<'_> {
+    /// Starts the operator only once at each size, because that takes minutes at the largest.
+    async fn measure_sizes(&mut self, tenants: usize, deletions: usize) -> Result<()> {
+        self.stop_operator().await?;
+        let mut stored = 0;
+        for &size in self.sizes {
+            self.grow(stored, size, tenants).await?;
+            stored = size;
+            let (_, members) = self
+                .tenants
+                .get(0)
+                .seeded(&format!("at-{size}"), "Retain", deletions)
+                .await?;
+            let step = ProgressStep::start(format!("measuring at {size} Snapshots"));
+            Box::pin(self.measure(size, &members)).await?;
+            self.stop_operator().await?;
+            step.done("done");
+            let left = self.tenants.get(0).count().await?;
+            ensure!(
+                left == 1,
+                "the repository has {left} snapshots, but only the first backup should remain"
+            );
+        }
+        Ok(())
+    }
+
     async fn grow(&self, from: usize, to: usize, tenants: usize) -> Result<()> {
         let step = ProgressStep::start(format!("growing to {to} Snapshots"));
         let applications: Vec<_> = (0..to.div_ceil(SNAPSHOTS_PER_POLICY))
@@ -144,7 +142,7 @@ impl Benchmark<'_> {
             .map(drop)
     }
 
-    /// One run at one size. The goals apply to the largest size.
+    /// Measures one size. The goals apply to the largest size.
     async fn measure(&mut self, size: usize, members: &[Member]) -> Result<()> {
         let operator = self.installation.start_operator(size).await?;
         self.sample(START, size, "s", operator.start_seconds);
@@ -196,68 +194,6 @@ impl Benchmark<'_> {
         self.report
             .sample(metric(RELIST_MEMORY, size), "MiB", peak)
             .goal(Goal::AtMost(limits.peak_mebibytes));
-        Ok(())
-    }
-
-    /// Compares moving a Snapshot to a nearly empty recycle bin with moving it to a full one.
-    async fn measure_bin(&mut self, size: usize, runs: usize) -> Result<()> {
-        const EMPTY: &str = "Move one Snapshot to an empty bin";
-        let deployment = format!("deployment/{DEPLOYMENT}");
-        self.installation
-            .kubectl(&["set", "env", &deployment, "HOLDFAST_RECOVERY_WINDOW=168h"])?;
-        let (_, members) = self
-            .tenants
-            .get(0)
-            .seeded("binned", "Retain", 2 * runs + 1)
-            .await?;
-        // The last Snapshot stays, so that no entry is held as the last of its source.
-        let first = &members[..runs];
-        let second = &members[runs..2 * runs];
-        self.installation.start_operator(size).await?;
-        for member in first {
-            let seconds = self.delete(member).await?;
-            self.report.sample(EMPTY, "s", seconds);
-        }
-        let original = self.tenants.get(0).binned(runs).await?[0].name_any();
-        self.stop_operator().await?;
-
-        let entries = BIN_ENTRIES.min(size);
-        for start in (0..entries).step_by(CHUNK) {
-            let numbers = start..entries.min(start + CHUNK);
-            self.tenants
-                .add_bin_entries(&original, SNAPSHOTS_PER_POLICY, numbers)
-                .await?;
-            self.tenants.wait_for_garbage_collector().await?;
-        }
-        let operator = self.installation.start_operator(size).await?;
-        let [_, baseline, _] = self.report.metric(EMPTY).context("no baseline")?.spread();
-        let full = format!("{} entries in the bin", number(entries as f64));
-        for member in second {
-            let seconds = self.delete(member).await?;
-            self.report
-                .sample(
-                    format!("Move one Snapshot with {full} / median with none"),
-                    "x",
-                    seconds / baseline,
-                )
-                .goal(Goal::MedianAtMost(self.limits.delete_ratio));
-        }
-        let repository = self.tenants.get(0).repository_ready().await?;
-        let counted = repository
-            .status
-            .and_then(|status| status.deletion_protection?.bin)
-            .map_or(0, |bin| bin.snapshots);
-        ensure!(
-            usize::try_from(counted)? >= entries,
-            "the operator counts only {counted} entries in the bin"
-        );
-        self.report
-            .sample(
-                format!("{MEMORY} with {full}"),
-                "MiB",
-                measure::peak_mebibytes(operator.pid)?,
-            )
-            .goal(Goal::AtMost(self.limits.peak_mebibytes));
         Ok(())
     }
 

@@ -182,30 +182,6 @@ impl Tenants {
         self.etcd.put_all(copies).await
     }
 
-    /// Stores copies of the first namespace's DeletedSnapshot `original` as routine prunes, `each` for each source.
-    pub async fn add_bin_entries(&self, original: &str, each: usize, numbers: Range<usize>) -> Result<()> {
-        let tenant = self.get(0);
-        let mut entry = stored(tenant, "deletedsnapshots", original).await?;
-        let variables = ["NAME", "UID", "SOURCE"].map(|name| format!("@{name}@"));
-        let [name, uid, source] = variables.each_ref().map(|variable| json!(variable));
-        (entry["metadata"]["name"], entry["metadata"]["uid"]) = (name.clone(), uid.clone());
-        entry["spec"]["cause"] = json!("Routine");
-        let snapshot = &mut entry["spec"]["snapshot"];
-        (snapshot["name"], snapshot["uid"], snapshot["id"]) = (name, uid.clone(), uid);
-        (snapshot["policy"], snapshot["identity"]["username"]) = (source.clone(), source);
-        let template = Template::new(&entry.to_string(), &variables);
-        let copies = numbers.map(|number| {
-            let values = [
-                format!("pruned-{number:05}"),
-                format!("{number:08x}-0000-4000-8000-{:012x}", 4),
-                format!("retired-{:04}", number / each),
-            ];
-            let key = etcd::key(names::GROUP, "deletedsnapshots", &tenant.namespace, &values[0]);
-            (key, template.render(&values))
-        });
-        self.etcd.put_all(copies).await
-    }
-
     /// Waits until the garbage collector has received every Snapshot, so that its watch does not load the API
     /// server during a measurement. The proof is that it deletes a newer Snapshot whose owner does not exist.
     pub async fn wait_for_garbage_collector(&self) -> Result<()> {
