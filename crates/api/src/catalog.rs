@@ -21,7 +21,7 @@ pub struct Catalog {
     /// Limits the number of discovered Snapshot objects. Never deletes data.
     pub retain: Option<CatalogRetain>,
     /// Namespace for discovered Snapshots whose own namespace is missing or not allowed. It must itself be
-    /// allowed. ClusterRepository only.
+    /// allowed. Not used for this cluster's backups. ClusterRepository only.
     #[schemars(length(min = 1, max = 63))]
     pub fallback_namespace: Option<String>,
     /// Default for `spec.adoption` of the SnapshotPolicies that use this repository. Defaults to Adopt.
@@ -44,12 +44,12 @@ pub enum ForeignSnapshots {
     Unknown,
 }
 
-/// Limits on the Snapshot objects with origin `discovered`.
+/// Limits on discovered Snapshots. A PVC's newest backup by Holdfast is exempt.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CatalogRetain {
-    /// Newest backups to show per username, hostname and path. 0 shows none. Unlimited by default.
+    /// Newest backups to show per username, hostname and path. Unlimited by default.
     pub per_identity: Option<u32>,
     /// Show only backups started within this many days. Unlimited by default.
     #[schemars(range(min = 1, max = 36_500))]

@@ -175,12 +175,15 @@ pub struct LastRestore {
     pub pvc_uid: String,
     /// End of the restore.
     pub time: Timestamp,
-    /// Start of the backup.
-    pub backup_time: Timestamp,
+    /// Start of the backup. `None` if the Restore found no backup, and left its new volume empty.
+    pub backup_time: Option<Timestamp>,
     /// Logical size of the backup in bytes.
     pub size_bytes: Option<u64>,
     /// When the PVC first received a backup from before its creation.
     pub refilled_at: Option<Timestamp>,
+    /// This Restore or an earlier one left the new volume empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub created_empty: bool,
 }
 
 impl LastRestore {

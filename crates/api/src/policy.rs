@@ -522,7 +522,7 @@ pub struct SourceSizes {
     /// The last ten backups, oldest first, including pruned ones.
     #[serde(default)]
     pub recent: Vec<BackupSize>,
-    /// The backups that retention keeps because a later one was much smaller.
+    /// The backups that retention keeps because a later one was much smaller, or is of a re-created PVC.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exempt: Vec<BackupSize>,
 }

@@ -1,9 +1,9 @@
 //! Kubernetes' rules for workloads that both the operator and the plugin apply.
 
+use crate::health::LastRestore;
 use crate::names;
 use crate::restore::RecordedUser;
 use holdfast_core::restore::FileAccess;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus, Volume};
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,17 +134,27 @@ pub fn populator(pvc: &PersistentVolumeClaim) -> Option<&str> {
     (is_restore && is_local).then_some(source.name.as_str())
 }
 
-/// When the PVC was created, unless a Restore or a data source gave it data.
+/// Whether a provisioner created the volume for this PVC, and not for a populator's temporary PVC. Provisioners name a
+/// volume after its PVC's UID.
 #[must_use]
-pub fn created_empty_at(pvc: &PersistentVolumeClaim) -> Option<Timestamp> {
-    let has_source = pvc
-        .spec
-        .as_ref()
-        .is_some_and(|spec| spec.data_source_ref.is_some());
-    if has_source || created_by_restore(pvc).is_some() {
-        return None;
+pub fn was_provisioned_directly(pvc: &PersistentVolumeClaim) -> bool {
+    let volume = pvc.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
+    volume
+        .zip(pvc.metadata.uid.as_ref())
+        .is_some_and(|(volume, uid)| volume.ends_with(&format!("-{uid}")))
+}
+
+/// Whether neither a Restore nor another data source gave the PVC data when it was created.
+#[must_use]
+pub fn was_created_empty(pvc: &PersistentVolumeClaim) -> bool {
+    if populator(pvc).is_some() || created_by_restore(pvc).is_some() {
+        // Some provisioners ignore a populator, and a Restore that finds no backup can leave the volume empty.
+        was_provisioned_directly(pvc) || LastRestore::of(&pvc.metadata).is_some_and(|last| last.created_empty)
+    } else {
+        pvc.spec
+            .as_ref()
+            .is_none_or(|spec| spec.data_source_ref.is_none())
     }
-    Some(pvc.metadata.creation_timestamp.as_ref()?.0)
 }
 
 /// The UID of the Restore that created the PVC, according to its annotation.

@@ -10,7 +10,8 @@ use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::health::{LastRestore, PvcHealth, UnfinishedRestore, accepted_before};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{names, workload};
-use holdfast_core::health::{Backup, Evidence, Facts, Restored, Volume, covering, evaluate};
+use holdfast_core::health::{Backup, Evidence, Facts, Previous, Restored, Volume, covering, evaluate};
+use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -36,17 +37,19 @@ impl PvcState {
     #[must_use]
     pub fn of(pvc: &PersistentVolumeClaim) -> Self {
         let has_label = |key| pvc.labels().get(key).is_some_and(|value| value == "true");
-        let restored = LastRestore::of(&pvc.metadata).map(|last| Restored {
-            at: last.time,
-            backup_started_at: last.backup_time,
-            bytes: last.size_bytes,
-            refilled_at: last.refilled_at,
+        let restored = LastRestore::of(&pvc.metadata).and_then(|last| {
+            Some(Restored {
+                at: last.time,
+                backup_started_at: last.backup_time?,
+                bytes: last.size_bytes,
+                refilled_at: last.refilled_at,
+            })
         });
         Self {
             uid: pvc.uid().unwrap_or_default(),
             volume: Volume {
                 created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
-                created_empty: workload::created_empty_at(pvc).is_some(),
+                created_empty: workload::was_created_empty(pvc),
                 size_varies: has_label(names::SIZE_VARIES_LABEL),
                 restored,
             },
@@ -54,6 +57,12 @@ impl PvcState {
             needs_no_backups: has_label(names::UNPROTECTED_LABEL),
             unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
         }
+    }
+
+    /// Whether a user has accepted that the PVC lacks data, or needs no backups.
+    #[must_use]
+    pub fn has_acceptance(&self) -> bool {
+        self.accepted_before.is_some() || self.needs_no_backups
     }
 }
 
@@ -64,12 +73,14 @@ pub fn of_pvc(
     key: &ObjectKey,
     pvc: Option<&PersistentVolumeClaim>,
     snapshots: &[Arc<SnapshotView>],
+    previous: Option<&PvcHealth>,
     now: Timestamp,
 ) -> PvcHealth {
     let state = pvc
         .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
         .map(PvcState::of);
     let mut facts = facts(state.as_ref(), snapshots, now);
+    recall(&mut facts, snapshots, previous, now);
     accept_if_retired(&mut facts, state.as_ref());
     let health = evaluate(&facts, now);
     let good = health.last_good.as_ref().map(|backup| &backup.name);
@@ -130,6 +141,31 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         backups: backups.into_iter().map(|(backup, _)| backup).collect(),
         ..Facts::default()
     }
+}
+
+/// Adds what only the `previous` published result still knows (see [`Facts::recall`]).
+pub fn recall(
+    facts: &mut Facts,
+    snapshots: &[Arc<SnapshotView>],
+    previous: Option<&PvcHealth>,
+    now: Timestamp,
+) {
+    let Some(entry) = previous else {
+        return;
+    };
+    let since = |reason| entry.problem(reason).map(|problem| problem.since);
+    let mut causes = entry
+        .problems
+        .iter()
+        .filter_map(|problem| problem.cause.as_deref());
+    let previous = Previous {
+        last_good: entry.last_good_backup.as_ref().map(|backup| backup.start_time),
+        missing_since: since(Reason::PvcMissing),
+        recreated_at: since(Reason::PvcRecreated),
+        follows_unrestored: causes.any(|cause| cause == Reason::PvcRecreated.as_str()),
+    };
+    let safety_backups = snapshots.iter().filter(|view| view.is_safety_backup());
+    facts.recall(&previous, safety_backups.map(|view| view.started_at()).max(), now);
 }
 
 /// The latest acceptance on a PVC and its Snapshots.

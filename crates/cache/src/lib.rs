@@ -298,6 +298,22 @@ impl Cache {
         self.read().selection.selector_of(policy, pvc)
     }
 
+    /// The Restores that name the PVC as their target, or that populate it.
+    #[must_use]
+    pub fn restores_into(&self, pvc: &ObjectKey) -> Vec<Arc<Restore>> {
+        let state = self.read();
+        let keys = state.restores_by_pvc.get(pvc).into_iter().flatten();
+        keys.filter_map(|key| state.restores.get(key).cloned()).collect()
+    }
+
+    /// The restore tests of a policy.
+    #[must_use]
+    pub fn restore_tests_of(&self, policy: &ObjectKey) -> Vec<Arc<Restore>> {
+        let state = self.read();
+        let keys = state.tests_by_policy.get(policy).into_iter().flatten();
+        keys.filter_map(|key| state.restores.get(key).cloned()).collect()
+    }
+
     #[must_use]
     pub fn restores_in(&self, namespace: &str) -> Vec<Arc<Restore>> {
         let state = self.read();

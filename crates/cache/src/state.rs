@@ -178,6 +178,10 @@ pub struct State {
     pub(super) bin: recycle_bin::Index,
     pub(super) restores: BTreeMap<ObjectKey, Arc<Restore>>,
     restores_by_uid: HashMap<String, ObjectKey>,
+    /// The Restores that name a PVC as their target, or that populate it.
+    pub(super) restores_by_pvc: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The restore tests of each policy.
+    pub(super) tests_by_policy: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
@@ -223,6 +227,29 @@ fn unlink<K: Eq + Hash, V: Ord>(map: &mut HashMap<K, BTreeSet<V>>, key: &K, valu
             map.remove(key);
         }
     }
+}
+
+fn target_pvcs(restore: &Restore) -> impl Iterator<Item = ObjectKey> {
+    let namespace = restore.metadata.namespace.as_deref().unwrap_or_default();
+    let target = &restore.spec.target;
+    let new = target.pvc.iter().map(|pvc| pvc.name.as_str());
+    let existing = target.pvc_ref.iter().map(|pvc| pvc.name.as_str());
+    new.chain(existing)
+        .chain(restore.filled_pvc())
+        .map(move |name| ObjectKey::new(namespace, name))
+}
+
+fn tested_policy(restore: &Restore) -> Option<ObjectKey> {
+    let policy = restore
+        .spec
+        .source
+        .from_policy
+        .as_ref()
+        .filter(|_| restore.is_test())?;
+    Some(ObjectKey::new(
+        restore.metadata.namespace.as_deref()?,
+        &policy.name,
+    ))
 }
 
 fn bin_queue(unique_id: &str) -> Dirty {
@@ -536,6 +563,20 @@ impl State {
         let old = self.restores.remove(key);
         if let Some(uid) = old.as_ref().and_then(|old| old.metadata.uid.as_ref()) {
             self.restores_by_uid.remove(uid);
+        }
+        if let Some(old) = &old {
+            for pvc in target_pvcs(old) {
+                unlink(&mut self.restores_by_pvc, &pvc, key);
+            }
+            if let Some(policy) = tested_policy(old) {
+                unlink(&mut self.tests_by_policy, &policy, key);
+            }
+        }
+        for pvc in new.into_iter().flat_map(target_pvcs) {
+            link(&mut self.restores_by_pvc, pvc, key.clone());
+        }
+        if let Some(policy) = new.and_then(tested_policy) {
+            link(&mut self.tests_by_policy, policy, key.clone());
         }
         self.restore_health_changed(old.as_deref(), new, dirty);
         dirty.insert(Dirty::Restore(key.clone()));

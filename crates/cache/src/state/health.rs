@@ -1,6 +1,6 @@
 //! Works out which policies and repositories must evaluate a PVC's health again after a watch event.
 
-use super::{Kind, State, is_finished, link};
+use super::{Kind, State, is_finished, link, tested_policy};
 use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
 use crate::{Dirty, Term, selection};
@@ -89,11 +89,8 @@ impl State {
             let namespace = restore.namespace().unwrap_or_default();
             if let Some(pvc) = restore.filled_pvc() {
                 self.pvc_health_changed(&ObjectKey::new(namespace, pvc), dirty);
-            } else if restore.is_test()
-                && let Some(policy) = &restore.spec.source.from_policy
-            {
-                dirty.insert(Dirty::Policy(ObjectKey::new(namespace, &policy.name)));
             }
+            dirty.extend(tested_policy(restore).map(Dirty::Policy));
         }
     }
 

@@ -7,7 +7,7 @@ use holdfast_api::policy::Retention;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::keys::ObjectKey;
 pub use holdfast_cache::retention::SAFETY_BACKUP_RETENTION;
-use holdfast_cache::retention::{counted, keep};
+use holdfast_cache::retention::{counted, is_recent_safety_backup, keep};
 use holdfast_core::retention::{KeepReason, retain};
 use jiff::Timestamp;
 use serde::Serialize;
@@ -73,7 +73,7 @@ pub fn preview<'a>(
         if before_shrinking.contains(&backup.id) {
             reasons.insert(KeepReason::SourceShrank);
         }
-        if view.is_safety_backup() && now.duration_since(backup.ended_at) < SAFETY_BACKUP_RETENTION {
+        if is_recent_safety_backup(view, now) {
             reasons.insert(KeepReason::SafetyBackup);
         }
         RetentionOutcome {

@@ -1,13 +1,18 @@
 //! Reads the properties of a Snapshot from its spec, status and labels.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, Result};
+use holdfast_api::health::PvcHealth;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::RecordedVolume;
 use holdfast_api::shared::{Identity, RepositoryRef};
 use holdfast_api::snapshot::{Discovered, SnapshotPhase};
 use holdfast_api::{Snapshot, conditions, names};
+use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::runs::Run as _;
@@ -133,6 +138,19 @@ pub fn view_of(snapshot: &Snapshot) -> Result<SnapshotView> {
     serde_json::to_value(snapshot)
         .and_then(serde_json::from_value)
         .context("cannot decode a Snapshot; check that the plugin and the operator have the same version")
+}
+
+/// Evaluates a PVC with the operator's rules, as if it had no policy. `backups` are the PVC's Snapshots, `existing` is
+/// `None` for a missing PVC, and `published` is the operator's last result.
+pub fn health<'a>(
+    key: &ObjectKey,
+    existing: Option<&PersistentVolumeClaim>,
+    backups: impl IntoIterator<Item = &'a Snapshot>,
+    published: Option<&PvcHealth>,
+    now: Timestamp,
+) -> PvcHealth {
+    let views: Vec<_> = backups.into_iter().flat_map(view_of).map(Arc::new).collect();
+    holdfast_cache::health::of_pvc(key, existing, &views, published, now)
 }
 
 /// Whether the backup is of this PVC and in this repository. `None` matches any.

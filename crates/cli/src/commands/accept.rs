@@ -1,7 +1,6 @@
 //! `kubectl holdfast accept`: records that a PVC or namespace is gone, lost its data or has no backups on purpose. It
 //! changes only labels and annotations, with the values that the operator has published (`docs/design/plugin.md#health`).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -109,6 +108,7 @@ async fn accept_namespace(connection: &Connection, name: &str) -> Result<String>
 
 /// What is known about one PVC.
 struct Observed {
+    key: ObjectKey,
     inventory: Inventory,
     pvc: Option<PersistentVolumeClaim>,
     /// One entry for each policy and repository.
@@ -118,7 +118,7 @@ struct Observed {
 impl Observed {
     async fn read(connection: &Connection, name: &str) -> Result<Self> {
         let namespace = &connection.namespace;
-        let inventory = Inventory::read(
+        let mut inventory = Inventory::read(
             connection,
             &Scope {
                 all_namespaces: false,
@@ -135,6 +135,7 @@ impl Observed {
             "the whole namespace {namespace} is gone. To accept the loss of all its PVCs:\n    {}",
             Command::new("accept").arg(format!("namespace/{namespace}"))
         );
+        inventory.read_unlisted_losses(connection).await?;
         let volumes = health::volumes(&Index::new(&inventory), clock::now());
         let health = volumes
             .into_iter()
@@ -146,10 +147,25 @@ impl Observed {
             .find(|pvc| pvc.name_any() == name && pvc.metadata.deletion_timestamp.is_none())
             .cloned();
         Ok(Self {
+            key: ObjectKey::new(namespace, name),
             inventory,
             pvc,
             health,
         })
+    }
+
+    fn backups(&self) -> impl Iterator<Item = &Snapshot> {
+        let all = self.inventory.iter();
+        all.filter(|backup| snapshots::pvc(backup) == Some(self.key.name.as_str()))
+    }
+
+    /// Whether the PVC may have backups that only the next scan lists, as after the deletion of its policy.
+    fn may_await_scan(&self) -> bool {
+        let objects = self.inventory.all_objects().into_iter();
+        let mut catalogs = objects.filter_map(|object| object.repository_status()?.catalog.as_ref());
+        !self.backups().any(snapshots::is_restore_point)
+            && (self.inventory.lacks_cluster_repositories
+                || catalogs.any(|catalog| catalog.scan_due.is_some()))
     }
 
     /// The value of the annotation that accepts the open loss, if there is one.
@@ -159,26 +175,24 @@ impl Observed {
     }
 
     /// Whether the PVC could be deleted now without causing an error.
-    fn allows_deletion(&self, pvc: &ObjectKey) -> bool {
-        let backups: Vec<_> = self
-            .inventory
-            .iter()
-            .filter(|backup| snapshots::pvc(backup) == Some(pvc.name.as_str()))
-            .filter_map(|backup| snapshots::view_of(backup).ok())
-            .map(Arc::new)
-            .collect();
-        holdfast_cache::health::of_pvc(pvc, None, &backups, clock::now())
+    fn allows_deletion(&self) -> bool {
+        snapshots::health(&self.key, None, self.backups(), None, clock::now())
             .problem(Reason::PvcMissing)
             .is_none_or(|problem| problem.severity == ProblemSeverity::Warning)
     }
 
     /// Whether the operator has noticed that the PVC was deleted or created, and a missing PVC's backups have Snapshots.
     fn is_settled(&self) -> bool {
+        let mut unlisted = self.inventory.unlisted_losses.iter();
+        if unlisted.any(|object| !object.is::<PersistentVolumeClaim>() || object.name == self.key.name) {
+            return false;
+        }
         self.health.iter().all(|health| {
             let is_missing = health.problem(Reason::PvcMissing).is_some();
             match self.pvc {
                 Some(_) => !is_missing,
-                None => health.retired || is_missing == health.last_good_backup.is_some(),
+                None if is_missing => health.last_good_backup.is_some() && self.backups().next().is_some(),
+                None => health.retired || health.last_good_backup.is_none(),
             }
         })
     }
@@ -207,11 +221,13 @@ async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result
             // This label also covers later losses, so it is never a side effect of accepting one.
             let effect = "stays unprotected. No policy backs it up, and its existing backups stay";
             text += &label(connection, pvc, names::UNPROTECTED_LABEL, effect).await?;
-            // The label is deleted with the PVC, so the operator must copy the acceptance first. Until the scan that
-            // follows a policy's deletion, no Snapshot can confirm the copy.
-            tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
-            let key = ObjectKey::new(&connection.namespace, name);
-            wait_for("confirmed the acceptance", read, |now| now.allows_deletion(&key)).await?;
+            // The label is deleted with the PVC, so the operator must copy the acceptance first.
+            if !observed.allows_deletion() {
+                wait_for("confirmed the acceptance", read, Observed::allows_deletion).await?;
+            } else if observed.may_await_scan() {
+                // No Snapshot can confirm the copy.
+                tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+            }
         }
     }
     if text.is_empty() {
@@ -246,7 +262,8 @@ async fn accept_loss(
     let newest = backups.max_by_key(|backup| backup.start_time);
     let kept = newest.map(|backup| {
         format!(
-            "The last backup with its data is snapshot/{}, from {:.0}.\n",
+            "The last backup with its data is snapshot/{}, from {:.0}.\n\
+             It still uses storage and quota, so delete that Snapshot once you no longer need the data.\n",
             backup.snapshot, backup.start_time
         )
     });
@@ -285,11 +302,7 @@ async fn nothing_to_accept(connection: &Connection, observed: &Observed, name: &
         );
     }
     ensure!(
-        observed.pvc.is_some()
-            || observed
-                .inventory
-                .iter()
-                .any(|backup| snapshots::pvc(backup) == Some(name)),
+        observed.pvc.is_some() || observed.backups().next().is_some(),
         "namespace {namespace} has neither a PVC {name} nor a backup of one: {}",
         objects::alternatives::<PersistentVolumeClaim>(connection, name).await
     );

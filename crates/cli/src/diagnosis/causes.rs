@@ -1,8 +1,8 @@
-//! Reports each cause once, by moving the findings that it explains into its [`Finding::affected`]
+//! Groups findings by root cause. The finding of a cause lists its effects in [`Finding::affected`]
 //! (`docs/design/plugin.md#one-finding-for-each-cause`).
 //!
-//! Each finding states some [`Fact`]s, and is explained by others. The findings are visited from the most severe and
-//! the most fundamental, and each joins the first earlier one that states a fact which explains it.
+//! A finding provides some [`Fact`]s, such as that a repository is not ready, and can be the effect of others. Findings
+//! are sorted by severity and [`Depth`], and each joins the group of an earlier one that provides a fact it depends on.
 
 use std::collections::BTreeMap;
 
@@ -126,7 +126,7 @@ pub fn merge(index: &Index<'_>, mut findings: Vec<Finding>) -> Vec<Finding> {
     merged.into_values().collect()
 }
 
-/// For each finding, the index of the finding that reports its cause, which may be its own.
+/// Returns the index of the root cause of each finding. A root cause has its own index.
 fn causes(index: &Index<'_>, findings: &[Finding]) -> Vec<usize> {
     let subjects = findings.iter().map(|finding| Subject {
         finding,

@@ -2,7 +2,6 @@
 //! (`docs/design/plugin.md#health`). This module has no rule of its own for what is healthy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use holdfast_api::health::{MissingNamespace, Problem, ProblemSeverity, PvcHealth, RepositoryHealth};
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy};
@@ -293,15 +292,12 @@ fn unpublished(index: &Index<'_>, published: &[Volume<'_>], now: Timestamp) -> V
         let (_, related) = history
             .iter()
             .find(|(_, related)| !lists_every_problem(index, related))?;
-        let views = history
-            .iter()
-            .filter_map(|(snapshot, _)| snapshots::view_of(snapshot).ok());
-        let views: Vec<_> = views.map(Arc::new).collect();
+        let backups = history.iter().map(|(snapshot, _)| *snapshot);
         let key = ObjectKey {
             namespace: pvc.namespace.clone()?,
             name: pvc.name.clone(),
         };
-        let mut health = holdfast_cache::health::of_pvc(&key, existing.get(&pvc).copied(), &views, now);
+        let mut health = snapshots::health(&key, existing.get(&pvc).copied(), backups, None, now);
         // This evaluation cannot tell a running Restore from a failed one. A Restore that exists reports for itself.
         let exists = |name: &String| {
             index

@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
 use holdfast_api::shared::RepositoryKind;
-use holdfast_api::{ClusterRepository, RepositoryReplication, SnapshotPolicy, conditions, names};
+use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
 use holdfast_cache::views::allows;
+use holdfast_core::health::LOSS_EVENT_VALIDITY;
+use holdfast_core::reasons::Reason;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
+use k8s_openapi::api::core::v1::{Event, Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use kube::api::ListParams;
 use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
@@ -18,10 +20,11 @@ use serde::Serialize;
 use super::health;
 use super::operator::Operator;
 use crate::backups::quota::Limit;
+use crate::backups::snapshots;
 use crate::client::any_object::{AnyObject, Typed};
 use crate::client::budget::Budget;
 use crate::client::clock;
-use crate::client::connect::{Connection, RequestInfo, scoped};
+use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
 use crate::client::failure;
 use crate::client::kinds::KINDS;
 use crate::client::object_name::ObjectName;
@@ -46,6 +49,10 @@ pub struct Inventory {
     pub objects: Vec<AnyObject>,
     /// The other ClusterRepositories that the namespace may use.
     pub unused_repositories: Vec<AnyObject>,
+    /// Whether the user may not list ClusterRepositories.
+    pub lacks_cluster_repositories: bool,
+    /// The PVCs and namespaces that [`Self::read_unlisted_losses`] found.
+    pub unlisted_losses: BTreeSet<ObjectName>,
     /// Empty if a label selector hides some policies, because coverage is then unknown.
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
@@ -100,6 +107,7 @@ impl Inventory {
     ) -> Result<Self> {
         let mut this = Self::read(connection, scope).await?;
         this.read_passwords(connection).await;
+        this.read_unlisted_losses(connection).await?;
         this.operator = Operator::read(connection, operator_namespace).await?;
         Ok(this)
     }
@@ -165,6 +173,7 @@ impl Inventory {
                 // The chart can install backups or the quota alone.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
+                    this.lacks_cluster_repositories |= kind.is::<ClusterRepository>();
                     this.notes
                         .push(format!("Not checked: you may not list {plural}."));
                 }
@@ -245,6 +254,49 @@ impl Inventory {
             self.applications.push(found.into());
         }
         Ok(())
+    }
+
+    /// Finds the losses whose backups have no Snapshots yet, for a user who cannot see them in the status of a
+    /// ClusterRepository (`docs/design/health.md#before-the-next-scan`).
+    pub async fn read_unlisted_losses(&mut self, connection: &Connection) -> Result<()> {
+        if !self.lacks_cluster_repositories || self.has_selector {
+            return Ok(());
+        }
+        let namespace = self.namespace.as_deref();
+        let params = ListParams::default().fields(&format!("reason={}", Reason::DataMissing));
+        let events = match list_matching(&scoped::<Event>(connection, namespace), params).await {
+            // A note already says that the ClusterRepositories were not checked.
+            Err(error) if RequestInfo::forbidden(&error) => return Ok(()),
+            listed => listed.map_err(|error| objects::failed("list", "events", namespace, error))?,
+        };
+        self.unlisted_losses = events
+            .iter()
+            .filter_map(|event| self.unlisted_loss(event))
+            .collect();
+        Ok(())
+    }
+
+    /// The subject of a `DataMissing` event, unless the event has expired or the backups have Snapshots by now.
+    fn unlisted_loss(&self, event: &Event) -> Option<ObjectName> {
+        let (namespace, at) = (event.namespace()?, event.creation_timestamp()?.0);
+        let subject = &event.involved_object;
+        let pvc = subject
+            .name
+            .as_deref()
+            .filter(|_| subject.kind.as_deref() != Some("Namespace"));
+        let is_listed = self.iter::<Snapshot>().any(|backup| {
+            backup.metadata.namespace == event.metadata.namespace
+                && snapshots::is_of(backup, pvc, None)
+                && snapshots::is_default_candidate(backup)
+                && snapshots::started(backup) < Some(at)
+        });
+        if is_listed || clock::now().duration_since(at) > LOSS_EVENT_VALIDITY {
+            return None;
+        }
+        Some(match pvc {
+            Some(name) => ObjectName::new::<PersistentVolumeClaim>(Some(&namespace), word(name)?),
+            None => ObjectName::new::<Namespace>(None, &namespace),
+        })
     }
 
     /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret

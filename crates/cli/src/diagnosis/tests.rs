@@ -150,6 +150,77 @@ async fn reinstalled_application_is_not_restored_also_for_a_tenant() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tenant_sees_a_loss_before_the_next_scan() {
+    for deletes_namespace in [true, false] {
+        let env = protected_cluster(&["shop"]).await;
+        env.forbid("list", "clusterrepositories");
+        env.set_fault(Op::List, Fault::Stall);
+        if deletes_namespace {
+            env.delete("namespaces/shop");
+            env.settle().await;
+        } else {
+            env.delete("snapshotschedules/wiki");
+            env.delete("snapshotpolicies/wiki");
+            uninstall(&env).await;
+        }
+        env.add_application("shop", "wiki", &["data"]).await;
+        assert_error(&env, "DataMissing").await;
+        env.advance("5m").await;
+        env.run("doctor")
+            .await
+            .assert_has("DataMissing")
+            .assert_has("0 warnings");
+        env.clear_faults();
+        env.advance("2m").await;
+        assert_error(&env, "PvcRecreated").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_is_deleted_after_its_schedule_is_missing_before_the_next_scan() {
+    let env = TestEnv::protected().await;
+    env.advance("1d").await;
+    for name in env.names("snapshots") {
+        let path = format!("snapshots/{name}");
+        env.put(&path, json!({ "spec": { "deletionPolicy": "Retain" } }));
+        env.delete(&path);
+    }
+    env.delete("snapshotschedules/wiki");
+    env.set_fault(Op::List, Fault::Stall);
+    env.settle().await;
+    uninstall(&env).await;
+    assert!(env.names("snapshots").is_empty());
+    assert_error(&env, "PvcMissing").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_its_populator_leaves_empty_was_not_restored() {
+    let env = TestEnv::protected().await;
+    uninstall(&env).await;
+    // The policy has moved to a repository without backups.
+    let mut spec = env.get("repositories/nas")["spec"].take();
+    spec["backend"]["s3"]["bucket"] = json!("other");
+    spec["create"] = json!({ "enabled": true });
+    env.put("repositories/new", json!({ "spec": spec }));
+    env.settle().await;
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "repository": { "name": "new" } } }),
+    );
+    let spec = json!({ "source": { "fromPolicy": { "name": "wiki" } }, "target": { "populator": {} } });
+    env.put("restores/fill", json!({ "spec": spec }));
+    let spec = json!({
+        "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } },
+        "dataSourceRef": { "apiGroup": names::GROUP, "kind": "Restore", "name": "fill" },
+    });
+    env.put(PVC, json!({ "spec": spec }));
+    env.advance("10m").await;
+    let status = env.get("restores/fill")["status"].take();
+    assert_eq!(status["phase"], "Completed", "{status}");
+    assert_error(&env, "PvcRecreated").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn restored_pvc_stays_healthy_when_its_restore_is_deleted() {
     let env = TestEnv::protected().await;
     uninstall(&env).await;

@@ -140,7 +140,8 @@ pub fn required_by(repository: Option<&RepositorySpec>, quotas: &[&ResourceQuota
     )
 }
 
-/// `is_required` is asked about a resource, such as `cpu`, and about its limit, such as `limits.cpu`.
+/// Returns the patch that adds the missing requests and limits to the repository's `moverDefaults`. `is_required`
+/// returns whether pods must set a quota key, such as `cpu` or `limits.cpu`.
 fn supply(
     is_required: impl Fn(&str) -> bool,
     repository: Option<&RepositorySpec>,

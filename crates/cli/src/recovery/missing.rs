@@ -1,10 +1,8 @@
 //! Finds the PVCs for which `init` offers a recovery, before the operator has published their health.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use holdfast_api::Snapshot;
-use holdfast_cache::health;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -23,7 +21,7 @@ pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<String>
     for snapshot in all {
         if let Some((namespace, pvc)) = snapshot.namespace().zip(snapshots::pvc(snapshot)) {
             let history = histories.entry(ObjectKey::new(namespace, pvc)).or_default();
-            history.extend(snapshots::view_of(snapshot).map(Arc::new));
+            history.push(snapshot);
         }
     }
     for pvc in existing {
@@ -32,8 +30,8 @@ pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<String>
             pvc.name_any(),
         ));
     }
-    histories.retain(|key, views| {
-        health::of_pvc(key, None, views, clock::now())
+    histories.retain(|key, backups| {
+        snapshots::health(key, None, backups.iter().copied(), None, clock::now())
             .problem(Reason::PvcMissing)
             .is_some()
     });

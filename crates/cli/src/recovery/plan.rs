@@ -1,7 +1,6 @@
 //! Decides what a recovery does with each PVC of a namespace that has backups. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use holdfast_api::health::PvcHealth;
 use holdfast_api::{Restore, Snapshot};
@@ -92,26 +91,19 @@ impl<'a> Plan<'a> {
         let mut choices: BTreeMap<_, _> = choices.map(|choice| (choice.pvc, choice)).collect();
         for (name, backups) in by_pvc {
             let pvc = objects.pvc(name);
-            let views: Vec<_> = backups
-                .iter()
-                .filter_map(|own| snapshots::view_of(own).ok())
-                .map(Arc::new)
-                .collect();
-            let mut health =
-                holdfast_cache::health::of_pvc(&ObjectKey::new(&objects.namespace, name), pvc, &views, now);
-            // While the Snapshots have a policy, only its status shows that a deleted PVC had itself been re-created.
-            if let Some(published) = recreated_earlier(objects, name) {
-                health.last_good_backup.clone_from(&published.last_good_backup);
-            }
+            let key = ObjectKey::new(&objects.namespace, name);
+            let health = snapshots::health(&key, pvc, backups.iter().copied(), published(objects, name), now);
             let mut action = action(objects, &health);
             match choices.remove(name) {
                 Some(newest) => {
                     let choice = last_good(objects, newest, &backups, &health);
-                    // Health ignores the backups of another namespace, and of a cluster that still ran when the PVC was
-                    // created. A recovery asks for exactly that data.
                     if action == Action::Keep
                         && health.last_good_backup.is_none()
-                        && pvc.is_some_and(|pvc| is_unfilled(pvc, &choice))
+                        && let Some(state) = pvc.map(PvcState::of)
+                        && !state.has_acceptance()
+                        && state
+                            .volume
+                            .lacks_backup(choice.started, choice::cluster(choice.snapshot).is_some())
                     {
                         action = Action::AskToOverwrite;
                     }
@@ -216,19 +208,14 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// The health that a policy publishes for the PVC, if an earlier PVC with its name was re-created and never restored.
-fn recreated_earlier<'a>(objects: &'a NamespaceObjects, pvc: &str) -> Option<&'a PvcHealth> {
-    let published = objects
-        .policies
-        .iter()
-        .filter_map(|policy| policy.status.as_ref()?.health.as_ref());
-    published.flat_map(|health| &health.pvcs).find(|entry| {
-        let mut causes = entry
-            .problems
-            .iter()
-            .filter_map(|problem| problem.cause.as_deref());
-        entry.pvc == pvc && causes.any(|cause| cause == Reason::PvcRecreated.as_str())
-    })
+/// The health that a policy publishes for the PVC. Of several entries, the one with the newest good backup.
+fn published<'a>(objects: &'a NamespaceObjects, pvc: &str) -> Option<&'a PvcHealth> {
+    let policies = objects.policies.iter();
+    policies
+        .filter_map(|policy| policy.status.as_ref()?.health.as_ref())
+        .flat_map(|health| &health.pvcs)
+        .filter(|entry| entry.pvc == pvc)
+        .max_by_key(|entry| entry.last_good_backup.as_ref().map(|backup| backup.start_time))
 }
 
 /// The action for a PVC whose backup is not in doubt.
@@ -254,16 +241,6 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
         (None, Some(_)) if lacks_data => Action::AskToOverwrite,
         (None, Some(_)) => Action::Keep,
     }
-}
-
-/// Whether the backup is of another volume, and the PVC was created empty and neither restored nor given up since.
-fn is_unfilled(pvc: &PersistentVolumeClaim, choice: &Choice<'_>) -> bool {
-    let state = PvcState::of(pvc);
-    (choice::cluster(choice.snapshot).is_some() || choice.started < state.volume.created_at)
-        && state.volume.created_empty
-        && state.volume.restored.is_none()
-        && state.accepted_before.is_none()
-        && !state.needs_no_backups
 }
 
 fn obstacle(pvc: &PersistentVolumeClaim) -> Option<&'static str> {

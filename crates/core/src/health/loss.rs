@@ -151,7 +151,7 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
                 && restored
                     .bytes
                     .zip(newest.bytes)
-                    .is_some_and(|(then, new)| has_recovered(then, new, false))
+                    .is_some_and(|(then, new)| has_recovered(then, new))
         });
         Some(old.started_at) < accepted.max(known_good) || is_as_large(newest.bytes, old) || matches_restore
     };
@@ -184,5 +184,5 @@ fn was_refilled_since(volume: &Volume, newest: &Backup, old: &Backup) -> bool {
 fn is_as_large(bytes: Option<u64>, old: &Backup) -> bool {
     old.bytes
         .zip(bytes)
-        .is_some_and(|(old, new)| has_recovered(old, new, false))
+        .is_some_and(|(old, new)| has_recovered(old, new))
 }

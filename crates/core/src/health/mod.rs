@@ -16,6 +16,8 @@ const MISSING_IS_ERROR_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
 const FIRST_BACKUP: SignedDuration = SignedDuration::from_hours(24);
 /// How long a backup may wait for something that usually resolves itself.
 pub const MAX_WAIT: SignedDuration = SignedDuration::from_mins(30);
+/// How long a `DataMissing` event is current. The operator repeats the event sooner, for as long as it applies.
+pub const LOSS_EVENT_VALIDITY: SignedDuration = SignedDuration::from_mins(4);
 
 crate::causes! {
     /// The kinds of problem, most urgent first.
@@ -59,6 +61,41 @@ pub struct Facts {
     pub protection: Option<Protection>,
 }
 
+/// What the previous evaluation of a PVC found.
+#[derive(Debug)]
+pub struct Previous {
+    /// The start of the last good backup.
+    pub last_good: Option<Timestamp>,
+    /// The beginning of [`Kind::Missing`].
+    pub missing_since: Option<Timestamp>,
+    /// The beginning of [`Kind::Recreated`], which is the creation of the PVC that was evaluated.
+    pub recreated_at: Option<Timestamp>,
+    /// The evaluation had [`Facts::unrestored`].
+    pub follows_unrestored: bool,
+}
+
+impl Facts {
+    /// Adds what the previous evaluation knew about a PVC that has since been deleted together with its annotations.
+    /// `rolled_back_at` is the start of the newest safety backup.
+    pub fn recall(&mut self, previous: &Previous, rolled_back_at: Option<Timestamp>, now: Timestamp) {
+        self.known_good = self.known_good.max(previous.last_good);
+        self.missing_since = self.missing_since.or(previous.missing_since);
+        let created_at = self.volume.as_ref().map(|volume| volume.created_at);
+        if previous.follows_unrestored || previous.recreated_at.is_some_and(|at| Some(at) != created_at) {
+            self.unrestored = previous.last_good;
+        }
+        // A later rollback shows that the previous evaluation already knew the newest backup, and did not find it good.
+        if let Some((good, newest)) = previous.last_good.zip(self.backups.last())
+            && good < newest.started_at
+            && created_at.is_none_or(|at| newest.started_at < at)
+            && rolled_back_at > Some(newest.ended_at)
+            && evaluate(self, now).last_good.as_ref() == Some(newest)
+        {
+            self.unrestored = Some(good);
+        }
+    }
+}
+
 /// A PVC that exists.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Volume {
@@ -84,6 +121,14 @@ impl Volume {
                     .is_some_and(|at| at <= restored.backup_started_at)
         });
         self.created_empty && !is_restored
+    }
+
+    /// Whether a backup that started at `started_at` is of another volume, while this one was created empty and never
+    /// restored. A recovery asks this about the backups that [`evaluate`] ignores: those of another namespace, and of a
+    /// cluster that still ran when the PVC was created.
+    #[must_use]
+    pub fn lacks_backup(&self, started_at: Timestamp, is_of_other_cluster: bool) -> bool {
+        (is_of_other_cluster || started_at < self.created_at) && self.created_empty && self.restored.is_none()
     }
 }
 

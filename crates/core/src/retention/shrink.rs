@@ -14,12 +14,10 @@ pub(crate) fn shrank(old: u64, new: u64) -> bool {
     new.saturating_mul(10) < old
 }
 
-/// Whether a source that lost `old` bytes has its data back with `new` bytes: at least half as many, or nine tenths if
-/// its PVC was re-created, because an empty database can be half the size of a small one.
+/// Whether a source that lost `old` bytes has its data back with `new` bytes, which must be at least half as many.
 #[must_use]
-pub fn has_recovered(old: u64, new: u64, is_recreated: bool) -> bool {
-    let tenths = if is_recreated { 9 } else { 5 };
-    u128::from(new) * 10 >= u128::from(old) * tenths
+pub fn has_recovered(old: u64, new: u64) -> bool {
+    new.saturating_mul(2) >= old
 }
 
 /// A successful backup of known size.
@@ -46,14 +44,14 @@ pub struct Exemption {
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// At most two: the largest and the most recent.
+    /// At most three: the largest, the most recent, and the last one before the PVC was re-created.
     pub exempt: Vec<Exemption>,
 }
 
 impl SizeHistory {
-    /// Processes the backups in `existing` that are new since the last call. `created_empty` is the creation time of
-    /// the source's PVC, unless that PVC was created with data.
-    pub fn update(&mut self, mut existing: Vec<Backup>, created_empty: Option<Timestamp>, now: Timestamp) {
+    /// Processes the backups in `existing` that are new since the last call. `unrestored_since` is the creation time of
+    /// the source's PVC, if it was created empty and has not been restored.
+    pub fn update(&mut self, mut existing: Vec<Backup>, unrestored_since: Option<Timestamp>, now: Timestamp) {
         existing.sort_by(|a, b| (a.ended_at, &a.id).cmp(&(b.ended_at, &b.id)));
         let exempt = self.exempt.iter_mut().map(|exemption| &mut exemption.backup);
         for known in self.recent.iter_mut().chain(exempt) {
@@ -70,31 +68,35 @@ impl SizeHistory {
         let oldest = self.recent.iter().map(|backup| backup.ended_at).min();
         for backup in &existing {
             if oldest < Some(backup.ended_at) && self.recent.iter().all(|known| known.id != backup.id) {
-                self.add(backup, &existing, created_empty);
+                self.add(backup, &existing, unrestored_since);
             }
         }
         self.expire(now);
         if !existing.iter().any(|backup| self.is_exempt(&backup.id)) {
             self.exempt_returned(&existing);
         }
-        if let Some(created) = created_empty {
+        if let Some(created) = unrestored_since {
             self.exempt_earlier_pvc(&existing, created);
         }
     }
 
-    /// Exempts the last backup from before the PVC was `created`, unless a later one shows that the data is back.
+    /// Exempts the last backup with data from before the PVC was `created`, once a later one can displace it. `existing`
+    /// is sorted, oldest first.
     fn exempt_earlier_pvc(&mut self, existing: &[Backup], created: Timestamp) {
-        let (earlier, later): (Vec<_>, Vec<_>) = self.recent.iter().partition(|b| b.ended_at < created);
-        // Otherwise the backup that showed the data may have left the window.
-        let has_all_later = !earlier.is_empty() || later.len() < LOOKBACK;
-        let stored = existing.iter().filter(|backup| backup.ended_at < created);
-        let last = stored.chain(earlier).max_by_key(|backup| backup.ended_at);
-        if let Some(last) = last.cloned()
-            && has_all_later
+        let (earlier, later) =
+            existing.split_at(existing.partition_point(|backup| backup.ended_at < created));
+        if let Some(last) = earlier.iter().rfind(|backup| backup.bytes > 0)
             && !later.is_empty()
-            && !later.iter().any(|new| has_recovered(last.bytes, new.bytes, true))
+            && !self.is_exempt(&last.id)
+            && !self.exempt_if_newer(last.clone(), existing)
         {
-            self.exempt_if_newer(last, existing);
+            // The new PVC has shrunk too, and its own backup stays exempt as well.
+            self.exempt
+                .retain(|e| existing.iter().any(|backup| backup.id == e.backup.id));
+            self.exempt.push(Exemption {
+                backup: last.clone(),
+                recovered_at: None,
+            });
         }
     }
 
@@ -143,10 +145,11 @@ impl SizeHistory {
 
     /// Records a new backup. It can start or reset the recovery of each exemption, and exempts the largest recent
     /// backup that is more than ten times its size. If that is of an earlier loss, it exempts the newest such backup.
-    fn add(&mut self, new: &Backup, existing: &[Backup], created_empty: Option<Timestamp>) {
+    fn add(&mut self, new: &Backup, existing: &[Backup], unrestored_since: Option<Timestamp>) {
         for Exemption { backup, recovered_at } in &mut self.exempt {
-            let is_recreated = recovered_at.is_none() && Some(backup.ended_at) < created_empty;
-            let recovered = has_recovered(backup.bytes, new.bytes, is_recreated);
+            // Size proves nothing for a re-created PVC, because a new database is as large as a small one with data.
+            let is_recreated = recovered_at.is_none() && Some(backup.ended_at) < unrestored_since;
+            let recovered = !is_recreated && has_recovered(backup.bytes, new.bytes);
             *recovered_at = recovered.then(|| recovered_at.unwrap_or(new.ended_at));
         }
         self.expire(new.ended_at);

@@ -99,12 +99,10 @@ fn user(configured: Option<&MoverSpec>, effective: &MoverSpec) -> Option<MoverSp
 fn test(cache: &Cache, policy: &SnapshotPolicy) -> Option<RecordedTest> {
     let note = policy.annotations().get(names::RESTORE_TEST_SETTINGS)?;
     let key = ObjectKey::of(policy);
-    let exists = cache.restores_in(&key.namespace).iter().any(|restore| {
-        let source = restore.spec.source.from_policy.as_ref();
-        restore.is_test()
-            && source.is_some_and(|source| source.name == key.name)
-            && Manager::of(&restore.metadata).is_none()
-    });
+    let exists = cache
+        .restore_tests_of(&key)
+        .iter()
+        .any(|test| Manager::of(&test.metadata).is_none());
     if exists {
         serde_json::from_str(note).ok()
     } else {

@@ -251,7 +251,9 @@ fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) 
     let name = original_namespace(ctx, view, listed)?;
     let catalog = view.spec.catalog.as_ref();
     let fallback = catalog.and_then(|catalog| catalog.fallback_namespace.clone());
-    let mut candidates = std::iter::once(name).chain(fallback);
+    // A Snapshot never moves, so in the fallback namespace it would hide the loss once its own namespace is back.
+    let is_own = listed.metadata.pvc.is_some() && listed.cluster.as_ref() == Some(&ctx.cluster);
+    let mut candidates = std::iter::once(name).chain(fallback.filter(|_| !is_own));
     candidates.find(|name| may_use(ctx, view, name))
 }
 

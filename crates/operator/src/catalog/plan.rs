@@ -78,10 +78,14 @@ impl Limits {
         for mut same in of.into_values() {
             // Break ties by ID so that every scan gives the same result.
             same.sort_by(|a, b| (b.start_time, &a.snapshot_id).cmp(&(a.start_time, &b.snapshot_id)));
+            // Health and recovery know a PVC only by its Snapshots, so the limits must not hide all of them.
+            let newest_of_pvc = same.iter().position(|listed| {
+                listed.metadata.pvc.is_some() && !listed.metadata.safety && !listed.metadata.inconsistent
+            });
             for (n, listed) in same.into_iter().enumerate() {
                 let one_too_many = self.per_identity.is_some_and(|limit| n >= limit);
                 let too_old = self.oldest.is_some_and(|oldest| listed.start_time < oldest);
-                if one_too_many || too_old {
+                if (one_too_many || too_old) && Some(n) != newest_of_pvc {
                     excluded.insert(listed.snapshot_id.as_str());
                 }
             }

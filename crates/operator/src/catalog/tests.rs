@@ -474,6 +474,18 @@ fn limits_keep_the_newest_per_identity_and_count_the_rest() {
     let found = all(limits_of(Some(0), None), &[]);
     assert_eq!((found.create.len(), found.not_shown), (0, 4));
 
+    let mut of_pvc = listing.clone();
+    for listed in &mut of_pvc[..3] {
+        listed.metadata.pvc = Some("data".into());
+    }
+    of_pvc[0].metadata.safety = true;
+    let hidden = limits_of(Some(0), Some(1)).excluded(of_pvc.iter());
+    assert_eq!(
+        hidden,
+        ["new", "older", "other"].into(),
+        "a PVC keeps its newest backup"
+    );
+
     // Discovered Snapshots outside the limits are deleted. Other Snapshots do not count against the limits.
     let found = all(
         limits_of(Some(1), None),

@@ -7,7 +7,7 @@ use crate::cache::{Cache, Term, health};
 use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
 use holdfast_api::restore::RestorePhase;
-use holdfast_core::health::{Evidence, Facts, evaluate};
+use holdfast_core::health::{Evidence, Facts};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -59,31 +59,8 @@ impl Pvc {
         let mut facts = health::facts(self.state.as_deref(), &snapshots, now);
         facts.accepted_before = health::acceptance(self.state.as_deref(), &self.snapshots, now)
             .max(repository.and_then(|view| acceptance::stored(view, &self.key)));
-        let last_good = previous.and_then(|entry| entry.last_good_backup.as_ref());
-        facts.known_good = facts.known_good.max(last_good.map(|backup| backup.start_time));
-        // Only the last result knows that a deleted PVC had itself been re-created. Its `cause` passes that on.
-        let created_at = facts.volume.as_ref().map(|volume| volume.created_at);
-        if previous.iter().flat_map(|entry| &entry.problems).any(|problem| {
-            (problem.reason == Reason::PvcRecreated && Some(problem.since) != created_at)
-                || problem.cause.as_deref() == Some(Reason::PvcRecreated.as_str())
-        }) {
-            facts.unrestored = last_good.map(|backup| backup.start_time);
-        }
-        // The record of a rollback is deleted with its PVC. The safety backup shows that the last result already knew
-        // the newest backup, and passed over it.
-        if let Some((good, newest)) = last_good.zip(facts.backups.last())
-            && good.start_time < newest.started_at
-            && created_at.is_none_or(|at| newest.started_at < at)
-            && snapshots
-                .iter()
-                .any(|view| view.is_safety_backup() && view.started_at() > newest.ended_at)
-            && evaluate(&facts, now).last_good.as_ref() == Some(newest)
-        {
-            facts.unrestored = Some(good.start_time);
-        }
-        let missing = previous.and_then(|entry| entry.problem(Reason::PvcMissing));
-        facts.missing_since = facts.missing_since.or(missing.map(|problem| problem.since));
-        for restore in cache.restores_in(&self.key.namespace) {
+        health::recall(&mut facts, &snapshots, previous, now);
+        for restore in cache.restores_into(&self.key) {
             if restore.filled_pvc() == Some(&self.key.name) && is_active(&restore) {
                 let created = restore.creation_timestamp().map_or(now, |time| time.0);
                 let name = restore.metadata.name.clone();

@@ -11,7 +11,7 @@ use crate::repository_state::scan;
 use crate::targets::{self, Target};
 use holdfast_api::health::{PolicyHealth, PvcHealth};
 use holdfast_api::{SnapshotPolicy, diff};
-use holdfast_core::health::{Facts, Health, evaluate};
+use holdfast_core::health::{Backup, Facts, Health, evaluate};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
@@ -170,12 +170,32 @@ fn of_target(
     let mut health = evaluate(&facts, now);
     let mut entry = PvcHealth::new(&key.namespace, &pvc.key.name, repository_key.name(), &health);
     // Deleting a schedule removes its Snapshots, until a scan brings them back.
-    if let Some(previous) = previous.filter(|previous| previous.last_good_backup.is_some())
+    if let Some(previous) = previous
+        && let Some(good) = &previous.last_good_backup
         && facts.backups.is_empty()
         && facts.held.is_none()
         && repository.is_some_and(|view| awaits_scan(ctx, &view, now))
     {
         entry = previous.clone();
+        // Whatever deleted the schedule may have deleted the PVC too.
+        if entry.problems.iter().all(|problem| problem.accept_with.is_none()) {
+            facts.backups.push(Backup {
+                started_at: good.start_time,
+                bytes: good.size_bytes.and_then(|bytes| bytes.try_into().ok()),
+                ..Backup::default()
+            });
+            let current = PvcHealth::new(
+                &entry.namespace,
+                &entry.pvc,
+                &entry.repository,
+                &evaluate(&facts, now),
+            );
+            let losses = current
+                .problems
+                .into_iter()
+                .filter(|problem| problem.accept_with.is_some());
+            entry.problems.splice(..0, losses);
+        }
         health.recheck_at = Some(now + SCAN_POLL_INTERVAL);
     }
     Some(Evaluated {

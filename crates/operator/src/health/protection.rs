@@ -196,13 +196,7 @@ fn damage(target: &Target, repository: Option<&RepositoryView>) -> Option<Eviden
 /// A test runs the application on all its PVCs, so a failure counts for each PVC of the policy.
 fn failed_test(cache: &Cache, policy: &SnapshotPolicy) -> Option<Evidence> {
     let key = ObjectKey::of(policy);
-    cache.restores_in(&key.namespace).iter().find_map(|restore| {
-        restore
-            .spec
-            .source
-            .from_policy
-            .as_ref()
-            .filter(|source| source.name == key.name && restore.is_test())?;
+    cache.restore_tests_of(&key).iter().find_map(|restore| {
         let run = restore
             .test_status()
             .last_run

@@ -46,15 +46,6 @@ impl Pvc {
         self.waits_for_consumer || self.lacks_source
     }
 
-    /// Whether a provisioner created the volume for this PVC, and not for a prime PVC. Provisioners name a volume after
-    /// its PVC's UID.
-    #[must_use]
-    pub fn was_provisioned_empty(&self) -> bool {
-        self.volume
-            .as_ref()
-            .is_some_and(|volume| volume.ends_with(&format!("-{}", self.uid)))
-    }
-
     /// The name of another PVC whose backup this PVC requests from its populator.
     #[must_use]
     pub fn source_pvc(&self) -> Option<&str> {

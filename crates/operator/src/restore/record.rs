@@ -55,19 +55,23 @@ pub async fn ended(
     let Some((pvc, backup)) = filled_pvc(facts).zip(facts.resolved()) else {
         return Ok(());
     };
-    if reason == RestoreReason::RestoreSucceeded
-        && let Some(backup_time) = backup.start_time
-    {
-        let is_earlier = pvc
-            .creation_timestamp()
-            .is_some_and(|created| backup_time < created.0);
-        let refilled_at = LastRestore::of(&pvc.metadata).and_then(|last| last.refilled_at);
+    let backup_time = backup
+        .start_time
+        .filter(|_| reason == RestoreReason::RestoreSucceeded);
+    let is_left_empty = reason == RestoreReason::NoSnapshot && facts.restore.spec.target.pvc_ref.is_none();
+    if backup_time.is_some() || is_left_empty {
+        let is_earlier = backup_time
+            .zip(pvc.creation_timestamp())
+            .is_some_and(|(time, created)| time < created.0);
+        let last = LastRestore::of(&pvc.metadata);
+        let refilled_at = last.as_ref().and_then(|last| last.refilled_at);
         let record = LastRestore {
             pvc_uid: pvc.uid().unwrap_or_default(),
             time: now,
             backup_time,
             size_bytes: backup.size_bytes.and_then(|bytes| bytes.try_into().ok()),
             refilled_at: refilled_at.or(is_earlier.then_some(now)),
+            created_empty: is_left_empty || last.is_some_and(|last| last.created_empty),
         };
         return annotate(
             ctx,

@@ -5,7 +5,6 @@ use super::decide::{PolicyDecision, PolicyFacts};
 use crate::cache::retention::{counts, ended_at, group, size_history};
 use crate::cache::views::SnapshotView;
 use holdfast_api::policy::{BackupSize, SourceSizes};
-use holdfast_core::health::Volume;
 use holdfast_core::retention::shrink::{Backup, SizeHistory};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,28 +50,16 @@ pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
             .push(view);
     }
     let stored = std::mem::take(&mut decision.sizes);
-    let mut unrestored = Vec::new();
     let mut exempt = BTreeMap::new();
     for (source, mut views) in groups {
         let known = stored.iter().find(|sizes| sizes.source == source);
         let mut history = known.map(size_history).unwrap_or_default();
         let pvc = views.iter().find_map(|view| view.recorded_pvc());
         let volume = pvc.and_then(|pvc| facts.volumes.get(pvc));
-        let created_empty = volume
-            .filter(|volume| volume.created_empty)
+        let unrestored_since = volume
+            .filter(|volume| volume.lacks_earlier_data())
             .map(|volume| volume.created_at);
-        // Whatever the sizes, a re-created PVC keeps its last earlier backup until it is restored.
-        if volume.is_some_and(Volume::lacks_earlier_data) {
-            let earlier = views.iter().filter(|view| {
-                Some(view.started_at()) < created_empty && backup(view).is_some_and(|backup| backup.bytes > 0)
-            });
-            unrestored.extend(
-                earlier
-                    .max_by_key(|view| view.started_at())
-                    .map(|view| view.uid().to_owned()),
-            );
-        }
-        history.update(views.iter().filter_map(backup).collect(), created_empty, now);
+        history.update(views.iter().filter_map(backup).collect(), unrestored_since, now);
         views.retain(|view| view.snapshot_id().is_some_and(|id| history.is_exempt(id)));
         exempt.extend(views.iter().map(|view| (view.key().name, view.uid().to_owned())));
         if !history.recent.is_empty() {
@@ -82,9 +69,9 @@ pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
     let names: Vec<&str> = exempt.keys().map(String::as_str).collect();
     decision.shrank = (!names.is_empty()).then(|| format!(
         "Retention keeps Snapshot {}, because a later backup was much smaller or is of a re-created PVC. Check \
-         whether the volume lost data. The exemption ends when you delete the Snapshot, or seven days after the size \
-         of the backups has recovered.",
+         whether the volume lost data. The exemption ends when you delete the Snapshot, or seven days after the PVC \
+         has its data back.",
         names.join(" and ")
     ));
-    exempt.into_values().chain(unrestored).collect()
+    exempt.into_values().collect()
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::{Resource as _, ResourceExt as _};
 
 use crate::client::manifest::Manifest;
 use crate::client::object_name::ObjectName;
 use crate::client::text::some_of;
 use crate::diagnosis::Severity::Warning;
-use crate::diagnosis::health::Volume;
+use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::{Finding, Step};
 use crate::protection::schedule;
@@ -26,9 +26,15 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
         .iter()
         .filter(|policy| !schedules.iter().any(|one| schedule::schedules(one, policy)));
     // Protecting a PVC that has lost its data is the wrong advice, until it is restored or the loss is accepted.
-    let troubled: BTreeSet<_> = volumes.iter().map(Volume::pvc).collect();
+    let namespace = |name: &str| ObjectName::new::<Namespace>(None, name);
+    let mut troubled = inventory.unlisted_losses.clone();
+    troubled.extend(volumes.iter().map(Volume::pvc));
+    troubled.extend(health::missing_namespaces(inventory).map(|(_, missing)| namespace(&missing.name)));
     let mut pvcs = inventory.unprotected_pvcs();
-    pvcs.retain(|pvc| !troubled.contains(&ObjectName::of(*pvc)));
+    pvcs.retain(|pvc| {
+        !troubled.contains(&ObjectName::of(*pvc))
+            && !troubled.contains(&namespace(&pvc.namespace().unwrap_or_default()))
+    });
     unscheduled
         .map(no_schedule)
         .chain(unprotected(inventory, &pvcs))

@@ -184,6 +184,25 @@ fn accept_loss(object: &ObjectName) -> Step {
     )
 }
 
+/// One finding for each loss that only an event shows to this user.
+pub fn unlisted_losses(inventory: &Inventory) -> Vec<Finding> {
+    let findings = inventory.unlisted_losses.iter().map(|object| {
+        let namespace = object.namespace.as_ref().unwrap_or(&object.name);
+        let again = Step::new(
+            Command::new("doctor").namespace(namespace),
+            "shows the remedy after the scan, usually within minutes",
+        );
+        Finding::new(
+            Severity::Error,
+            object,
+            Reason::DataMissing,
+            &Reason::DataMissing.message(),
+        )
+        .with([again])
+    });
+    findings.collect()
+}
+
 /// One finding for each deleted namespace, and one for those that a repository's status has no room for.
 pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
     let mut all: Vec<_> = health::missing_namespaces(inventory)
@@ -195,7 +214,7 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
     let listed = by_name.into_iter().map(|(name, missing)| {
         let object = ObjectName::new::<Namespace>(None, name);
         let message = format!(
-            "Namespace {name} does not exist, but it has backups of {}. The newest is from {:.0}.",
+            "Namespace {name} was deleted, but it has backups of {}. The newest is from {:.0}.",
             units::count(missing.pvc_count as usize, "PVC"),
             missing.last_backup_time
         );

@@ -12,7 +12,7 @@ struct Source {
     keep: Keep,
     snapshots: Vec<Backup>,
     sizes: SizeHistory,
-    created_empty: Option<Timestamp>,
+    unrestored_since: Option<Timestamp>,
 }
 
 impl Source {
@@ -34,7 +34,7 @@ impl Source {
 
     fn reconcile(&mut self) {
         self.sizes
-            .update(self.snapshots.clone(), self.created_empty, self.now);
+            .update(self.snapshots.clone(), self.unrestored_since, self.now);
         let completed = |b: &Backup| Completed {
             uid: b.id.clone(),
             id: b.id.clone(),
@@ -121,18 +121,16 @@ fn second_loss_exempts_the_backup_before_it() {
 }
 
 #[test]
-fn last_backup_of_a_recreated_pvc_is_exempt_until_its_size_is_back() {
-    for (sizes, is_lost) in [
-        (vec![0], true),
-        (vec![899; 30], true),
-        (vec![600, 900, 800], false),
-        ([vec![900], vec![600; 30]].concat(), false),
-    ] {
+fn last_backup_of_a_recreated_pvc_is_exempt_until_a_week_after_its_restore() {
+    for sizes in [vec![0], vec![1000; 30], vec![1500, 0, 2000, 0]] {
         let mut source = Source::new();
-        source.created_empty = Some(source.now + SignedDuration::from_mins(1));
+        let earlier = source.snapshots[0].clone();
+        source.unrestored_since = Some(source.now + SignedDuration::from_mins(1));
         sizes.iter().for_each(|bytes| source.backup(DAY, *bytes));
-        let lost = source.sizes.exempt.iter().filter(|e| e.recovered_at.is_none());
-        assert_eq!(lost.count(), usize::from(is_lost), "{sizes:?}");
-        assert!(!is_lost || source.exempt() == [1000], "{sizes:?}");
+        source.unrestored_since = None;
+        (0..7).for_each(|_| source.backup(DAY, 1000));
+        assert!(source.snapshots.contains(&earlier), "{sizes:?}");
+        source.backup(DAY, 1000);
+        assert_eq!(source.snapshots.len(), 1, "{sizes:?}");
     }
 }

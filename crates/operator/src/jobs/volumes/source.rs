@@ -69,7 +69,7 @@ impl BackupVolume {
     /// Checks that the Snapshot's source exists and is not waiting for a restore, without changing anything.
     pub async fn check(&self, ctx: &Context, snapshot: &ObjectKey) -> Result<(), StartError> {
         let namespace = &snapshot.namespace;
-        let restores = ctx.cache.restores_in(namespace);
+        let restores = ctx.cache.restores_into(&ObjectKey::new(namespace, self.pvc()));
         if let Some(restore) = restores
             .iter()
             .find(|restore| is_ahead(restore, self.pvc(), &snapshot.name))

@@ -9,16 +9,18 @@ use crate::restore::pvcs::{self, Pvc};
 use crate::restore::stage::Stage;
 use crate::restore::step::{POLL_INTERVAL, RestoreStep};
 use crate::targets;
-use holdfast_api::Restore;
 use holdfast_api::restore::RestorePhase;
+use holdfast_api::{Restore, workload};
 use holdfast_core::restore::RestoreReason;
 
 /// Reads the PVCs whose `dataSourceRef` names the Restore, oldest first.
 pub async fn claims(ctx: &Context, facts: &RestoreFacts) -> Result<Vec<Pvc>, Error> {
     let mut claims = pvcs::requesting(ctx, &facts.restore).await?;
-    let others = ctx.cache.restores_in(facts.namespace());
     for pvc in &mut claims {
         if pvc.volume.is_some() {
+            let others = ctx
+                .cache
+                .restores_into(&ObjectKey::new(facts.namespace(), &pvc.name));
             pvc.was_restored = others.iter().any(|other| has_filled(other, pvc));
         } else {
             pvc.waits_for_consumer = pvcs::waits_for_consumer(ctx, pvc).await?;
@@ -100,7 +102,7 @@ fn unfilled(facts: &RestoreFacts) -> impl Iterator<Item = &Pvc> {
     let bound_empty = facts
         .claims
         .iter()
-        .filter(|pvc| pvc.was_provisioned_empty() && !pvc.was_restored);
+        .filter(|pvc| workload::was_provisioned_directly(&pvc.object) && !pvc.was_restored);
     unbound.chain(bound_empty)
 }
 

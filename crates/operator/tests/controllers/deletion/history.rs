@@ -84,7 +84,11 @@ async fn empty_backups_do_not_displace_the_last_snapshot_with_data() {
 
 #[tokio::test]
 async fn last_backup_of_a_recreated_pvc_is_kept_unless_the_pvc_was_restored() {
-    for (annotations, pruned) in [(json!({}), 0), (json!({ names::CREATED_BY_RESTORE: "uid" }), 1)] {
+    let restored = json!({ names::CREATED_BY_RESTORE: "uid" });
+    // A volume that is named after its PVC did not come from a Restore.
+    for (annotations, is_own_volume, pruned) in
+        [(&json!({}), true, 0), (&restored, true, 0), (&restored, false, 1)]
+    {
         let fixture = with_backups(1, 60).await;
         let created = Timestamp::now() - SignedDuration::from_mins(30);
         let metadata = json!({ "name": "data", "namespace": "backup", "annotations": annotations });
@@ -92,7 +96,11 @@ async fn last_backup_of_a_recreated_pvc_is_kept_unless_the_pvc_was_restored() {
         let pvc = json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata });
         fixture.server.put(path, pvc);
         fixture.server.edit(path, |pvc| {
-            pvc["metadata"]["creationTimestamp"] = json!(format!("{created:.0}"))
+            pvc["metadata"]["creationTimestamp"] = json!(format!("{created:.0}"));
+            if is_own_volume {
+                pvc["spec"]["volumeName"] =
+                    json!(format!("pvc-{}", pvc["metadata"]["uid"].as_str().unwrap()));
+            }
         });
         backup(&fixture, "initialized", 10, 600);
         for name in ["s0", "initialized"] {

@@ -391,7 +391,15 @@ impl Server {
         let before = self.get(own);
         let mut objects = self.objects();
         let (code, response) = match write.method {
-            // Events are logged but not stored.
+            // Events are only logged, except those that the plugin reads through the core API.
+            Method::POST if path.ends_with("/events") && body["reason"] == "DataMissing" => {
+                let event = serde_json::json!({
+                    "apiVersion": "v1", "kind": "Event", "metadata": body["metadata"],
+                    "reason": body["reason"], "involvedObject": body["regarding"],
+                });
+                let stored = objects.create(&path.replace("/apis/events.k8s.io", "/api"), &event, dry);
+                (StatusCode::CREATED, stored.map(|_| body.clone()))
+            }
             Method::POST if path.ends_with("/events") => {
                 (StatusCode::CREATED, objects.create(path, body, true))
             }
