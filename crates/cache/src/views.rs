@@ -17,6 +17,7 @@ use holdfast_api::snapshot::{
 };
 use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, conditions, names};
+use holdfast_core::catalog::discovered_name;
 use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
 use holdfast_protocol::work::SourceId;
@@ -161,6 +162,21 @@ impl conditions::HasConditions for SnapshotView {
 }
 
 impl SnapshotView {
+    /// Whether this Snapshot has replaced the discovered Snapshot `name`. Adoption changes the name, but Restores and
+    /// printed commands may still have the former one.
+    #[must_use]
+    pub fn was_discovered_as(&self, name: &str) -> bool {
+        let former = || {
+            let uid = self.label(names::REPOSITORY_UID_LABEL)?;
+            Some(discovered_name(
+                self.recorded_repository()?.name(),
+                uid,
+                self.snapshot_id()?,
+            ))
+        };
+        former().as_deref() == Some(name)
+    }
+
     #[must_use]
     pub fn key(&self) -> ObjectKey {
         ObjectKey::of(self)

@@ -9,7 +9,6 @@ use holdfast_api::restore::{
 };
 use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::{DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, names};
-use holdfast_core::catalog::discovered_name;
 use holdfast_core::command::Command;
 use holdfast_core::restore::choose;
 use jiff::civil::{Date, Time};
@@ -69,11 +68,6 @@ impl SelectedBackup {
     /// Selects one Snapshot and looks up its policy.
     pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
-        Ok(Self::of_snapshot(snapshot, policy))
-    }
-
-    /// Selects one Snapshot. `policy` is its policy, if that exists.
-    pub fn of_snapshot(snapshot: &Snapshot, policy: Option<SnapshotPolicy>) -> Self {
         let stored = snapshot
             .status
             .as_ref()
@@ -85,7 +79,7 @@ impl SelectedBackup {
             }),
             ..RestoreSource::default()
         };
-        Self {
+        Ok(Self {
             spec: spec(source, policy.as_ref()),
             selection: Selection::of_snapshot(snapshot),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
@@ -94,7 +88,7 @@ impl SelectedBackup {
             is_safety_backup: snapshots::is_safety_backup(snapshot),
             is_incomplete: snapshots::is_incomplete(snapshot),
             policy,
-        }
+        })
     }
 
     /// Keeps the choice that a dry run has made, because a policy could select another backup later.
@@ -339,22 +333,13 @@ async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Opti
     }
 }
 
-/// The Snapshot that replaced the discovered Snapshot `name` when a policy adopted it. Commands that were printed before
-/// the adoption have the former name.
+/// The Snapshot that replaced the discovered Snapshot `name` when a policy adopted it.
 async fn find_adopted(connection: &Connection, name: &str) -> Result<Option<Snapshot>> {
-    let former_name = |snapshot: &Snapshot| {
-        let uid = snapshot.labels().get(names::REPOSITORY_UID_LABEL)?;
-        Some(discovered_name(
-            snapshots::repository(snapshot)?,
-            uid,
-            snapshots::id(snapshot)?,
-        ))
-    };
     let adopted = format!("{}={}", names::ORIGIN_LABEL, Origin::Adopted.as_str());
     let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), Some(&adopted)).await?;
     Ok(all
         .into_iter()
-        .find(|snapshot| former_name(snapshot).as_deref() == Some(name)))
+        .find(|snapshot| snapshots::view_of(snapshot).is_ok_and(|view| view.was_discovered_as(name))))
 }
 
 async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {

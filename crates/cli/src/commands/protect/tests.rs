@@ -382,3 +382,17 @@ fn mistakes_are_reported_before_anything_is_created() {
     let (plans, _) = plan(&state, "protect photos", Group::of_pvc("photos")).unwrap();
     assert!(plans[0].pruning_warning.is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn schedule_of_pvcs_that_were_not_named_changes_only_after_a_question() {
+    let env = crate::testing::TestEnv::new().await;
+    env.init("").await;
+    env.add_application("shop", "wiki", &["data", "index"]).await;
+    env.ok("protect deployment/wiki").await;
+    let cron = || env.get("snapshotschedules/wiki")["spec"]["schedule"]["cron"].take();
+    let refused = env.run("protect data --schedule @monthly").await;
+    refused.assert_has("also backs up PVC index");
+    assert_eq!((refused.code, cron()), (4, json!(NIGHTLY)));
+    env.ok("protect deployment/wiki --schedule @monthly").await;
+    assert_ne!(cron(), NIGHTLY);
+}

@@ -49,9 +49,14 @@ pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<SourceLookup
 
 async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Result<SourceLookup, Error> {
     let key = ObjectKey::new(facts.source_namespace(), name);
-    let Some(view) = ctx.cache.snapshot(&key) else {
+    let adopted = || {
+        let mut all = ctx.cache.snapshots_in(&key.namespace).into_iter();
+        all.find(|view| view.was_discovered_as(name))
+    };
+    let Some(view) = ctx.cache.snapshot(&key).or_else(adopted) else {
         return Ok(SourceLookup::Missing(format!("Snapshot {key} does not exist")));
     };
+    let key = view.key();
     let Some(id) = view.snapshot_id() else {
         return Ok(match view.phase() {
             Some(SnapshotPhase::Pending | SnapshotPhase::Running) | None => SourceLookup::Pending(
@@ -91,7 +96,7 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
         return Ok(SourceLookup::Rejected(RestoreReason::InvalidSpec, message));
     }
     // The cache does not hold `status.source`.
-    let full_object = find(&ctx.api::<Snapshot>(&key.namespace), name).await?;
+    let full_object = find(&ctx.api::<Snapshot>(&key.namespace), &key.name).await?;
     let full_object = full_object.filter(|snapshot| snapshot.metadata.uid == view.metadata.uid);
     let status = full_object
         .and_then(|snapshot| snapshot.status)
@@ -101,9 +106,7 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
         .or(repository_view.as_ref().and_then(|view| view.unique_id()));
     let snapshot = ResolvedRestore {
         kopia_snapshot_id: Some(id.to_owned()),
-        snapshot_ref: Some(LocalRef {
-            name: name.to_owned(),
-        }),
+        snapshot_ref: Some(LocalRef { name: key.name }),
         repository: Some(keys::reference_to(&repository)),
         unique_id: unique_id.map(str::to_owned),
         identity,

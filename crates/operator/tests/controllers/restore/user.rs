@@ -201,6 +201,21 @@ async fn application_that_changed_its_user_gets_the_files_also_where_root_is_all
 }
 
 #[tokio::test]
+async fn application_that_owns_no_file_of_another_tools_backup_gets_them() {
+    for (owners, expected) in [([568, 0], 1000), ([568, 1000], 0)] {
+        let fixture = with_application();
+        allow_root(&fixture);
+        fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
+        let job = select(
+            &fixture,
+            json!({ "owners": owners.map(|uid| json!({ "uid": uid })) }),
+        )
+        .await;
+        assert_eq!(ids(&job.unwrap())[0], expected, "{owners:?}");
+    }
+}
+
+#[tokio::test]
 async fn dry_run_checks_the_backup_although_it_cannot_mount_the_volume() {
     let fixture = with_application();
     fixture.restore_of(json!({ "dryRun": true }));

@@ -167,7 +167,9 @@ pub async fn roll_back(
                 files: record.files,
                 ..SnapshotPolicySpec::default()
             };
-            source.policy = Some(SnapshotPolicy::new(&record.policy, spec));
+            let mut policy = SnapshotPolicy::new(&record.policy, spec);
+            policy.metadata.namespace = Some(plan.name().to_owned());
+            source.policy = Some(policy);
         }
         volumes.push(rollback::select::volume(connection, source).await?);
     }

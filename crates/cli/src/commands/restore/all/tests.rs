@@ -146,6 +146,87 @@ async fn recreated_pvcs_are_overwritten_only_by_name_and_with_a_safety_backup() 
     assert_snapshot!(format!("{refused}\n{output}"));
 }
 
+/// A cluster in which namespace `shop` was deleted and created again, and the user has access only to that namespace.
+async fn tenant_without_policy(pvcs: &[&str]) -> TestEnv {
+    let env = shared(&["shop"], pvcs).await;
+    env.delete("namespaces/shop");
+    env.advance("2m").await;
+    env.add_namespace("shop");
+    env.advance("2m").await;
+    env.confine_to("shop");
+    env
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_recovers_from_a_cluster_repository_that_they_cannot_read() {
+    let env = tenant_without_policy(&["data"]).await;
+    let discovered = env.names("snapshots").remove(0);
+    env.ok(RECOVER).await;
+    env.ok("backup wiki").await;
+
+    // A command or a manifest from before the adoption still finds its backup.
+    env.advance("2m").await;
+    assert!(!env.names("snapshots").contains(&discovered));
+    let spec =
+        json!({ "source": { "snapshotRef": { "name": discovered } }, "target": { "pvc": { "name": "a" } } });
+    env.put("restores/a", json!({ "spec": spec }));
+    env.ok(&format!("restore snapshot/{discovered} --to b")).await;
+    env.settle().await;
+    assert_eq!(["data", "a", "b"].map(|pvc| files(&env, pvc)), ["v1"; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_without_a_policy_rolls_back_two_pvcs_undoes_that_and_protects_them() {
+    let pvcs = ["data", "index"];
+    let env = tenant_without_policy(&pvcs).await;
+    deploy_afresh(&env, "shop", &pvcs).await;
+    let output = env.ok("rollback pvc/data pvc/index --yes").await;
+    assert_eq!(pvcs.map(|pvc| files(&env, pvc)), ["v1"; 2]);
+    env.ok(&format!("{} --yes", output.command("rollback"))).await;
+    assert_eq!(pvcs.map(|pvc| files(&env, pvc)), ["fresh"; 2]);
+    env.ok("protect deployment/wiki --copy-method direct --yes").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_does_not_wait_for_delayed_scans_and_scans_once_for_all_namespaces() {
+    let namespaces = ["a", "b", "c"];
+    let env = shared(&namespaces, &["data"]).await;
+    for namespace in namespaces {
+        env.delete(&format!("namespaces/{namespace}"));
+    }
+    env.advance("3s").await;
+    let started = env.now();
+    let output = env.ok(&format!("{RECOVER} -A")).await;
+    output.assert_has("3 restored");
+    // In simulated time. The operator delays a scan by at least 30 seconds.
+    let elapsed = env.now().duration_since(started);
+    assert!(elapsed.as_secs() < 30, "{elapsed:#}");
+    // One finds the namespaces, one creates their Snapshots, and one adopts them.
+    assert_eq!(output.text.matches("Listing the backups").count(), 3);
+    assert!(
+        env.list("snapshots")
+            .iter()
+            .all(|own| own["spec"]["policyRef"]["name"] == "wiki")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepted_namespace_is_created_only_after_the_acceptance_is_withdrawn() {
+    let env = shared(&["shop"], &["data"]).await;
+    env.delete("namespaces/shop");
+    env.advance("2m").await;
+    env.ok("accept namespace/shop").await;
+    let refused = env.run(RECOVER).await;
+    assert_eq!((refused.code, env.get("namespaces/shop")), (5, Value::Null));
+    let key = holdfast_api::health::namespace_key("shop");
+    refused.assert_has(&format!("/nas {key}-"));
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "metadata": { "annotations": { key: null } } }),
+    );
+    env.ok(RECOVER).await.assert_has("1 restored");
+}
+
 #[tokio::test(start_paused = true)]
 async fn emptied_pvc_is_not_present_and_the_first_remedy_restores_its_data() {
     let env = TestEnv::protected().await;
@@ -204,6 +285,7 @@ async fn few_applications_stop_at_once_and_refusals_of_rollback_stay() {
     });
     output.assert_has("4 restored, 0 already present, 1 left out");
     output.assert_has("may contain only a database dump");
+    assert!(output.command("cat").ends_with("-n dump"), "{output}");
     assert!(env.get("snapshotpolicies/dump/wiki").is_null());
 }
 
@@ -268,6 +350,10 @@ async fn last_good_backup_is_proposed_and_needs_no_question_after_a_rollback() {
         let output = env.run(RECOVER).await;
         assert_eq!(output.code == 0, is_rolled_back, "{output}");
         if !is_rolled_back {
+            // Users paste the first remedy, so it must not be the empty backup.
+            let first = output.command("restore snapshot/");
+            env.ok(&first.replacen("restore ", "restore --to copy ", 1)).await;
+            assert_eq!(files(&env, "copy"), "v1");
             env.answer("restore --all", &["yes"; 3])
                 .await
                 .assert_has("is much smaller");
