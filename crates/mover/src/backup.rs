@@ -388,9 +388,10 @@ mod tests {
     fn reports_vanished_snapshots_of_same_source() {
         let existing = [("a", "/other"), ("b", "/data"), ("c", "/data")].map(|(id, path)| snapshot(id, path));
         let mut repository = Expiring(RefCell::new(existing.into()));
+        let volume = tempfile::tempdir().unwrap();
         let item = |uid: &str| BackupItem {
             uid: uid.to_owned(),
-            read_from: "/".to_owned(),
+            read_from: volume.path().display().to_string(),
             source: source("/data"),
             tags: BTreeMap::new(),
             description: None,

@@ -94,7 +94,7 @@ impl Bucket {
     pub fn create(&mut self) {
         self.fixture.unique_id = None;
         let created = self.run(Operation::Bootstrap { create: true });
-        self.fixture.unique_id.clone_from(&created.outcome().unique_id);
+        self.fixture.use_repository(&created);
     }
 
     /// The mover's command for `spec`, with this bucket as the backend.

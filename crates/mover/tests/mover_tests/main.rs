@@ -18,6 +18,7 @@ mod pins;
 mod privileged;
 mod replication;
 mod requests;
+mod restic_key;
 mod restic_locks;
 mod restores;
 mod resume;

@@ -133,10 +133,18 @@ impl Fixture {
         let mut fixture = Self::empty();
         fixture.engine = engine;
         let run = fixture.run(Operation::Bootstrap { create: true });
-        assert_eq!(run.code, Some(0), "{}", run.message);
-        fixture.unique_id.clone_from(&run.outcome().unique_id);
-        assert!(fixture.unique_id.is_some());
+        fixture.use_repository(&run);
         fixture
+    }
+
+    /// Makes later runs use the repository that a bootstrap has just created.
+    pub fn use_repository(&mut self, bootstrap: &Run) {
+        assert_eq!(bootstrap.code, Some(0), "{}", bootstrap.message);
+        let unique_id = bootstrap.outcome().unique_id.clone().unwrap();
+        if self.engine == EngineKind::Restic {
+            crate::restic_key::replace(&self.path("repository"), &unique_id);
+        }
+        self.unique_id = Some(unique_id);
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -205,8 +213,7 @@ impl Fixture {
             fixture.directory(directory, 0o777);
         }
         let created = fixture.run_as(1000, Operation::Bootstrap { create: true });
-        assert_eq!(created.code, Some(0), "{}", created.message);
-        fixture.unique_id.clone_from(&created.outcome().unique_id);
+        fixture.use_repository(&created);
         let items = vec![fixture.item("uid")];
         let backup = fixture.run_as(1050, Operation::Backup { items });
         assert_eq!(backup.code, Some(0), "{}", backup.message);

@@ -126,6 +126,8 @@ pub async fn serve_with_errors(
     let service = builder.build();
     loop {
         let (socket, _) = listener.accept().await?;
+        // Otherwise the body of a response waits 40 ms for the delayed acknowledgement of its headers.
+        socket.set_nodelay(true)?;
         let service = service.clone();
         tokio::spawn(async move {
             // Client disconnects are expected.

@@ -238,7 +238,7 @@ impl Context<'_> {
             return;
         }
         let run_tests = |stage| self.run_stage(stage, || stages::tests(self, stage));
-        run_tests(Stage::Unit);
+        self.run_stage(Stage::Unit, || stages::unit(self));
         std::thread::scope(|scope| {
             let (busy, until_free) = mpsc::channel::<()>();
             let e2e = scope.spawn(|| self.run_stage(Stage::E2e, || scenarios::e2e(self, || drop(busy))));

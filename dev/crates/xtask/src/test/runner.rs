@@ -123,7 +123,7 @@ impl Runner {
             .args(tests.iter().map(|test| &test.name))
             .envs(prepare(context, tests)?)
             .envs(env);
-        let name = format!("{label}-{}", binary.replace("::", "-"));
+        let name = format!("{label}-{}", binary.replace("::", "-").replace('/', "-"));
         let log = context.log(&name);
         let success = run_logged(&name, &log, &mut command)?;
         let outcome = results::from_libtest(binary, &fs::read_to_string(&log)?);

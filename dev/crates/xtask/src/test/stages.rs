@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 use super::report::Outcome;
 use super::runner::{self, Env};
-use super::selection::Need;
+use super::selection::{Need, Test};
 use super::{Cleanup, Context, Engine};
 use crate::cluster::Mode;
 use crate::{cargo, checks, cluster, dist, sh};
@@ -113,7 +113,25 @@ pub fn lint(context: &Context) -> Result<Outcome> {
     Ok(all.outcome)
 }
 
-/// Runs the tests of a stage that needs no cluster.
+/// Runs the `unit` stage.
+pub fn unit(context: &Context) -> Result<Outcome> {
+    // Each process of these binaries generates the CRDs and compiles their rules, which takes longer than most tests.
+    const IN_ONE_PROCESS: [&str; 2] = ["holdfast-operator::controllers", "kubectl-holdfast::bin/kubectl-holdfast"];
+    let runner = context.runner()?;
+    let tests = context.select(Stage::Unit)?.into_iter();
+    let (shared, isolated): (Vec<&Test>, Vec<&Test>) = tests.partition(|test| IN_ONE_PROCESS.contains(&test.binary.as_str()));
+    let mut outcome = Outcome::default();
+    for suite in shared.chunk_by(|a, b| a.binary == b.binary) {
+        outcome.extend(runner.libtest(context, "unit", suite, Env::new())?);
+    }
+    // Tests of outages, stalls and locks mostly wait.
+    let threads = std::thread::available_parallelism()?.get() + 2;
+    let env: Env = vec![("NEXTEST_TEST_THREADS", threads.to_string().into())];
+    outcome.extend(runner.nextest(context, "unit", "unit", &isolated, env)?);
+    Ok(outcome)
+}
+
+/// Runs the tests of another stage that needs no cluster.
 pub fn tests(context: &Context, stage: Stage) -> Result<Outcome> {
     let tests = context.select(stage)?;
     let name = stage.to_string();

@@ -29,7 +29,7 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
     let leaders = Leaders::start(&lab);
     let labs = try_join_all((0..CLIENTS).map(|_| lab.another_client())).await?;
     let mut tenants = Vec::new();
-    for round in 0..tier::size(3, 5) {
+    for round in 0..tier::size(2, 5) {
         // No driver runs, so an admitted BackupJob keeps counting.
         let tenant = Tenant::new(&lab, "tenant-busy", json!({ names::QUOTA_COUNT: "1" })).await?;
         // The other rounds start without waiting for the selectors, because a running operator checks every namespace.

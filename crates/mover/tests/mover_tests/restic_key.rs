@@ -1,0 +1,40 @@
+//! Makes a Restic repository cheap to open. With the default scrypt parameters, deriving the key is nine tenths of a
+//! mover run in these tests. The engine's tests and the cluster scenarios keep the default.
+
+use crate::support::{PASSWORD, random_bytes};
+use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
+use aes256ctr_poly1305aes::aead::Aead as _;
+use rustic_core::Id;
+use rustic_core::repofile::{KeyFile, MasterKey};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use std::fs;
+use std::path::Path;
+
+/// Replaces the key of an empty repository, and keeps the owners and modes of its files.
+///
+/// The master key and the config are also new, because reading the old ones would take another derivation.
+pub fn replace(repository: &Path, unique_id: &str) {
+    let master = MasterKey::new();
+    let keys = repository.join("keys");
+    let path = fs::read_dir(&keys).unwrap().next().unwrap().unwrap().path();
+    let mut file: KeyFile = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    file.n = 16;
+    file.data = encrypt(file.kdf_key(&PASSWORD).unwrap().to_keys().into(), &json!(master));
+    let bytes = serde_json::to_vec(&file).unwrap();
+    fs::write(&path, &bytes).unwrap();
+    let id = Id::new(Sha256::digest(&bytes).into());
+    fs::rename(path, keys.join(id.to_hex().as_str())).unwrap();
+
+    // Any irreducible polynomial of degree 53 is valid.
+    let config = json!({ "version": 2, "id": unique_id, "chunker_polynomial": "3da3358b4dc173" });
+    let config = encrypt([master.encrypt, master.mac.k, master.mac.r], &config);
+    fs::write(repository.join("config"), config).unwrap();
+}
+
+fn encrypt(key: [Vec<u8>; 3], value: &Value) -> Vec<u8> {
+    let key: aes256ctr_poly1305aes::Key = key.into_iter().flatten().collect();
+    let nonce = random_bytes(16);
+    let encrypted = Aes256CtrPoly1305Aes::new(&key).encrypt(nonce.as_slice().into(), value.to_string().as_bytes());
+    [nonce, encrypted.unwrap()].concat()
+}
