@@ -169,7 +169,6 @@ pub(crate) use on_both_engines;
 
 on_both_engines!(
     "needs kopia";
-    single_file_snapshot_restores_into_target,
     corrupt_blob_loses_only_its_file,
     selection_changes_only_selected_paths,
     invalid_selection_writes_nothing,
@@ -179,6 +178,7 @@ on_both_engines!(
 
 on_both_engines!(
     "slow, needs kopia";
+    single_file_snapshot_restores_into_target,
     growing_file_restores_as_stored,
     vanishing_files_do_not_affect_others,
     missing_pack_is_damage,
@@ -349,7 +349,7 @@ fn restic_stdin_and_multi_path_snapshots_restore_as_stored() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_stdin_snapshot_restores_as_one_file() {
     let setup = Setup::kopia();
     let id = setup.cli_snapshot(&["/dump", "--stdin-file=db.sql"]);

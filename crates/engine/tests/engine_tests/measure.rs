@@ -56,7 +56,7 @@ fn restic_volume_under_a_new_policy_name_is_measured_once() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_volume_under_a_new_policy_name_is_measured_once() {
     volume_under_a_new_policy_name_is_measured_once(&kopia());
 }

@@ -71,7 +71,7 @@ fn precise_member(taken: &TakenSnapshot) -> BatchMember {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn new_repository_has_epochs_of_six_hours() {
     let fixture = fixture();
     connect(&fixture);
@@ -237,7 +237,7 @@ fn backup_applies_options_tags_and_description() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn bootstrap_applies_format_and_cache_settings() {
     let mut fixture = Fixture::empty();
     fixture.engine = EngineKind::Kopia;
@@ -295,7 +295,7 @@ fn bootstrap_applies_format_and_cache_settings() {
 }
 
 #[test]
-#[ignore = "needs kopia, root"]
+#[ignore = "slow, needs kopia, root"]
 fn restore_reports_unrestored_metadata() {
     let fixture = fixture();
     assert_reports_unrestored_owner(&fixture);

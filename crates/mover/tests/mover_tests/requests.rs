@@ -96,7 +96,7 @@ fn restic_probe_detects_changes_with_at_most_ten_requests() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_probe_detects_changes_with_at_most_ten_requests() {
     check_probe(EngineKind::Kopia, |bucket| {
         bucket.kopia(&["repository", "change-password", "--new-password=another"]);

@@ -35,6 +35,7 @@ pub fn replace(repository: &Path, unique_id: &str) {
 fn encrypt(key: [Vec<u8>; 3], value: &Value) -> Vec<u8> {
     let key: aes256ctr_poly1305aes::Key = key.into_iter().flatten().collect();
     let nonce = random_bytes(16);
-    let encrypted = Aes256CtrPoly1305Aes::new(&key).encrypt(nonce.as_slice().into(), value.to_string().as_bytes());
+    let encrypted =
+        Aes256CtrPoly1305Aes::new(&key).encrypt(nonce.as_slice().into(), value.to_string().as_bytes());
     [nonce, encrypted.unwrap()].concat()
 }

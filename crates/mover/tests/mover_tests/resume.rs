@@ -23,7 +23,7 @@ on_both_engines! {
     old_files_with_the_size_and_time_of_the_snapshot_are_replaced, "needs kopia";
     resumed_merge_keeps_other_files_and_leaves_none_of_its_own, "needs kopia";
     resumed_restore_keeps_existing_files_if_asked_to, "slow, needs kopia";
-    edited_restore_does_not_trust_the_files_that_it_kept, "needs kopia";
+    edited_restore_does_not_trust_the_files_that_it_kept, "slow, needs kopia";
     selected_paths_are_resumed_in_a_new_volume, "slow, needs kopia";
     resumed_rollback_fits_a_nearly_full_volume: "needs root", "slow, needs kopia, root";
     short_outage_does_not_end_the_attempt, "slow, needs kopia";

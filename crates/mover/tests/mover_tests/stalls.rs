@@ -228,7 +228,7 @@ fn past_outage_is_not_reported_as_lost_files_by_restic() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn past_outage_is_not_reported_as_lost_files_by_kopia() {
     let fixture = Fixture::with(EngineKind::Kopia);
     let taken = fixture.run(backup_of_new_data(&fixture, "a")).taken().remove(0);

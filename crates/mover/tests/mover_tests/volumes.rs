@@ -33,21 +33,21 @@ macro_rules! on_both_engines {
 
 on_both_engines!(
     "needs kopia, root";
-    group_member_can_delete_snapshot,
-    overwrites_another_users_file_in_a_writable_directory,
     hard_links_are_restored_or_refused_before_deleting,
     sparse_files_are_rolled_back_sparsely,
     dry_run_changes_nothing,
-    interrupted_rollback_is_marked_although_the_root_is_unwritable,
-    half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     safety_backup_holds_every_file_or_fails,
-    dry_run_predicts_that_a_safety_backup_would_lack_a_file,
     rollback_succeeds_on_an_ordinary_volume,
     rollback_fits_a_full_volume,
 );
 
 on_both_engines!(
     "slow, needs kopia, root";
+    dry_run_predicts_that_a_safety_backup_would_lack_a_file,
+    half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
+    interrupted_rollback_is_marked_although_the_root_is_unwritable,
+    overwrites_another_users_file_in_a_writable_directory,
+    group_member_can_delete_snapshot,
     inaccessible_lost_and_found_is_tolerated,
     restores_root_owner_and_mode,
     overwrites_read_only_directories,

@@ -185,12 +185,12 @@ on_both_engines!(
     "needs kopia";
     unreadable_bucket_is_not_empty,
     denied_request_never_means_absent,
-    misconfigured_storage_is_reported_with_its_cause,
     private_ca_is_trusted_only_when_configured,
 );
 
 on_both_engines!(
     "slow, needs kopia";
+    misconfigured_storage_is_reported_with_its_cause,
     two_prefixes_of_one_bucket_are_two_repositories,
     prefix_is_encoded_once,
     wrong_credentials_are_classified,

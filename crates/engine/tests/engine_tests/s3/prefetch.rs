@@ -29,7 +29,7 @@ fn wrap(kopia: &Path, directory: &Path) -> Kopia {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
     let kopia = crate::cli::binary();
     let fixture = Fixture::new();

@@ -48,7 +48,7 @@ fn restic_exchanges_the_token_for_keys() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_exchanges_the_token_for_keys() {
     token_is_exchanged_for_keys(Some(Kopia::default()));
 }

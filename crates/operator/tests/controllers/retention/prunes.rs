@@ -269,6 +269,7 @@ async fn crash_after_marking_vanished_converges() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn batch_is_truncated_to_fit_thousands_of_kept_ids() {
     let fixture = Fixture::new(10);
     for n in 0..200 {

@@ -4,7 +4,8 @@
 //! write rejected or its response lost, and with lagging watches. Every run must reach the same final state
 //! and satisfy [`invariants`] after each request.
 //!
-//! By default, faults other than crashes are sampled. Set `HOLDFAST_SWEEP=whole` to run all of them,
+//! By default, the scenarios of the breaker and the recycle bin crash after every write, and all other faults are
+//! sampled. Set `HOLDFAST_SWEEP=whole` to run all of them,
 //! `HOLDFAST_SWEEP_ONLY` to filter scenarios by name, and `HOLDFAST_SWEEP_END` to print final states.
 
 mod bin_scenarios;
@@ -203,6 +204,7 @@ fn sweep(scenario: &Scenario, sample: Option<usize>, tally: &Tally) {
         println!("{}: {expected:#}", scenario.name);
     }
     tally.compare(scenario, Fault::Nothing, 0, &baseline, &expected);
+    let (offset, stride) = sample.map_or((0, 1), |index| (index % scenario.stride, scenario.stride));
     let mut points = 0;
     for lag in LAGS {
         let requests = if lag == 0 {
@@ -212,7 +214,11 @@ fn sweep(scenario: &Scenario, sample: Option<usize>, tally: &Tally) {
             tally.compare(scenario, Fault::Nothing, lag, &lagged, &expected);
             lagged.requests
         };
-        for fault in faults(&requests, lag, sample) {
+        for fault in faults(&requests, lag, sample)
+            .into_iter()
+            .skip(offset)
+            .step_by(stride)
+        {
             let result = run(scenario, fault, lag);
             tally.compare(scenario, fault, lag, &result, &expected);
             points += 1;

@@ -25,6 +25,9 @@ pub struct Scenario {
     pub cap: u32,
     /// Whether deletions wait for running backups.
     pub exclusive_deletes: bool,
+    /// The sampled sweep injects one in this many of its faults. Above 1 for scenarios that mostly repeat the
+    /// requests of others.
+    pub stride: usize,
 }
 
 /// Returns a scenario with user actions.
@@ -42,6 +45,7 @@ pub const fn with_steps(
         starts_after: 1,
         cap: 0,
         exclusive_deletes: false,
+        stride: 1,
     }
 }
 
@@ -106,8 +110,11 @@ pub fn running(objects: &Objects) -> bool {
 
 pub fn all() -> Vec<Scenario> {
     let mut all = breaker();
-    all.extend(cause_scenarios::all());
-    all.extend(mover_scenarios::all());
+    let variants = cause_scenarios::all().into_iter().chain(mover_scenarios::all());
+    all.extend(variants.map(|scenario| Scenario {
+        stride: 4,
+        ..scenario
+    }));
     all.extend(bin_scenarios::all());
     all
 }

@@ -14,7 +14,7 @@ use kube::api::{Api, DeleteParams, ListParams};
 use serde_json::json;
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn s3_repository_supports_backup_and_deletion() -> Result<()> {
     let lab = Lab::for_test().await?;
     let store = format!("s3-{}", suffix());

@@ -116,10 +116,14 @@ pub fn lint(context: &Context) -> Result<Outcome> {
 /// Runs the `unit` stage.
 pub fn unit(context: &Context) -> Result<Outcome> {
     // Each process of these binaries generates the CRDs and compiles their rules, which takes longer than most tests.
-    const IN_ONE_PROCESS: [&str; 2] = ["holdfast-operator::controllers", "kubectl-holdfast::bin/kubectl-holdfast"];
+    const IN_ONE_PROCESS: [&str; 2] = [
+        "holdfast-operator::controllers",
+        "kubectl-holdfast::bin/kubectl-holdfast",
+    ];
     let runner = context.runner()?;
     let tests = context.select(Stage::Unit)?.into_iter();
-    let (shared, isolated): (Vec<&Test>, Vec<&Test>) = tests.partition(|test| IN_ONE_PROCESS.contains(&test.binary.as_str()));
+    let (shared, isolated): (Vec<&Test>, Vec<&Test>) =
+        tests.partition(|test| IN_ONE_PROCESS.contains(&test.binary.as_str()));
     let mut outcome = Outcome::default();
     for suite in shared.chunk_by(|a, b| a.binary == b.binary) {
         outcome.extend(runner.libtest(context, "unit", suite, Env::new())?);
