@@ -6,8 +6,10 @@ use crate::{
     ClusterRepository, Maintenance, Repository, RepositoryReplication, Restore, Snapshot, SnapshotPolicy,
     SnapshotSchedule, names,
 };
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// Why a manifest cannot be validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,10 +78,15 @@ fn read<K: DeserializeOwned + kube::CustomResourceExt>(
     object: &Value,
     validate: impl Fn(&K) -> Vec<Violation>,
 ) -> Result<Vec<Violation>, ManifestError> {
+    // Generating a CRD costs far more than the check, and the plugin checks every object of a plan.
+    static SCHEMAS: Mutex<BTreeMap<&str, Value>> = Mutex::new(BTreeMap::new());
     let shape = |error: serde_json::Error| ManifestError::Malformed(error.to_string());
     let typed: K = serde_json::from_value(object.clone()).map_err(shape)?;
-    let schema = serde_json::to_value(&K::crd().spec.versions[0].schema).map_err(shape)?;
     let mut violations = validate(&typed);
+    let mut schemas = SCHEMAS.lock();
+    let schema = schemas
+        .entry(K::crd_name())
+        .or_insert_with(|| json!(K::crd().spec.versions[0].schema));
     for path in unknown_fields(
         &object["spec"],
         &schema["openAPIV3Schema"]["properties"]["spec"],
