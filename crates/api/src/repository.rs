@@ -400,8 +400,6 @@ pub struct RepositoryStatus {
     pub unique_id: Option<String>,
     /// Name of the backend in use.
     pub backend: Option<String>,
-    /// resourceVersion of the password Secret that was last tried.
-    pub resolved_credential_version: Option<String>,
     /// Last observed size of the repository.
     pub storage_stats: Option<StorageStats>,
     /// Space that the repository occupies in storage. The first scan and each maintenance run measure it.

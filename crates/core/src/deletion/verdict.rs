@@ -50,29 +50,13 @@ impl DeletionVerdict {
     /// Whether the snapshot is to be deleted from the repository.
     #[must_use]
     pub fn deletes(self) -> bool {
-        match self {
-            Self::Delete(_) => true,
-            Self::InFlight
-            | Self::NoData(_)
-            | Self::Orphan(_)
-            | Self::Retain(_)
-            | Self::Wait(_)
-            | Self::Held(_) => false,
-        }
+        matches!(self, Self::Delete(_))
     }
 
     /// Whether the breaker holds the deletion.
     #[must_use]
     pub fn is_held(self) -> bool {
-        match self {
-            Self::Held(_) => true,
-            Self::InFlight
-            | Self::NoData(_)
-            | Self::Orphan(_)
-            | Self::Retain(_)
-            | Self::Wait(_)
-            | Self::Delete(_) => false,
-        }
+        matches!(self, Self::Held(_))
     }
 
     /// The cause, if the verdict is Wait.
@@ -290,23 +274,4 @@ pub enum Rule {
     Breaker,
     /// The rules for an expired bin entry, whose Snapshot has already passed the others.
     Expiry,
-}
-
-impl Rule {
-    /// The rule's number in `docs/design/deletion.md#deletion-rules`; 0 if it has none.
-    #[must_use]
-    pub fn number(self) -> u8 {
-        match self {
-            Self::DeletionQueue | Self::InFlight | Self::Expiry => 0,
-            Self::Skip => 1,
-            Self::ApiGoingAway => 2,
-            Self::NothingRecorded => 3,
-            Self::Namespace => 4,
-            Self::PruneAnnotation => 5,
-            Self::ScheduleGuard => 6,
-            Self::Policy => 7,
-            Self::SharedOrUnknown => 8,
-            Self::Breaker => 9,
-        }
-    }
 }

@@ -14,7 +14,7 @@ pub mod wire;
 use holdfast_quota_core::driver::{self, DriverFacts};
 use holdfast_quota_core::runs::JobStart;
 use holdfast_quota_core::tenancy::Tenants;
-use holdfast_quota_core::{Application, Capabilities, Location, StrategyKind, capability};
+use holdfast_quota_core::{Application, Capabilities, Location, capability};
 use parking_lot::{RwLock, RwLockReadGuard};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
@@ -259,11 +259,5 @@ impl Cache {
     #[must_use]
     pub fn run_location(&self, namespace: &str, job: &str) -> Option<Location> {
         self.read().run_location(namespace, job)
-    }
-
-    /// The installed strategy kinds.
-    #[must_use]
-    pub fn strategy_kinds(&self) -> Vec<StrategyKind> {
-        self.read().strategy_kinds()
     }
 }

@@ -252,10 +252,6 @@ impl State {
         self.unreadable.values().any(|uids| uids.contains(uid))
     }
 
-    pub(super) fn strategy_kinds(&self) -> Vec<StrategyKind> {
-        self.strategy_kinds.iter().cloned().collect()
-    }
-
     pub(super) fn apply(&mut self, change: Change) -> BTreeSet<Dirty> {
         let mut dirty = BTreeSet::new();
         match change {

@@ -46,7 +46,6 @@ impl Batch {
 struct Observed {
     batches: BTreeMap<String, Batch>,
     peak: usize,
-    peak_since: usize,
     interruptions: usize,
     ready: bool,
 }
@@ -163,18 +162,6 @@ impl Watch {
         lock(&self.seen).peak
     }
 
-    /// Resets [`Watch::peak_since_mark`].
-    pub fn mark(&self) {
-        let mut seen = lock(&self.seen);
-        seen.peak_since = 0;
-        seen.count();
-    }
-
-    /// The peak number of concurrent Jobs since [`Watch::mark`].
-    pub fn peak_since_mark(&self) -> usize {
-        lock(&self.seen).peak_since
-    }
-
     /// The number of watch restarts.
     pub fn interruptions(&self) -> usize {
         lock(&self.seen).interruptions
@@ -232,6 +219,5 @@ impl Observed {
     fn count(&mut self) {
         let alive = self.batches.values().filter(|b| b.is_alive()).count();
         self.peak = self.peak.max(alive);
-        self.peak_since = self.peak_since.max(alive);
     }
 }

@@ -163,7 +163,7 @@ fn data_is_deleted_exactly_when_no_guard_applies() {
         assert_eq!(free, !a_guard_applies(m, c), "{m:?} {c:?} {guarded:?}");
         match guarded {
             Guarded::Decided(verdict, rule) => {
-                assert!((1..=8).contains(&rule.number()));
+                assert!((Rule::Skip..Rule::Breaker).contains(&rule));
                 assert!(verdict.finalizes_without_deleting() || verdict.wait().is_some());
                 if verdict.finalizes_without_deleting() {
                     // A deletion that keeps its data does not count, unless its namespace is unreadable.
@@ -285,7 +285,7 @@ fn check_alone(m: &SnapshotFacts, queue: &DeletionQueue, plan: &DeletionPlan) {
     let repository = &queue.repositories[0];
     assert_eq!(plan.decisions.len(), 1);
     let decision = &plan.decisions[0];
-    assert!(decision.rule.number() >= 1);
+    assert!((Rule::Skip..=Rule::Breaker).contains(&decision.rule));
     assert_eq!(
         plan.submit.is_some(),
         decision.verdict.deletes() && decision.deferred_by.is_none()

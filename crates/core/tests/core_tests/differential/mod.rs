@@ -141,8 +141,8 @@ fn decision_matches_reference_implementation() {
     println!("{:>9} combinations", number + SAMPLES);
     for (difference, times) in &found {
         println!(
-            "rule {}: {} ({times} times), first at: {}",
-            difference.rule.number(),
+            "rule {:?}: {} ({times} times), first at: {}",
+            difference.rule,
             difference.description,
             compare::describe(&difference.point)
         );
