@@ -94,7 +94,7 @@ types! {
     BOOTSTRAPPED: "Bootstrapped", REPOSITORIES, None, None, "The repository was connected or created, and its unique ID is known.";
     BACKEND_REACHABLE: "BackendReachable", REPOSITORIES, Some(false), Some(Severity::Warning), "The last health probe succeeded. After `spec.health.probe.failureThreshold` consecutive failures, the repository is Degraded.";
     MASS_DELETION_HELD: "MassDeletionHeld", REPOSITORIES, Some(true), None, "Deletions need approval, and the message has the command. The repository stays Ready.";
-    EXPIRY_HELD: "ExpiryHeld", REPOSITORIES, Some(true), None, "Snapshots in the recycle bin cannot expire without approval, and the message has the command.";
+    EXPIRY_HELD: "ExpiryHeld", REPOSITORIES, Some(true), None, "Backups in the recycle bin cannot expire without approval, and the message has the command.";
     HISTORY_AT_RISK: "HistoryAtRisk", REPOSITORIES, Some(true), None, "A source will lose more than half of its days of history when the recycle bin is emptied.";
     DELETION_JOBS_FAILING: "DeletionJobsFailing", REPOSITORIES, Some(true), Some(Severity::Error), "Delete Jobs cannot start or connect. They are retried, and the failures do not count against individual Snapshots.";
     JOURNAL_INCOMPLETE: "JournalIncomplete", REPOSITORIES, Some(true), None, "Adoption is paused because the record of retained backups is incomplete.";

@@ -98,7 +98,9 @@ fn select(listing: &Listing, namespace: &str, name: &str) -> Result<Deletion> {
             )
         }
         (None, Some(_)) => {
-            bail!("Snapshot {name} belongs to a policy: delete it with kubectl, then purge it from the bin")
+            bail!(
+                "Snapshot {name} belongs to a policy: delete it with kubectl, then purge it from the recycle bin"
+            )
         }
         (Some(_), Some(_)) => bail!(
             "{name} is both a Snapshot and a DeletedSnapshot: annotate one of them with {}",

@@ -149,7 +149,7 @@ reasons! {
         Discovered: Normal, NoCommand, "A repository scan found the backup, and no policy manages it.";
         DiscoveredSnapshotUnplaced: Warning, NoCommand, "Discovered backups belong to no namespace that may use the repository, so they have no Snapshot object.";
         OtherClustersFound: Warning, NoCommand, "The repository has backups of other clusters, which Holdfast neither adopts nor deletes.";
-        JournalIncomplete: Error, DecideJournal, "The record of retained backups was lost or cannot be written, so adoption is paused. It resumes when a scan finds no unmanaged backups or a user runs the command in the message.";
+        JournalIncomplete: Error, DecideJournal, "The record of retained backups was lost or cannot be written, so adoption is paused. It resumes when a scan finds no discovered backups or a user runs the command in the message.";
     }
     "Policies and schedules" {
         IdentityInvalid: Error, Edit(Policy, "change spec.identity"), "The username or hostname cannot be resolved. No backups run until you correct it.";

@@ -207,7 +207,7 @@ impl BackupMetrics {
             ),
             reappeared: runtime.metric(
                 "kopiur_deleted_snapshots_reappeared",
-                "Snapshots that reappeared in the repository after their deletion was confirmed",
+                "Backups that reappeared in the repository after their deletion was confirmed",
             ),
             pending: runtime.leader_gauge(
                 "kopiur_snapshot_deletions_pending_external",
@@ -218,8 +218,8 @@ impl BackupMetrics {
                 "Snapshot deletions held by mass-deletion protection",
             ),
             completed: runtime.metric("kopiur_snapshots_completed", "Finished backups, by result"),
-            bin_entries: runtime.leader_gauge("kopiur_bin_snapshots", "Snapshots in a repository's recycle bin"),
-            bin_held: runtime.leader_gauge("kopiur_bin_snapshots_held", "Snapshots in the recycle bin that cannot expire without approval"),
+            bin_entries: runtime.leader_gauge("kopiur_bin_snapshots", "Backups in a repository's recycle bin"),
+            bin_held: runtime.leader_gauge("kopiur_bin_snapshots_held", "Backups in the recycle bin that cannot expire without approval"),
             bin_at_risk: runtime.leader_gauge("kopiur_bin_sources_at_risk", "Sources that lose more than half of their days when the recycle bin is emptied"),
             last_backup: runtime.leader_gauge(
                 "kopiur_policy_last_backup_success_timestamp_seconds",

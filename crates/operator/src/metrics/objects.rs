@@ -115,7 +115,7 @@ const REPOSITORY_GAUGES: [Definition<RepositoryStatus>; 3] = [
     ),
     (
         "kopiur_repo_snapshot_count",
-        "Snapshots in a repository at the last scan",
+        "Backups in a repository at the last scan",
         |s| s.storage_stats.as_ref()?.snapshot_count,
     ),
     (

@@ -138,7 +138,7 @@ fn list_command(view: &RepositoryView) -> Command {
 
 fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> String {
     format!(
-        "Snapshots in the recycle bin that cannot expire without approval: {count}. Deleting them would leave too \
+        "Backups in the recycle bin that cannot expire without approval: {count}. Deleting them would leave too \
          many days without a backup, or a source without any. To list and undelete them: \
          {}. To let them expire on their dates: {}",
         list_command(view),
