@@ -450,7 +450,7 @@ fn has_snapshots_at(
         })
 }
 
-/// The source under which the policy's PVC is backed up (`docs/identity.md#snapshot-identity`).
+/// The source under which the policy's PVC is backed up (`docs/identity.md#backup-identity`).
 #[must_use]
 pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> SourceId {
     SourceId {
