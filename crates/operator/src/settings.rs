@@ -83,10 +83,6 @@ pub struct Settings {
         value_delimiter = ','
     )]
     pub workload_identity_service_accounts: Vec<String>,
-    /// For tests: deletions require exclusive repository access with every engine
-    /// (`docs/design/deletion.md#repository-lock`).
-    #[arg(long, env = "HOLDFAST_TEST_EXCLUSIVE_DELETES", default_value_t = false, action = clap::ArgAction::Set, hide = true)]
-    pub exclusive_deletes: bool,
     /// For tests: seconds that each mover waits before it connects.
     #[arg(long, env = holdfast_protocol::TEST_CONNECT_DELAY, default_value_t = 0, hide = true)]
     pub connect_delay_seconds: u32,

@@ -61,7 +61,7 @@ pub async fn acquire(
     operation: Operation,
 ) -> Result<Result<Guard, Blocker>, Error> {
     let unique_id = repository.unique_id().unwrap_or_default();
-    let exclusive = is_exclusive(ctx, repository) || has_exclusive_deletes(ctx, unique_id);
+    let exclusive = engine_is_exclusive(repository.spec.engine) || has_exclusive_deletes(ctx, unique_id);
     acquire_by_id(ctx, unique_id, exclusive, operation).await
 }
 
@@ -95,11 +95,9 @@ pub(super) async fn acquire_by_id(
 #[must_use]
 pub fn has_exclusive_deletes(ctx: &Context, unique_id: &str) -> bool {
     let repositories = ctx.cache.repositories_of(&queue(unique_id));
-    repositories.iter().any(|view| is_exclusive(ctx, view))
-}
-
-fn is_exclusive(ctx: &Context, view: &RepositoryView) -> bool {
-    engine_is_exclusive(view.spec.engine) || ctx.settings.exclusive_deletes
+    repositories
+        .iter()
+        .any(|view| engine_is_exclusive(view.spec.engine))
 }
 
 /// Mirrors the engine crate, which the operator does not link. An unknown engine is assumed to be exclusive.

@@ -109,6 +109,15 @@ impl Fixture {
         fixture
     }
 
+    /// Returns a fixture whose repository uses Kopia, so that deletions and backups exclude each other.
+    pub fn with_kopia() -> Self {
+        let fixture = Self::new(10);
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
+        fixture
+    }
+
     /// Builds the context of a newly started operator.
     fn context(server: &Server, cache: Arc<Cache>) -> Context {
         let settings = Settings::parse_from([

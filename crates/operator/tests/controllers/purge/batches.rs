@@ -344,10 +344,6 @@ async fn jobs_are_counted_only_with_a_limit() {
 
 // Exclusive access.
 
-fn enable_exclusive_deletes(fixture: &mut Fixture) {
-    fixture.ctx.settings.exclusive_deletes = true;
-}
-
 fn writer(fixture: &Fixture, name: &str) -> String {
     let path = format!("{JOBS}/{name}");
     fixture.server.put(
@@ -377,8 +373,7 @@ fn lease_time(fixture: &Fixture, which: &str) -> Option<Timestamp> {
 
 #[tokio::test]
 async fn batch_waits_for_running_backups() {
-    let mut fixture = Fixture::new(10);
-    enable_exclusive_deletes(&mut fixture);
+    let fixture = Fixture::with_kopia();
     fixture.snapshot("a", json!({}));
     let path = writer(&fixture, "nightly");
     fixture.reconcile().await;
@@ -405,8 +400,7 @@ async fn batch_waits_for_running_backups() {
 
 #[tokio::test]
 async fn batch_runs_concurrently_after_ten_minutes() {
-    let mut fixture = Fixture::new(10);
-    enable_exclusive_deletes(&mut fixture);
+    let fixture = Fixture::with_kopia();
     fixture.snapshot("a", json!({}));
     writer(&fixture, "endless");
     fixture.reconcile().await;
@@ -421,8 +415,7 @@ async fn batch_runs_concurrently_after_ten_minutes() {
 
 #[tokio::test]
 async fn preflight_finds_uncached_backup_job() {
-    let mut fixture = Fixture::new(10);
-    enable_exclusive_deletes(&mut fixture);
+    let fixture = Fixture::with_kopia();
     fixture.snapshot("a", json!({}));
     let path = writer(&fixture, "nightly");
     fixture.forget_job(&path);
@@ -448,8 +441,7 @@ fn members_of(fixture: &Fixture) -> Vec<String> {
 
 #[tokio::test]
 async fn backup_waits_for_batch_then_has_priority() {
-    let mut fixture = Fixture::new(10);
-    enable_exclusive_deletes(&mut fixture);
+    let fixture = Fixture::with_kopia();
     fixture.snapshot("a", json!({}));
     fixture.reconcile().await;
     let (path, _) = fixture.job().unwrap();
@@ -510,8 +502,7 @@ async fn backup_waits_for_batch_then_has_priority() {
 
 #[tokio::test]
 async fn unstartable_batch_defers_backups_at_most_five_minutes() {
-    let mut fixture = Fixture::new(10);
-    enable_exclusive_deletes(&mut fixture);
+    let fixture = Fixture::with_kopia();
     fixture.snapshot("a", json!({}));
     fixture.reconcile().await;
     let (path, _) = fixture.job().unwrap();

@@ -19,8 +19,7 @@ const NIGHTLY: &str = "/apis/batch/v1/namespaces/backup/jobs/nightly";
 /// Returns a fixture with exclusive deletes. If `stops` is true, suspended Jobs stop immediately. Otherwise
 /// they never stop.
 fn fixture(stops: bool) -> Fixture {
-    let mut fixture = Fixture::new(10);
-    fixture.ctx.settings.exclusive_deletes = true;
+    let fixture = Fixture::with_kopia();
     if stops {
         fixture.server.after_write(|write, objects| {
             if write.path == NIGHTLY && objects.by_path[NIGHTLY]["spec"]["suspend"] == true {

@@ -3,7 +3,7 @@
 use super::cluster::ScenarioStep;
 use super::model::MoverFault;
 use super::scenarios::{Scenario, fails_with, job, running, scenario, skip, step, with_steps};
-use super::setup::{Setup, snapshot_path};
+use super::setup::{Setup, repository_path, snapshot_path};
 use crate::fake_api::objects::Objects;
 use holdfast_core::deletion::RepositoryKey;
 use holdfast_core::purge::names::job_name;
@@ -46,51 +46,42 @@ pub fn all() -> Vec<Scenario> {
             }),
             300,
         ),
-        Scenario {
-            exclusive_deletes: true,
-            ..with_steps("a batch waits for a writer", with_writer, || {
-                vec![ScenarioStep {
-                    when: Box::new(|o| {
-                        o.by_path.iter().any(|(path, lease)| {
-                            path.contains("/leases/")
+        with_steps("a batch waits for a writer", with_writer, || {
+            vec![ScenarioStep {
+                when: Box::new(|o| {
+                    o.by_path.iter().any(|(path, lease)| {
+                        path.contains("/leases/")
                                 && !lease["metadata"]["annotations"]
                                     ["kopiur.home-operations.com/deletion-waiting-since"]
                                     .is_null()
-                        })
+                    })
+                }),
+                then: Box::new(|o| {
+                    o.edit(&super::setup::writer_path("nightly"), |job| {
+                        job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
+                    });
+                }),
+            }]
+        }),
+        with_steps(
+            "a writer that has not started waits for a batch",
+            with_waiting_writer,
+            || {
+                let path = || super::setup::writer_path("nightly");
+                let suspended = |wanted: bool| {
+                    let path = path();
+                    move |o: &Objects| (o.by_path[&path]["spec"]["suspend"] == true) == wanted
+                };
+                vec![
+                    step(suspended(true), path(), |job| {
+                        job["status"] = json!({ "conditions": [{ "type": "Suspended", "status": "True" }] });
                     }),
-                    then: Box::new(|o| {
-                        o.edit(&super::setup::writer_path("nightly"), |job| {
-                            job["status"] =
-                                json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
-                        });
+                    step(suspended(false), path(), |job| {
+                        job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
                     }),
-                }]
-            })
-        },
-        Scenario {
-            exclusive_deletes: true,
-            ..with_steps(
-                "a writer that has not started waits for a batch",
-                with_waiting_writer,
-                || {
-                    let path = || super::setup::writer_path("nightly");
-                    let suspended = |wanted: bool| {
-                        let path = path();
-                        move |o: &Objects| (o.by_path[&path]["spec"]["suspend"] == true) == wanted
-                    };
-                    vec![
-                        step(suspended(true), path(), |job| {
-                            job["status"] =
-                                json!({ "conditions": [{ "type": "Suspended", "status": "True" }] });
-                        }),
-                        step(suspended(false), path(), |job| {
-                            job["status"] =
-                                json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
-                        }),
-                    ]
-                },
-            )
-        },
+                ]
+            },
+        ),
         long(
             scenario("the mover is killed half-way", |s| {
                 mover_fault(s, &[MoverFault::KilledHalfWay])
@@ -181,6 +172,10 @@ fn code(setup: &mut Setup<'_>, code: char, times: u32) {
 
 fn with_writer(setup: &mut Setup<'_>) {
     three(setup);
+    // Only Kopia's deletions wait for backups.
+    setup
+        .objects
+        .edit(&repository_path("nas"), |r| r["spec"]["engine"] = json!("Kopia"));
     setup.writer("nightly", "id");
 }
 

@@ -118,7 +118,6 @@ impl Process {
             "0",
         ]);
         settings.max_concurrent_delete_jobs = scenario.cap;
-        settings.exclusive_deletes = scenario.exclusive_deletes;
         settings.reconcile_concurrency = 2;
         let ctx = Arc::new(Context {
             cache,

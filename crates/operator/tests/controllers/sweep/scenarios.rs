@@ -23,8 +23,6 @@ pub struct Scenario {
     pub starts_after: u64,
     /// Cluster-wide limit on delete Jobs.
     pub cap: u32,
-    /// Whether deletions wait for running backups.
-    pub exclusive_deletes: bool,
     /// The sampled sweep injects one in this many of its faults. Above 1 for scenarios that mostly repeat the
     /// requests of others.
     pub stride: usize,
@@ -44,7 +42,6 @@ pub const fn with_steps(
         conflicts: 0,
         starts_after: 1,
         cap: 0,
-        exclusive_deletes: false,
         stride: 1,
     }
 }
