@@ -138,7 +138,6 @@ pub(crate) fn first_lost_path(original: &Value, round_trip: &Value, path: &str) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn policy(spec: Value) -> Vec<String> {
         let object = json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotPolicy",
