@@ -15,6 +15,7 @@ use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::lab::{DEPLOYMENT, TOOLS_IMAGE};
 use holdfast_e2e::{Lab, Poll, objects, restores, until};
 use holdfast_protocol::JOB_SPEC_ANNOTATION;
+use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::work::{MoverJobSpec, Operation};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ListParams, Patch, PatchParams};
@@ -88,7 +89,7 @@ pub async fn run(harness: &Harness, limits: &super::Limits, namespaces: usize) -
     };
     let step = ProgressStep::start(format!("backing up {} PVCs", namespaces * PVCS.len()));
     benchmark.protect_original(&storage).await?;
-    benchmark.repeat_backups().await?;
+    benchmark.repeat_backups(&storage).await?;
     benchmark.scan().await?;
     step.done("done");
     let mut report = Report::default();
@@ -111,9 +112,7 @@ impl Benchmark<'_> {
     }
 
     async fn protect_original(&self, storage: &S3) -> Result<()> {
-        for (name, value) in CREDENTIALS {
-            fs::write(self.scratch.join(name), value)?;
-        }
+        fs::write(self.scratch.join(objects::PASSWORD_KEY), objects::PASSWORD)?;
         let address = storage.address;
         let mut init = self.holdfast(&format!(
             "init s3://backups/all --cluster --engine restic --endpoint http://{address}"
@@ -140,12 +139,15 @@ impl Benchmark<'_> {
     }
 
     /// Runs the mover with the input of each original backup, for every lost namespace of another cluster.
-    async fn repeat_backups(&self) -> Result<()> {
+    async fn repeat_backups(&self, storage: &S3) -> Result<()> {
         let backups = ListParams::default().labels(&format!("{}={}", names::OP_LABEL, names::OP_BACKUP));
         let source = self.volume(PVCS[0]).await?;
         for pod in self.lab.api::<Pod>(ORIGINAL).list(&backups).await? {
             let mut spec = MoverJobSpec::parse(&pod.annotations()[JOB_SPEC_ANNOTATION])?;
             (spec.cluster, spec.results) = ("lost".to_owned(), None);
+            // Writing to the server's directory saves several requests for each backup.
+            let path = storage.directory.join("backups/all").display().to_string();
+            spec.repository.backend = BackendAccess::Filesystem { path };
             if let Operation::Backup { items } = &mut spec.operation {
                 let original = items.pop().context("the backup has no source")?;
                 items.extend(self.namespaces.iter().map(|namespace| {
@@ -163,10 +165,7 @@ impl Benchmark<'_> {
                 .env_clear()
                 .env("HOLDFAST_WORK_PATH", work)
                 .env("HOLDFAST_TERMINATION_PATH", self.scratch.join("outcome"))
-                .envs(
-                    ["HOLDFAST_SECRET_DIR", "HOLDFAST_BACKEND_DIR", "TMPDIR"]
-                        .map(|name| (name, self.scratch)),
-                );
+                .envs(["HOLDFAST_SECRET_DIR", "TMPDIR"].map(|name| (name, self.scratch)));
             sh::run("back up the lost namespaces", &mut mover)?;
         }
         Ok(())
