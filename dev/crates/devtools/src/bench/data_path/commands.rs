@@ -15,7 +15,7 @@ use kube::api::ListParams;
 use kube::runtime::wait::{await_condition, conditions::is_job_completed};
 
 use super::repository::{PASSWORD, Repository};
-use super::{ENGINES, Fixtures, Limits, history};
+use super::{ENGINES, Fixtures, Limits, files, history};
 use crate::bench::TIMEOUT;
 use crate::bench::harness::Harness;
 use crate::bench::report::{Goal, Report};
@@ -210,6 +210,7 @@ impl Application<'_> {
             Ok(())
         })
         .await?;
+        files::flush()?;
         // The kubelet inspects containers once per second, so the runs start at different points of that second.
         tokio::time::sleep(Duration::from_secs_f64(run as f64 / runs as f64)).await;
         let started = Instant::now();

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::ops::Range;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::Result;
 
@@ -45,8 +46,12 @@ pub fn write_large(root: &Path, mebibytes: u32) -> Result<()> {
         &mut File::open(RANDOM)?.take(u64::from(mebibytes) << 20),
         &mut file,
     )?;
-    // Otherwise the kernel writes the file during the first measurement.
-    Ok(file.sync_all()?)
+    Ok(())
+}
+
+/// Writes the page cache to disk. A restore syncs its whole filesystem, and would otherwise pay for earlier writes.
+pub fn flush() -> Result<()> {
+    sh::run("flush the page cache", &mut Command::new("sync")).map(drop)
 }
 
 /// Fails unless both trees have the same names and contents.

@@ -99,6 +99,7 @@ impl<'a> Repository<'a> {
         let target = home.path().join("target");
         let home = home.path();
         fs::create_dir(&target)?;
+        files::flush()?;
         let usage = match (self.client, self.setup.engine) {
             (Client::Mover, _) => self.run_mover(home, self.mover_operation(operation, &target)),
             (Client::Cli, EngineKind::Restic) => self.run_restic(home, operation, &target),
