@@ -22,8 +22,8 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 /// How many snapshots of a source are listed with their policy's settings. The newest may be in the recycle bin.
 const WITH_PROTECTION: usize = 5;
 
-/// The IDs of the snapshots that are listed with their policy's settings. Large settings are left out first, so that no
-/// tenant can make the listing exceed its limit.
+/// The IDs of the snapshots that are listed with their policy's settings. Older and larger settings are left out first, so
+/// that no tenant can make the listing exceed its limit. The newest settings of 1,024 sources fit at any size.
 fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
     let mut candidates = Vec::new();
     for group in groups(snapshots, MeasureBy::Source) {
@@ -35,9 +35,9 @@ fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
     }
     candidates.sort_unstable();
     let mut total = 0;
-    let fitting = candidates.into_iter().take_while(|(_, size, _)| {
+    let fitting = candidates.into_iter().take_while(|(rank, size, _)| {
         total += size;
-        total <= chunks::SCAN_LIMIT / 8
+        total <= chunks::SCAN_LIMIT / if *rank == 0 { 4 } else { 8 }
     });
     fitting.map(|(_, _, id)| id.clone()).collect()
 }
@@ -144,5 +144,34 @@ fn row(stored_bytes: Option<u64>, mut snapshot: SnapshotInfo) -> ListedSnapshot 
         pin_is_ours: snapshot.pin_is_ours,
         partial: snapshot.sizes.is_some_and(|s| s.files_failed > 0),
         metadata,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_engine::SourceId;
+
+    #[test]
+    fn largest_settings_of_a_thousand_sources_are_listed_and_more_are_bounded() {
+        let snapshot = |n: usize| SnapshotInfo {
+            id: n.to_string(),
+            source: SourceId {
+                username: "policy".to_owned(),
+                hostname: "namespace".to_owned(),
+                path: format!("/{n}"),
+            },
+            start: jiff::Timestamp::UNIX_EPOCH,
+            end: None,
+            cluster: None,
+            snapshot_uid: None,
+            pinned: false,
+            pin_is_ours: false,
+            root: None,
+            tags: [(PROTECTION_TAG.to_owned(), " ".repeat(PROTECTION_LIMIT))].into(),
+            sizes: None,
+        };
+        let all: Vec<_> = (0..1100).map(snapshot).collect();
+        assert_eq!(with_protection(&all).len(), 1024);
     }
 }

@@ -386,7 +386,7 @@ pub fn describe(record: &RecordedProtection, method: CopyMethod) -> String {
         reset.extend(
             record
                 .truncated
-                .then(|| "a large restore test, hooks or exclusions".to_owned()),
+                .then(|| "a large restore test, hooks, exclusions or further schedules".to_owned()),
         );
         let optional = [
             record

@@ -218,8 +218,8 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     Err(blocked(reason, format!("Cannot create Job {key}: {cause}")))
 }
 
-/// Creates [`Mover::owned_pvc`] while Kubernetes creates the pod. No other request may come first: the scheduler backs
-/// off for more than a second if a pod's PVC does not exist.
+/// Creates [`Mover::owned_pvc`] while Kubernetes creates the pod. It cannot come earlier, because it names the Job as its
+/// owner.
 async fn create_owned_pvc(ctx: &Context, mover: &Mover, job_uid: &str) {
     let Some(mut pvc) = mover.owned_pvc.clone() else {
         return;

@@ -352,7 +352,7 @@ impl Report {
             return Ok(());
         }
         recovery.say(&format!(
-            "\nThe backups of some PVCs record no settings. Start your applications and check their data. Then apply your \
+            "\nThe scan has no recorded settings for some PVCs. Start your applications and check their data. Then apply your \
              policies, or create new ones. These have the default schedule, and their retention (--keep) can prune the \
              earlier backups:\n{}",
             recovery.layout.paragraphs(self.unrecorded.iter().map(|command| format!("    {command}\n")))
