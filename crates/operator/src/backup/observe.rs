@@ -164,8 +164,13 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         };
         blocked(reason, format!("SnapshotPolicy {key}: {}", error.message()))
     })?;
-    let project_credentials =
-        projection::is_used(ctx, &repository, policy.spec.credential_projection.as_ref());
+    let project_credentials = projection::is_used(
+        ctx,
+        &repository,
+        &namespace,
+        policy.spec.credential_projection.as_ref(),
+    )
+    .await?;
     jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await?;
     let source = BackupVolume::from_policy(&policy.spec);
     source.check(ctx, &view.key()).await?;

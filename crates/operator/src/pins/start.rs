@@ -21,7 +21,7 @@ const DEADLINE_SECONDS: i64 = 600;
 pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), StartError> {
     let repository = usable_repository(ctx, view)?;
     let setting = backup::credential_consumer(ctx, view).setting;
-    let project = projection::is_used(ctx, &repository, setting.as_ref());
+    let project = projection::is_used(ctx, &repository, &view.key().namespace, setting.as_ref()).await?;
     jobs::check_prerequisites(ctx, &repository, &view.key().namespace, project).await?;
     let name = name(ctx, view);
     if pin_status(view).and_then(|pin| pin.job.as_ref()) != Some(&name) {

@@ -5,7 +5,6 @@ use super::facts::RestoreFacts;
 use super::stage::Stage;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use crate::jobs::credentials::projection;
 use crate::jobs::driver::limits::Class;
 use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
 use holdfast_api::mover::MoverSpec;
@@ -79,7 +78,8 @@ pub fn mover(
     let RestoreSpec {
         mover: settings,
         failure_policy,
-        credential_projection,
+        // Read by `start`.
+        credential_projection: _,
         // Read by `select`.
         source: _,
         repository: _,
@@ -98,7 +98,6 @@ pub fn mover(
         operation,
     );
     mover.configure(settings.as_ref(), failure_policy.as_ref(), None);
-    mover.project_credentials = projection::is_used(ctx, repository, credential_projection.as_ref());
     mover.is_rollback = facts.restore.labels().contains_key(names::ROLLBACK);
     if facts.restore.is_test() {
         mover.profile.class = Some(Class::Verification);

@@ -130,7 +130,13 @@ async fn usable_repository(ctx: &Context, facts: &RestoreFacts) -> Result<Arc<Re
         );
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
-    let project = projection::is_used(ctx, &view, facts.restore.spec.credential_projection.as_ref());
+    let project = projection::is_used(
+        ctx,
+        &view,
+        &key.namespace,
+        facts.restore.spec.credential_projection.as_ref(),
+    )
+    .await?;
     jobs::check_prerequisites(ctx, &view, &key.namespace, project).await?;
     if job::is_privileged(&facts.restore) {
         privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;

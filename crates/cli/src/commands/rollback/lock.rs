@@ -20,8 +20,7 @@ use crate::client::{MANAGER, objects};
 use crate::rollbacks::workload::Workload;
 use crate::terminal::transcript::tell;
 
-/// Unit tests use real sockets, and therefore cannot pause the clock.
-const LEASE_DURATION: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 15 });
+const LEASE_DURATION: Duration = Duration::from_secs(15);
 const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE_DURATION.as_millis() as u64 / 10);
 
 /// The error of a rollback that was paused or disconnected for so long that another one has replaced it.

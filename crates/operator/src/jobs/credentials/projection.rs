@@ -19,20 +19,48 @@ use holdfast_api::shared::ProjectionUse;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::PropagationPolicy;
 use serde_json::{Value, json};
 
-/// Whether a Job gets projected credentials. `setting` is `spec.credentialProjection` of its SnapshotPolicy or Restore.
+/// Whether a Job in `namespace` gets projected credentials. `setting` is `spec.credentialProjection` of its SnapshotPolicy
+/// or Restore.
 ///
-/// Without a setting, the Job gets them wherever they are allowed. That grants nothing new, because the namespace could
-/// request them, and a tenant often may not read the ClusterRepository to find out.
-#[must_use]
-pub fn is_used(ctx: &Context, view: &RepositoryView, setting: Option<&ProjectionUse>) -> bool {
-    match setting {
-        Some(setting) => setting.enabled && !view.central,
-        None => check_allowed(ctx, view).is_ok(),
+/// Without a setting, the Job gets them if they are allowed and the namespace has none of its own, which may be narrower.
+/// That grants nothing new, because the namespace could request them, and a tenant often may not read the
+/// ClusterRepository to find out.
+pub async fn is_used(
+    ctx: &Context,
+    view: &RepositoryView,
+    namespace: &str,
+    setting: Option<&ProjectionUse>,
+) -> Result<bool, Error> {
+    if let Some(setting) = setting {
+        return Ok(setting.enabled && !view.central);
+    }
+    if check_allowed(ctx, view).is_err() {
+        return Ok(false);
+    }
+    let Some(own) = password_in(ctx, view, namespace).await? else {
+        return Ok(true);
+    };
+    // Secrets with the same names but another password belong to another repository.
+    let original = password_in(ctx, view, view.job_namespace(&ctx.settings.namespace)).await?;
+    Ok(original.is_some_and(|original| original != own))
+}
+
+/// The password in the namespace's Secrets. `None` unless the namespace has all Secrets that the repository names.
+async fn password_in(
+    ctx: &Context,
+    view: &RepositoryView,
+    namespace: &str,
+) -> Result<Option<ByteString>, Error> {
+    match Box::pin(Credentials::read(ctx, view, namespace)).await {
+        Ok(mut credentials) => Ok(credentials.data.remove(names::PASSWORD_KEY)),
+        Err(StartError::Blocked(_)) => Ok(None),
+        Err(StartError::Failed(error)) => Err(error),
     }
 }
 
@@ -258,7 +286,12 @@ impl Consumer<'_> {
             _ if enabled == Some(false) => "spec.credentialProjection.enabled is false.".to_owned(),
             None => format!("{key} was deleted."),
             Some(view) => match self.check(ctx, &view) {
-                Ok(()) => return secret.refresh(ctx, &view, job.uid()).await,
+                Ok(()) => {
+                    if !is_used(ctx, &view, &self.owner.key.namespace, self.setting.as_ref()).await? {
+                        return Ok(None);
+                    }
+                    return secret.refresh(ctx, &view, job.uid()).await;
+                }
                 Err(cause) => cause,
             },
         };

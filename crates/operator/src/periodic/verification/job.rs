@@ -45,7 +45,13 @@ pub(super) async fn mover(
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved =
         identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
-    let project = projection::is_used(ctx, &repository, policy.spec.credential_projection.as_ref());
+    let project = projection::is_used(
+        ctx,
+        &repository,
+        &key.namespace,
+        policy.spec.credential_projection.as_ref(),
+    )
+    .await?;
     jobs::check_prerequisites(ctx, &repository, &key.namespace, project).await?;
     // Another sample could miss known damage and clear the alert.
     let damaged = [Mode::Quick, Mode::Deep]

@@ -217,6 +217,22 @@ async fn policy_without_a_setting_gets_a_copy_only_where_that_is_allowed() {
 }
 
 #[tokio::test]
+async fn policy_without_a_setting_prefers_the_namespaces_own_secret_for_that_repository() {
+    for (password, copies) in [("eA==", 0), ("eXk=", 1)] {
+        let fixture = projection_fixture();
+        fixture.projecting("a");
+        fixture.server.edit(&policy_path(), |p| {
+            p["spec"]["credentialProjection"] = Value::Null
+        });
+        let own = json!({ "metadata": { "name": "key" }, "data": { "KOPIA_PASSWORD": password } });
+        fixture.server.put(&format!("{SECRETS}/key"), own);
+        fixture.runs("a").await;
+        assert!(fixture.job_of("a").is_some());
+        assert_eq!(fixture.server.under(SECRETS).len(), 1 + copies);
+    }
+}
+
+#[tokio::test]
 async fn projected_secret_tracks_source_while_job_runs() {
     let fixture = projection_fixture();
     fixture.projecting("a");
