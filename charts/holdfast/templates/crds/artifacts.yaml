@@ -165,7 +165,7 @@ spec:
                 - uid
                 type: object
               storage:
-                description: "Directory that holds the data if `key` is not an object key, such as `s3://BUCKET/PREFIX`: the repository of a Holdfast snapshot, or the destination of a CNPG backup."
+                description: "Directory that holds the data if `key` is not an object key, such as `s3://BUCKET/PREFIX`: the repository of a Holdfast backup, or the destination of a CNPG backup."
                 maxLength: 2048
                 nullable: true
                 type: string
@@ -316,7 +316,7 @@ spec:
                 - unknown
                 type: string
               snapshot:
-                description: For a Holdfast snapshot, its source and logical size.
+                description: For a Holdfast backup, its source and logical size.
                 nullable: true
                 properties:
                   addedBytes:

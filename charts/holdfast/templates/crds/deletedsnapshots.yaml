@@ -62,7 +62,7 @@ spec:
               back, set the annotation `kopiur.home-operations.com/undelete`.
             properties:
               cause:
-                description: Why the snapshot was deleted. Can change only from Routine to Flood.
+                description: Why the backup was deleted. Can change only from Routine to Flood.
                 enum:
                 - Routine
                 - RetentionChange
@@ -85,29 +85,29 @@ spec:
                 description: The deleted Snapshot and its data. Immutable.
                 properties:
                   deletedAt:
-                    description: Time the snapshot entered the bin.
+                    description: Time the backup entered the bin.
                     format: date-time
                     pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
                     type: string
                   description:
-                    description: Description stored with the snapshot.
+                    description: Description stored with the backup.
                     nullable: true
                     type: string
                   id:
                     description: Snapshot ID in the repository.
                     type: string
                   identity:
-                    description: Username, hostname and path of the snapshot.
+                    description: Username, hostname and path of the backup.
                     properties:
                       hostname:
-                        description: Hostname recorded with the snapshot, usually the namespace.
+                        description: Hostname recorded with the backup, usually the namespace.
                         type: string
                       sourcePath:
                         default: ""
-                        description: Source path recorded with the snapshot, such as `/pvc/data`.
+                        description: Source path recorded with the backup, such as `/pvc/data`.
                         type: string
                       username:
-                        description: Username recorded with the snapshot, usually the policy name.
+                        description: Username recorded with the backup, usually the policy name.
                         type: string
                     required:
                     - hostname
@@ -185,8 +185,8 @@ spec:
                     properties:
                       bytesNew:
                         description: >-
-                          Stored bytes that the previous snapshot of the same source does not have, if
-                          the engine reports them.
+                          Stored bytes that the previous backup of the same source does not have, if the
+                          engine reports them.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
@@ -195,35 +195,35 @@ spec:
                       filesFailed:
                         default: 0
                         description: >-
-                          Files and directories that could not be read and are not in the snapshot, as
-                          the policy's `errorHandling` allows.
+                          Files and directories that could not be read and are not in the backup, as the
+                          policy's `errorHandling` allows.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       filesModified:
                         default: 0
-                        description: Files modified since the previous snapshot. Kopia counts these in `filesNew`.
+                        description: Files modified since the previous backup. Kopia counts these in `filesNew`.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       filesNew:
                         default: 0
-                        description: Files added since the previous snapshot. With Kopia, includes modified files.
+                        description: Files added since the previous backup. With Kopia, includes modified files.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       filesUnchanged:
                         default: 0
-                        description: Files unchanged since the previous snapshot.
+                        description: Files unchanged since the previous backup.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       firstOfSource:
-                        description: The source had no earlier snapshot, so `bytesNew` covers all of the data.
+                        description: The source had no earlier backup, so `bytesNew` covers all of the data.
                         type: boolean
                       incomplete:
                         description: >-

@@ -48,12 +48,12 @@ spec:
       openAPIV3Schema:
         description: >-
           Maintenance periodically compacts a repository and frees the storage that no
-          snapshot references.
+          backup references.
         properties:
           spec:
             description: >-
               Maintenance periodically compacts a repository and frees the storage that no
-              snapshot references.
+              backup references.
             properties:
               credentialProjection:
                 description: Not supported.

@@ -535,15 +535,15 @@ spec:
                 type: object
               catalog:
                 description: >-
-                  Settings for scans, which create discovered Snapshot objects for snapshots that
+                  Settings for scans, which create discovered Snapshot objects for backups that
                   have none.
                 nullable: true
                 properties:
                   adoption:
                     description: >-
-                      Whether a SnapshotPolicy adopts discovered snapshots with its identity and
-                      applies retention to them. The policy's setting overrides the repository's. Defaults
-                      to Adopt.
+                      Whether a SnapshotPolicy adopts discovered backups with its identity and
+                      applies retention to them. The policy's setting overrides the repository's. Defaults to
+                      Adopt.
                     enum:
                     - Adopt
                     - Ignore
@@ -552,14 +552,15 @@ spec:
                   fallbackNamespace:
                     description: >-
                       Namespace for discovered Snapshots whose own namespace is missing or not
-                      allowed. It must itself be allowed. ClusterRepository only.
+                      allowed. It must itself be allowed. Not used for this cluster's backups.
+                      ClusterRepository only.
                     maxLength: 63
                     minLength: 1
                     nullable: true
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   foreignSnapshots:
-                    description: How a scan treats the snapshots of other clusters.
+                    description: How a scan treats the backups of other clusters.
                     enum:
                     - Ignore
                     - Fallback
@@ -567,7 +568,7 @@ spec:
                     type: string
                   periodicRefresh:
                     default: false
-                    description: Scan periodically, to discover snapshots written by other clients.
+                    description: Scan periodically, to discover backups written by other clients.
                     type: boolean
                   refreshInterval:
                     description: Time between scans, such as `6h`. At least 30s. Defaults to 1h.
@@ -579,15 +580,13 @@ spec:
                     nullable: true
                     properties:
                       maxAgeDays:
-                        description: Show only snapshots started within this many days. Unlimited by default.
+                        description: Show only backups started within this many days. Unlimited by default.
                         maximum: 36500.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       perIdentity:
-                        description: >-
-                          Newest snapshots to show per username, hostname and path. 0 shows none.
-                          Unlimited by default.
+                        description: Newest backups to show per username, hostname and path. Unlimited by default.
                         maximum: 4294967295.0
                         minimum: 0.0
                         nullable: true
@@ -702,7 +701,7 @@ spec:
                 - message: "spec.create.ecc is immutable: create a new repository"
                   rule: "!has(self.ecc) || !has(oldSelf.ecc) || self.ecc == oldSelf.ecc"
               deletionProtection:
-                description: Holds mass deletions of snapshots until a user approves them.
+                description: Holds mass deletions of backups until a user approves them.
                 nullable: true
                 properties:
                   recoveryWindow:
@@ -717,7 +716,7 @@ spec:
                     x-kubernetes-int-or-string: true
                   threshold:
                     description: >-
-                      Number of pending snapshot deletions at which all are held for approval. The
+                      Number of pending backup deletions at which all are held for approval. The
                       operator's own pruning does not count. Also the number of lost days of history at
                       which the bin needs approval to be emptied. Defaults to 10. 0 disables both checks.
                     maximum: 4294967295.0
@@ -821,7 +820,7 @@ spec:
                       rule: "!has(self.interval) || (self.interval.matches('^([0-9]+(h|m|s))+$') && duration(self.interval) >= duration('30s'))"
                 type: object
               identityDefaults:
-                description: Defaults for the username and hostname recorded with each snapshot.
+                description: Defaults for the username and hostname recorded with each backup.
                 nullable: true
                 properties:
                   cluster:
@@ -2319,7 +2318,7 @@ spec:
                   readOnly:
                     default: false
                     description: >-
-                      Opens the repository read-only. Otherwise UI users can delete snapshots without
+                      Opens the repository read-only. Otherwise UI users can delete backups without
                       deletion protection.
                     type: boolean
                   resources:
@@ -2606,7 +2605,7 @@ spec:
                     minimum: 0.0
                     type: integer
                   journalConfigMaps:
-                    description: ConfigMaps that record retained snapshots. Used to detect their loss.
+                    description: ConfigMaps that record retained backups. Used to detect their loss.
                     items:
                       type: string
                     type: array
@@ -2626,7 +2625,7 @@ spec:
                     type: string
                   otherClusters:
                     description: >-
-                      IDs of other clusters that have snapshots here, at most 16. Those snapshots are
+                      IDs of other clusters that have backups here, at most 16. Those backups are
                       never pruned unless the `replaces-clusters` annotation lists the ID.
                     items:
                       type: string
@@ -3238,10 +3237,6 @@ spec:
                 required:
                 - summary
                 type: object
-              resolvedCredentialVersion:
-                description: resourceVersion of the password Secret that was last tried.
-                nullable: true
-                type: string
               server:
                 description: Location of kopia's web UI.
                 nullable: true
@@ -3291,7 +3286,7 @@ spec:
                     nullable: true
                     type: integer
                   totalSizeBytes:
-                    description: Total logical size of the snapshots, in bytes.
+                    description: Total logical size of the backups, in bytes.
                     format: int64
                     nullable: true
                     type: integer

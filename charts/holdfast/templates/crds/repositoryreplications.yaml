@@ -995,7 +995,7 @@ spec:
                     default: false
                     description: >-
                       Deletes objects that the source no longer has, unless the source is damaged,
-                      has held deletions, or has lost snapshots that Holdfast did not delete.
+                      has held deletions, or has lost backups that Holdfast did not delete.
                     type: boolean
                   maxDownloadSpeedBytesPerSecond:
                     description: Not supported.
@@ -1114,7 +1114,7 @@ spec:
                   approvalToken:
                     description: >-
                       Value of the `allow-destination-deletion` annotation that approves removing the
-                      snapshots that the source lost.
+                      backups that the source lost.
                     nullable: true
                     type: string
                   failures:

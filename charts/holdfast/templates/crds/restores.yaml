@@ -45,25 +45,26 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          Restore writes a snapshot into a PVC. It runs once or, as a volume populator,
+          Restore writes a backup into a PVC. It runs once or, as a volume populator,
           once for each PVC that refers to it.
         properties:
           spec:
             description: >-
-              Restore writes a snapshot into a PVC. It runs once or, as a volume populator,
+              Restore writes a backup into a PVC. It runs once or, as a volume populator,
               once for each PVC that refers to it.
             properties:
               credentialProjection:
                 description: >-
                   Copies the ClusterRepository's Secrets into this namespace while a Job needs
-                  them.
+                  them. If unset, they are copied whenever the ClusterRepository and the Helm chart
+                  allow it.
                 nullable: true
                 properties:
                   enabled:
                     default: false
                     description: >-
-                      Request the copies. The ClusterRepository and the Helm chart must also allow
-                      credential projection.
+                      If true, Jobs wait until the ClusterRepository and the Helm chart allow the
+                      copies. If false, Jobs read the namespace's own Secrets.
                     type: boolean
                 type: object
               dryRun:
@@ -180,7 +181,7 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       snapshot:
-                        description: Inherit from the backup that took the snapshot. Restores only.
+                        description: Inherit from the Job that took the backup. Restores only.
                         nullable: true
                         type: object
                       workloadSelector:
@@ -670,11 +671,11 @@ spec:
                 properties:
                   enableFileDeletion:
                     default: false
-                    description: Delete files in the target that are not in the snapshot.
+                    description: Delete files in the target that are not in the backup.
                     type: boolean
                   ignoreErrors:
                     description: >-
-                      Restore every readable file of a damaged snapshot. If any file is skipped, the
+                      Restore every readable file of a damaged backup. If any file is skipped, the
                       Restore ends as Failed and names it. Cannot be combined with `enableFileDeletion`.
                     nullable: true
                     type: boolean
@@ -758,11 +759,11 @@ spec:
                     enableFileDeletion, because files, directories and symlinks are overwritten together
                   rule: "!has(self.overwriteSymlinks) || (self.overwriteSymlinks && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
               policy:
-                description: Behaviour if no snapshot matches.
+                description: Behaviour if no backup matches.
                 nullable: true
                 properties:
                   onMissingSnapshot:
-                    description: "Action if no snapshot matches: Fail, or Continue with an empty target. Defaults to Continue with `source.fromPolicy`, otherwise Fail."
+                    description: "Action if no backup matches: Fail, or Continue with an empty target. Defaults to Continue with `source.fromPolicy`, otherwise Fail."
                     enum:
                     - Fail
                     - Continue
@@ -770,7 +771,7 @@ spec:
                     type: string
                   waitTimeout:
                     description: >-
-                      How long after creation to wait for a matching snapshot, such as `5m`. By
+                      How long after creation to wait for a matching backup, such as `5m`. By
                       default, the Restore does not wait.
                     maxLength: 32
                     nullable: true
@@ -781,7 +782,7 @@ spec:
                   rule: "!has(self.waitTimeout) || self.waitTimeout.matches('^([0-9]+(s|m|h))+$')"
               repository:
                 description: >-
-                  The repository that holds the snapshot. This field is required with
+                  The repository that holds the backup. This field is required with
                   `source.identity`. With `source.fromPolicy`, it overrides the policy's repository. With
                   `source.snapshotRef`, it must name the Snapshot's repository.
                 nullable: true
@@ -815,7 +816,7 @@ spec:
                   rule: self.kind != 'ClusterRepository' || !has(self.__namespace__)
               selection:
                 description: >-
-                  Restores only these files or directories. By default, the whole snapshot is
+                  Restores only these files or directories. By default, the whole backup is
                   restored.
                 nullable: true
                 properties:
@@ -839,11 +840,11 @@ spec:
                   `identity`.
                 properties:
                   fromPolicy:
-                    description: Restore a snapshot taken by a SnapshotPolicy, by default the latest.
+                    description: Restore a backup taken by a SnapshotPolicy, by default the latest.
                     nullable: true
                     properties:
                       asOf:
-                        description: Consider only snapshots started at or before this time.
+                        description: Consider only backups started at or before this time.
                         format: date-time
                         nullable: true
                         pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
@@ -864,7 +865,7 @@ spec:
                         type: string
                       offset:
                         default: 0
-                        description: Number of snapshots to go back. 0 selects the latest.
+                        description: Number of backups to go back. 0 selects the latest.
                         maximum: 4294967295.0
                         minimum: 0.0
                         type: integer
@@ -885,39 +886,39 @@ spec:
                     nullable: true
                     properties:
                       asOf:
-                        description: Consider only snapshots started at or before this time.
+                        description: Consider only backups started at or before this time.
                         format: date-time
                         nullable: true
                         pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
                         type: string
                       hostname:
                         description: >-
-                          Hostname recorded with the snapshot, usually the namespace. With a
+                          Hostname recorded with the backup, usually the namespace. With a
                           ClusterRepository, it must belong to this namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
                       offset:
                         default: 0
-                        description: Number of snapshots to go back. 0 selects the latest.
+                        description: Number of backups to go back. 0 selects the latest.
                         maximum: 4294967295.0
                         minimum: 0.0
                         type: integer
                       snapshotID:
-                        description: ID of a specific snapshot. Cannot be combined with `asOf` or `offset`.
+                        description: ID of a specific backup. Cannot be combined with `asOf` or `offset`.
                         maxLength: 64
                         minLength: 1
                         nullable: true
                         type: string
                       sourcePath:
                         description: >-
-                          Source path recorded with the snapshot, such as `/pvc/data`. Optional if there
-                          is only one.
+                          Source path recorded with the backup, such as `/pvc/data`. Optional if there is
+                          only one.
                         maxLength: 4096
                         nullable: true
                         type: string
                       username:
-                        description: Username recorded with the snapshot, usually the policy name.
+                        description: Username recorded with the backup, usually the policy name.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -958,7 +959,7 @@ spec:
                 properties:
                   browse:
                     description: >-
-                      Restore nothing, and look inside the source's snapshots. Used by `kubectl
+                      Restore nothing, and look inside the source's backups. Used by `kubectl
                       holdfast`.
                     nullable: true
                     properties:
@@ -997,7 +998,7 @@ spec:
                       capacity:
                         description: >-
                           Size of the PVC, such as `5Gi`. Defaults to the size of the PVC that was backed
-                          up, or else to the snapshot size plus 25% and at least 1Gi.
+                          up, or else to the backup size plus 25% and at least 1Gi.
                         maxLength: 32
                         nullable: true
                         type: string
@@ -1182,12 +1183,12 @@ spec:
                     type: array
                   modes:
                     default: 0
-                    description: Files whose mode differs from the snapshot.
+                    description: Files whose mode differs from the backup.
                     format: int64
                     type: integer
                   owners:
                     default: 0
-                    description: Files whose owner or group differs from the snapshot.
+                    description: Files whose owner or group differs from the backup.
                     format: int64
                     type: integer
                   specialFiles:
@@ -1197,7 +1198,7 @@ spec:
                     type: integer
                   times:
                     default: 0
-                    description: Files whose modification time differs from the snapshot.
+                    description: Files whose modification time differs from the backup.
                     format: int64
                     type: integer
                   xattrs:
@@ -1244,7 +1245,7 @@ spec:
               queuedSeconds:
                 description: >-
                   Seconds of the earlier such waits, which extend the Restore's time limits.
-                  Reset when the snapshot is selected.
+                  Reset when the backup is selected.
                 minimum: 0.0
                 nullable: true
                 type: integer
@@ -1258,13 +1259,13 @@ spec:
                 nullable: true
                 properties:
                   applicationAccess:
-                    description: "How the application got access to the files, if the snapshot records it: OneUser, Root or ByOwner."
+                    description: "How the application got access to the files, if the backup records it: OneUser, Root or ByOwner."
                     nullable: true
                     type: string
                   applicationUser:
                     description: >-
-                      The user and groups of the pod that used the source PVC, if the snapshot
-                      records them.
+                      The user and groups of the pod that used the source PVC, if the backup records
+                      them.
                     nullable: true
                     properties:
                       fsGroup:
@@ -1290,7 +1291,7 @@ spec:
                         type: integer
                     type: object
                   backupUser:
-                    description: The user and groups that the backup ran with, if the snapshot records them.
+                    description: The user and groups that the backup ran with, if it records them.
                     nullable: true
                     properties:
                       fsGroup:
@@ -1316,18 +1317,18 @@ spec:
                         type: integer
                     type: object
                   identity:
-                    description: Username, hostname and path of the snapshot.
+                    description: Username, hostname and path of the backup.
                     nullable: true
                     properties:
                       hostname:
-                        description: Hostname recorded with the snapshot, usually the namespace.
+                        description: Hostname recorded with the backup, usually the namespace.
                         type: string
                       sourcePath:
                         default: ""
-                        description: Source path recorded with the snapshot, such as `/pvc/data`.
+                        description: Source path recorded with the backup, such as `/pvc/data`.
                         type: string
                       username:
-                        description: Username recorded with the snapshot, usually the policy name.
+                        description: Username recorded with the backup, usually the policy name.
                         type: string
                     required:
                     - hostname
@@ -1339,8 +1340,8 @@ spec:
                     type: string
                   largerSnapshotTime:
                     description: >-
-                      Start time of an earlier snapshot that is more than ten times as large, if the
-                      newest snapshot was selected.
+                      Start time of an earlier backup that is more than ten times as large, if the
+                      newest backup was selected.
                     format: date-time
                     nullable: true
                     type: string
@@ -1380,7 +1381,7 @@ spec:
                     type: array
                   pinnedAt:
                     default: "1970-01-01T00:00:00Z"
-                    description: Time the snapshot was selected.
+                    description: Time the backup was selected.
                     format: date-time
                     type: string
                   repository:
@@ -1411,13 +1412,13 @@ spec:
                     type: object
                   resolution:
                     default: Snapshot
-                    description: Whether a matching snapshot was found.
+                    description: Whether a matching backup was found.
                     enum:
                     - Snapshot
                     - NoSnapshot
                     type: string
                   sizeBytes:
-                    description: Logical size of the snapshot in bytes, if known.
+                    description: Logical size of the backup in bytes, if known.
                     format: int64
                     nullable: true
                     type: integer
@@ -1434,7 +1435,7 @@ spec:
                     - name
                     type: object
                   startTime:
-                    description: Start time of the snapshot.
+                    description: Start time of the backup.
                     format: date-time
                     nullable: true
                     type: string
@@ -1443,7 +1444,7 @@ spec:
                     nullable: true
                     type: string
                   volume:
-                    description: The settings of the PVC that was backed up, if the snapshot records them.
+                    description: The settings of the PVC that was backed up, if the backup records them.
                     nullable: true
                     properties:
                       accessModes:

@@ -54,18 +54,18 @@ spec:
       openAPIV3Schema:
         description: >-
           SnapshotPolicy defines which PVC to back up, to which repository, and how long
-          to keep the snapshots. A Snapshot or SnapshotSchedule starts the backups.
+          to keep the backups. A Snapshot or SnapshotSchedule starts the backups.
         properties:
           spec:
             description: >-
               SnapshotPolicy defines which PVC to back up, to which repository, and how long
-              to keep the snapshots. A Snapshot or SnapshotSchedule starts the backups.
+              to keep the backups. A Snapshot or SnapshotSchedule starts the backups.
             properties:
               adoption:
                 description: >-
-                  Whether a SnapshotPolicy adopts discovered snapshots with its identity and
-                  applies retention to them. The policy's setting overrides the repository's. Defaults
-                  to Adopt.
+                  Whether a SnapshotPolicy adopts discovered backups with its identity and
+                  applies retention to them. The policy's setting overrides the repository's. Defaults to
+                  Adopt.
                 enum:
                 - Adopt
                 - Ignore
@@ -110,14 +110,15 @@ spec:
               credentialProjection:
                 description: >-
                   Copies the ClusterRepository's Secrets into this namespace while a Job needs
-                  them.
+                  them. If unset, they are copied whenever the ClusterRepository and the Helm chart
+                  allow it.
                 nullable: true
                 properties:
                   enabled:
                     default: false
                     description: >-
-                      Request the copies. The ClusterRepository and the Helm chart must also allow
-                      credential projection.
+                      If true, Jobs wait until the ClusterRepository and the Helm chart allow the
+                      copies. If false, Jobs read the namespace's own Secrets.
                     type: boolean
                 type: object
               defaultDeletionPolicy:
@@ -228,7 +229,7 @@ spec:
                     nullable: true
                     type: boolean
                   ignoreIdenticalSnapshots:
-                    description: "No effect: every backup creates a snapshot, and unchanged data takes no extra space."
+                    description: "No effect: an unchanged backup is still saved, and takes no extra space."
                     nullable: true
                     type: boolean
                   ignoreRules:
@@ -470,20 +471,20 @@ spec:
                 type: object
               identity:
                 description: >-
-                  Username and hostname recorded with each snapshot. Overrides the repository's
+                  Username and hostname recorded with each backup. Overrides the repository's
                   `identityDefaults`.
                 nullable: true
                 properties:
                   hostname:
                     description: >-
-                      Hostname recorded with each snapshot. With a ClusterRepository, must be
+                      Hostname recorded with each backup. With a ClusterRepository, must be
                       `<namespace>` or `<namespace>.<cluster>`.
                     maxLength: 253
                     minLength: 1
                     nullable: true
                     type: string
                   username:
-                    description: Username recorded with each snapshot.
+                    description: Username recorded with each backup.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -1111,7 +1112,7 @@ spec:
                 minItems: 1
                 type: array
               repository:
-                description: Repository that stores the snapshots. Required unless `repositories` is set.
+                description: Repository that stores the backups. Required unless `repositories` is set.
                 nullable: true
                 properties:
                   kind:
@@ -1143,42 +1144,42 @@ spec:
                   rule: self.kind != 'ClusterRepository' || !has(self.__namespace__)
               retention:
                 description: >-
-                  Successful snapshots to keep. A snapshot is kept if any rule selects it or it
-                  is pinned. Periods are in UTC. If unset, nothing is pruned.
+                  Successful backups to keep. A backup is kept if any rule selects it or it is
+                  pinned. Periods are in UTC. If unset, nothing is pruned.
                 nullable: true
                 properties:
                   keepAnnual:
-                    description: Keep the latest snapshot of each of the last N years that have snapshots.
+                    description: Keep the latest backup of each of the last N years that have backups.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   keepDaily:
-                    description: Keep the latest snapshot of each of the last N days that have snapshots.
+                    description: Keep the latest backup of each of the last N days that have backups.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   keepHourly:
-                    description: Keep the latest snapshot of each of the last N hours that have snapshots.
+                    description: Keep the latest backup of each of the last N hours that have backups.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   keepLatest:
-                    description: Keep the N most recent snapshots.
+                    description: Keep the N most recent backups.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   keepMonthly:
-                    description: Keep the latest snapshot of each of the last N months that have snapshots.
+                    description: Keep the latest backup of each of the last N months that have backups.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   keepWeekly:
-                    description: Keep the latest snapshot of each of the last N ISO weeks that have snapshots.
+                    description: Keep the latest backup of each of the last N ISO weeks that have backups.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
@@ -1223,7 +1224,7 @@ spec:
                     pvcSelector:
                       description: >-
                         Selects PVCs in the policy's namespace by label. A PVC that no longer matches
-                        keeps its snapshots.
+                        keeps its backups.
                       nullable: true
                       properties:
                         labelSelector:
@@ -1304,7 +1305,7 @@ spec:
                       type: boolean
                     sourcePathOverride:
                       description: >-
-                        Absolute path to record with the snapshots instead of `/pvc/<name>`. The whole
+                        Absolute path to record with the backups instead of `/pvc/<name>`. The whole
                         PVC is still backed up.
                       maxLength: 4096
                       nullable: true
@@ -1411,7 +1412,7 @@ spec:
                 properties:
                   deep:
                     description: >-
-                      Restores the newest snapshot to a temporary volume, which defaults to
+                      Restores the newest backup to a temporary volume, which defaults to
                       `moverDefaults.scratch`.
                     nullable: true
                     properties:
@@ -1460,7 +1461,7 @@ spec:
                         type: string
                     type: object
                   quick:
-                    description: Checks all snapshots of the source and reads a sample of the files.
+                    description: Checks all backups of the source and reads a sample of the files.
                     nullable: true
                     properties:
                       cron:
@@ -1591,7 +1592,7 @@ spec:
             nullable: true
             properties:
               adoption:
-                description: Status of adopting discovered snapshots.
+                description: Status of adopting discovered backups.
                 nullable: true
                 properties:
                   inProgressSince:
@@ -1607,14 +1608,12 @@ spec:
                       type: string
                     type: array
                   lastAdoptedAt:
-                    description: Time a snapshot was last adopted.
+                    description: Time a backup was last adopted.
                     format: date-time
                     nullable: true
                     type: string
                   repositories:
-                    description: >-
-                      With `spec.repositories`, the repositories from which snapshots are being
-                      adopted.
+                    description: With `spec.repositories`, the repositories from which backups are being adopted.
                     items:
                       type: string
                     type: array
@@ -1674,12 +1673,12 @@ spec:
                 nullable: true
                 properties:
                   damage:
-                    description: Damaged snapshots found by the last complete run.
+                    description: Damaged backups found by the last complete run.
                     nullable: true
                     type: string
                   damagedIds:
                     description: >-
-                      The first 16 characters of the IDs of those snapshots, newest first. At most 20
+                      The first 16 characters of the IDs of those backups, newest first. At most 20
                       are listed.
                     items:
                       type: string
@@ -1872,12 +1871,12 @@ spec:
                 nullable: true
                 properties:
                   damage:
-                    description: Damaged snapshots found by the last complete run.
+                    description: Damaged backups found by the last complete run.
                     nullable: true
                     type: string
                   damagedIds:
                     description: >-
-                      The first 16 characters of the IDs of those snapshots, newest first. At most 20
+                      The first 16 characters of the IDs of those backups, newest first. At most 20
                       are listed.
                     items:
                       type: string
@@ -1916,7 +1915,7 @@ spec:
               resolved:
                 description: >-
                   Snapshot identity in effect. Spec edits do not change it without approval once
-                  snapshots exist.
+                  backups exist.
                 nullable: true
                 properties:
                   identity:
@@ -1924,10 +1923,10 @@ spec:
                     nullable: true
                     properties:
                       hostname:
-                        description: Hostname recorded with each snapshot.
+                        description: Hostname recorded with each backup.
                         type: string
                       username:
-                        description: Username recorded with each snapshot.
+                        description: Username recorded with each backup.
                         type: string
                     required:
                     - hostname
@@ -1947,7 +1946,7 @@ spec:
                       type: string
                     type: array
                   sourcePath:
-                    description: Source path recorded with each snapshot.
+                    description: Source path recorded with each backup.
                     nullable: true
                     type: string
                   uniqueId:
@@ -1965,10 +1964,10 @@ spec:
                       nullable: true
                       properties:
                         hostname:
-                          description: Hostname recorded with each snapshot.
+                          description: Hostname recorded with each backup.
                           type: string
                         username:
-                          description: Username recorded with each snapshot.
+                          description: Username recorded with each backup.
                           type: string
                       required:
                       - hostname
@@ -1988,7 +1987,7 @@ spec:
                         type: string
                       type: array
                     sourcePath:
-                      description: Source path recorded with each snapshot.
+                      description: Source path recorded with each backup.
                       nullable: true
                       type: string
                     uniqueId:
@@ -2013,32 +2012,32 @@ spec:
                     nullable: true
                     properties:
                       keepAnnual:
-                        description: Keep the latest snapshot of each of the last N years that have snapshots.
+                        description: Keep the latest backup of each of the last N years that have backups.
                         minimum: 0.0
                         nullable: true
                         type: integer
                       keepDaily:
-                        description: Keep the latest snapshot of each of the last N days that have snapshots.
+                        description: Keep the latest backup of each of the last N days that have backups.
                         minimum: 0.0
                         nullable: true
                         type: integer
                       keepHourly:
-                        description: Keep the latest snapshot of each of the last N hours that have snapshots.
+                        description: Keep the latest backup of each of the last N hours that have backups.
                         minimum: 0.0
                         nullable: true
                         type: integer
                       keepLatest:
-                        description: Keep the N most recent snapshots.
+                        description: Keep the N most recent backups.
                         minimum: 0.0
                         nullable: true
                         type: integer
                       keepMonthly:
-                        description: Keep the latest snapshot of each of the last N months that have snapshots.
+                        description: Keep the latest backup of each of the last N months that have backups.
                         minimum: 0.0
                         nullable: true
                         type: integer
                       keepWeekly:
-                        description: Keep the latest snapshot of each of the last N ISO weeks that have snapshots.
+                        description: Keep the latest backup of each of the last N ISO weeks that have backups.
                         minimum: 0.0
                         nullable: true
                         type: integer
@@ -2085,7 +2084,9 @@ spec:
                       description: Recent backup sizes of one source in one repository.
                       properties:
                         exempt:
-                          description: The backups that retention keeps because a later one was much smaller.
+                          description: >-
+                            The backups that retention keeps because a later one was much smaller, or is of
+                            a re-created PVC.
                           items:
                             description: The size of one backup.
                             properties:
@@ -2157,12 +2158,12 @@ spec:
                   description: The last verification of one mode.
                   properties:
                     damage:
-                      description: Damaged snapshots found by the last complete run.
+                      description: Damaged backups found by the last complete run.
                       nullable: true
                       type: string
                     damagedIds:
                       description: >-
-                        The first 16 characters of the IDs of those snapshots, newest first. At most 20
+                        The first 16 characters of the IDs of those backups, newest first. At most 20
                         are listed.
                       items:
                         type: string

@@ -81,7 +81,7 @@ spec:
                 nullable: true
                 type: string
               description:
-                description: Free-form description stored with the snapshot.
+                description: Free-form description stored with the backup.
                 maxLength: 1024
                 nullable: true
                 type: string
@@ -138,7 +138,7 @@ spec:
                 type: string
               pin:
                 description: >-
-                  Pin the snapshot in the repository and exempt it from retention. Deleting this
+                  Pin the backup in the repository and exempt it from retention. Deleting this
                   object still deletes the data.
                 type: boolean
               policyRef:
@@ -308,7 +308,7 @@ spec:
                     type: string
                 type: object
               discovered:
-                description: What the repository records about a discovered or adopted snapshot.
+                description: What the repository records about a discovered or adopted backup.
                 nullable: true
                 properties:
                   inconsistent:
@@ -320,7 +320,7 @@ spec:
                     nullable: true
                     type: string
                   otherCluster:
-                    description: ID of the cluster that took the snapshot, unless that is this cluster.
+                    description: ID of the cluster that took the backup, unless that is this cluster.
                     nullable: true
                     type: string
                   protection:
@@ -686,7 +686,7 @@ spec:
                   resultLostAt:
                     description: >-
                       Time a pin Job failed after possibly changing the snapshot ID. Retention does
-                      not rely on this snapshot until the ID is read again.
+                      not rely on this backup until the ID is read again.
                     format: date-time
                     nullable: true
                     type: string
@@ -699,8 +699,8 @@ spec:
                 type: object
               pinned:
                 description: >-
-                  Whether the snapshot is pinned in the repository, by any client. Retention
-                  never prunes a pinned snapshot.
+                  Whether the backup is pinned in the repository, by any client. Retention never
+                  prunes a pinned backup.
                 nullable: true
                 type: boolean
               progress:
@@ -759,14 +759,14 @@ spec:
                     nullable: true
                     properties:
                       hostname:
-                        description: Hostname recorded with the snapshot, usually the namespace.
+                        description: Hostname recorded with the backup, usually the namespace.
                         type: string
                       sourcePath:
                         default: ""
-                        description: Source path recorded with the snapshot, such as `/pvc/data`.
+                        description: Source path recorded with the backup, such as `/pvc/data`.
                         type: string
                       username:
-                        description: Username recorded with the snapshot, usually the policy name.
+                        description: Username recorded with the backup, usually the policy name.
                         type: string
                     required:
                     - hostname
@@ -809,7 +809,7 @@ spec:
                           type: string
                         sourcePath:
                           default: ""
-                          description: Source path recorded with the snapshot.
+                          description: Source path recorded with the backup.
                           type: string
                       type: object
                     type: array
@@ -819,26 +819,26 @@ spec:
                     type: string
                 type: object
               snapshot:
-                description: The snapshot as stored in the repository.
+                description: The backup as stored in the repository.
                 nullable: true
                 properties:
                   description:
-                    description: Description stored with the snapshot.
+                    description: Description stored with the backup.
                     nullable: true
                     type: string
                   identity:
-                    description: Username, hostname and path of the snapshot.
+                    description: Username, hostname and path of the backup.
                     nullable: true
                     properties:
                       hostname:
-                        description: Hostname recorded with the snapshot, usually the namespace.
+                        description: Hostname recorded with the backup, usually the namespace.
                         type: string
                       sourcePath:
                         default: ""
-                        description: Source path recorded with the snapshot, such as `/pvc/data`.
+                        description: Source path recorded with the backup, such as `/pvc/data`.
                         type: string
                       username:
-                        description: Username recorded with the snapshot, usually the policy name.
+                        description: Username recorded with the backup, usually the policy name.
                         type: string
                     required:
                     - hostname
@@ -1010,35 +1010,35 @@ spec:
                 properties:
                   bytesNew:
                     description: >-
-                      Stored bytes that the previous snapshot of the same source does not have, if
-                      the engine reports them.
+                      Stored bytes that the previous backup of the same source does not have, if the
+                      engine reports them.
                     format: int64
                     nullable: true
                     type: integer
                   filesFailed:
                     default: 0
                     description: >-
-                      Files and directories that could not be read and are not in the snapshot, as
-                      the policy's `errorHandling` allows.
+                      Files and directories that could not be read and are not in the backup, as the
+                      policy's `errorHandling` allows.
                     format: int64
                     type: integer
                   filesModified:
                     default: 0
-                    description: Files modified since the previous snapshot. Kopia counts these in `filesNew`.
+                    description: Files modified since the previous backup. Kopia counts these in `filesNew`.
                     format: int64
                     type: integer
                   filesNew:
                     default: 0
-                    description: Files added since the previous snapshot. With Kopia, includes modified files.
+                    description: Files added since the previous backup. With Kopia, includes modified files.
                     format: int64
                     type: integer
                   filesUnchanged:
                     default: 0
-                    description: Files unchanged since the previous snapshot.
+                    description: Files unchanged since the previous backup.
                     format: int64
                     type: integer
                   firstOfSource:
-                    description: The source had no earlier snapshot, so `bytesNew` covers all of the data.
+                    description: The source had no earlier backup, so `bytesNew` covers all of the data.
                     type: boolean
                   incomplete:
                     description: >-
