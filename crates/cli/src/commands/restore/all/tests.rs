@@ -194,7 +194,8 @@ async fn recovery_does_not_wait_for_delayed_scans_and_scans_once_for_all_namespa
     for namespace in namespaces {
         env.delete(&format!("namespaces/{namespace}"));
     }
-    env.advance("3s").await;
+    // `advance` would also wait for the scan that the deletions have scheduled.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     let started = env.now();
     let output = env.ok(&format!("{RECOVER} -A")).await;
     output.assert_has("3 restored");
