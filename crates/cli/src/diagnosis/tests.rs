@@ -51,6 +51,16 @@ async fn uninstall(env: &TestEnv) {
     env.settle().await;
 }
 
+/// Deletes the schedule and keeps the data, as if the schedule had owned every Snapshot.
+fn delete_schedule(env: &TestEnv) {
+    for name in env.names("snapshots") {
+        let path = format!("snapshots/{name}");
+        env.put(&path, json!({ "spec": { "deletionPolicy": "Retain" } }));
+        env.delete(&path);
+    }
+    env.delete("snapshotschedules/wiki");
+}
+
 /// Stops the reconcilers of an operator that still looks available, so that a test can write statuses.
 async fn freeze(env: &TestEnv) {
     env.stop_operator().await;
@@ -159,7 +169,7 @@ async fn tenant_sees_a_loss_before_the_next_scan() {
             env.delete("namespaces/shop");
             env.settle().await;
         } else {
-            env.delete("snapshotschedules/wiki");
+            delete_schedule(&env);
             env.delete("snapshotpolicies/wiki");
             uninstall(&env).await;
         }
@@ -180,12 +190,7 @@ async fn tenant_sees_a_loss_before_the_next_scan() {
 async fn pvc_that_is_deleted_after_its_schedule_is_missing_before_the_next_scan() {
     let env = TestEnv::protected().await;
     env.advance("1d").await;
-    for name in env.names("snapshots") {
-        let path = format!("snapshots/{name}");
-        env.put(&path, json!({ "spec": { "deletionPolicy": "Retain" } }));
-        env.delete(&path);
-    }
-    env.delete("snapshotschedules/wiki");
+    delete_schedule(&env);
     env.set_fault(Op::List, Fault::Stall);
     env.settle().await;
     uninstall(&env).await;
