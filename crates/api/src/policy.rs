@@ -97,7 +97,7 @@ pub struct SnapshotPolicySpec {
     /// Retry limit and deadlines of backup Jobs. `progressDeadlineSeconds` also applies to verification.
     pub failure_policy: Option<crate::snapshot::FailurePolicy>,
     /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them. If unset, they are copied
-    /// whenever the ClusterRepository and the Helm chart allow it.
+    /// where the ClusterRepository and the Helm chart allow it, unless the namespace has its own.
     pub credential_projection: Option<ProjectionUse>,
     /// Not supported yet.
     pub extra_args: Option<UnsupportedValue>,

@@ -56,7 +56,7 @@ pub struct RestoreSpec {
     /// Pod settings for restore Jobs. Each field overrides the repository's `moverDefaults`.
     pub mover: Option<MoverSpec>,
     /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them. If unset, they are copied
-    /// whenever the ClusterRepository and the Helm chart allow it.
+    /// where the ClusterRepository and the Helm chart allow it, unless the namespace has its own.
     pub credential_projection: Option<ProjectionUse>,
 }
 
