@@ -48,6 +48,11 @@ pub async fn apply(
             record_probe(ctx, facts, unchanged, now).await?;
             (facts.bootstrap.clone(), Next::Settled)
         }
+        // Its pod may be creating the repository, and must stop before the next pod does the same.
+        RepositoryStep::DeleteJob(job) if facts.view.unique_id().is_none() => {
+            jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+            (None, Next::Settled)
+        }
         RepositoryStep::DeleteJob(job) => (Some(*job), Next::Settled),
         RepositoryStep::Record(connection) => {
             record_connection(ctx, facts, connection, now).await?;

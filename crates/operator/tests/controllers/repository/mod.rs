@@ -85,6 +85,20 @@ async fn connection_timeout_extends_bootstrap_and_delete_deadlines() {
     );
 }
 
+#[tokio::test]
+async fn job_that_may_create_the_repository_stops_before_it_is_replaced() {
+    let fixture = Fixture::new(10);
+    let server = &fixture.server;
+    server.edit(&repository_path(), |r| r["status"] = json!({}));
+    fixture.reconcile_repository().await;
+    server.edit(&format!("{JOBS}/nas-bootstrap"), |job| {
+        job["metadata"]["annotations"][holdfast_api::names::CONNECTION_SETTINGS_HASH] = json!("earlier");
+    });
+    fixture.reconcile_repository().await;
+    let deletions = server.writes(&Method::DELETE, JOBS);
+    assert_eq!(deletions[0].body["propagationPolicy"], "Foreground");
+}
+
 /// The kubelet reports `ContainerCreating` in both cases.
 #[tokio::test]
 async fn failed_mount_is_unreachable_but_slow_pull_is_not() {
