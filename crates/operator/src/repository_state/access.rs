@@ -8,9 +8,10 @@ use crate::context::{Context, Error};
 use holdfast_api::repository::{OnProbeFailure, RepositoryPhase};
 use holdfast_api::{ClusterRepository, Maintenance, Repository, names};
 use holdfast_core::repository::health::{self, Probe};
-use holdfast_runtime::write::{WriteError, ignore_gone};
+use holdfast_runtime::write::ignore_gone;
 use jiff::{SignedDuration, Timestamp};
 use kube::Api;
+use kube::api::Patch;
 use serde_json::json;
 use std::sync::Arc;
 
@@ -78,7 +79,7 @@ pub fn is_initialized(view: &RepositoryView) -> bool {
     view.unique_id().is_some() && !failed && view.spec_errors.is_empty()
 }
 
-/// Requests a health probe, at most once a minute. A request that hits a write conflict is dropped.
+/// Requests a health probe, at most once a minute.
 pub async fn request_probe(ctx: &Context, key: &RepositoryKey, now: Timestamp) -> Result<(), Error> {
     let Some(view) = ctx.cache.repository(key) else {
         return Ok(());
@@ -89,18 +90,16 @@ pub async fn request_probe(ctx: &Context, key: &RepositoryKey, now: Timestamp) -
         return Ok(());
     }
     let patch = json!({ "metadata": { "annotations": { names::REVERIFY_REQUESTED_AT: now.to_string() } } });
-    let version = view.metadata.resource_version.as_deref().unwrap_or_default();
+    // The cached version is often outdated, because the same failure has just requested a scan in the status.
+    let patch = Patch::Merge(patch);
     let written = if let Some(namespace) = key.namespace() {
         let api = ctx.api::<Repository>(namespace);
-        ignore_gone(ctx.writer.patch(&api, key.name(), version, patch).await)
+        ignore_gone(ctx.writer.patch_unversioned(&api, key.name(), &patch).await)
     } else {
         let api: Api<ClusterRepository> = Api::all(ctx.client.clone());
-        ignore_gone(ctx.writer.patch(&api, key.name(), version, patch).await)
+        ignore_gone(ctx.writer.patch_unversioned(&api, key.name(), &patch).await)
     };
-    match written {
-        Err(WriteError::Conflict) => Ok(()),
-        other => Ok(other?),
-    }
+    Ok(written?)
 }
 
 /// Returns `spec.health.probe` with defaults applied.

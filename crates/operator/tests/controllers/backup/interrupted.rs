@@ -1,6 +1,8 @@
 //! Tests that backups interrupted by a repository outage are retried.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use axum::http::StatusCode;
+use holdfast_api::names::REVERIFY_REQUESTED_AT;
 use serde_json::{Value, json};
 
 impl Fixture {
@@ -50,6 +52,19 @@ impl Fixture {
 }
 
 #[tokio::test]
+async fn emptied_repository_is_probed_although_its_status_has_just_changed() {
+    let fixture = Fixture::new(10);
+    fixture.run("nightly");
+    fixture.server.on_write(|write, _| {
+        let is_versioned = write.body["metadata"]["resourceVersion"].is_string();
+        (write.path == repository_path() && is_versioned).then_some(StatusCode::CONFLICT)
+    });
+    fixture.fail_backup("nightly", "RepositoryNotInitialized").await;
+    let repository = fixture.server.get(&repository_path()).unwrap();
+    assert!(repository["metadata"]["annotations"][REVERIFY_REQUESTED_AT].is_string());
+}
+
+#[tokio::test]
 async fn interrupted_backup_is_retried_after_outage() {
     let fixture = Fixture::new(10);
     fixture.run("nightly");
@@ -59,7 +74,7 @@ async fn interrupted_backup_is_retried_after_outage() {
     assert_eq!(status["interrupted"]["attempts"], 1);
     assert_eq!(fixture.reason_of("nightly"), "BackendUnreachable");
     let requested = fixture.server.get(&repository_path()).unwrap();
-    let requested = &requested["metadata"]["annotations"]["kopiur.home-operations.com/reverify-requested-at"];
+    let requested = &requested["metadata"]["annotations"][REVERIFY_REQUESTED_AT];
     assert!(requested.is_string(), "a probe is requested");
 
     fixture.runs("nightly").await;
