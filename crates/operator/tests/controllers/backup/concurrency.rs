@@ -191,3 +191,11 @@ async fn backup_whose_pod_cannot_start_is_requeued_with_its_copy_and_its_deadlin
     csi::advance(&fixture).await;
     assert_eq!(reason(&fixture, "a"), "SnapshotFailed");
 }
+
+#[tokio::test]
+async fn pod_that_cannot_start_does_not_keep_the_cluster_limit_from_another_repository() {
+    let fixture = contended(&[("backup", 1), ("other", 1)]).await;
+    reject_pods(&fixture, &format!("{JOBS}/s0"), 121);
+    fixture.reconcile_snapshot("s0").await;
+    assert_eq!(fixture.job_of("s0"), None);
+}

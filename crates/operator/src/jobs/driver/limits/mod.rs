@@ -250,9 +250,16 @@ fn is_contended(ctx: &Context, job: &JobView) -> bool {
     let Some(slot) = Slot::of_job(ctx, job) else {
         return false;
     };
+    // The limit of the Helm chart spans all repositories.
+    let fills_cluster = slots::cluster_limit(ctx, slot.class).is_some_and(|limit| {
+        let jobs = ctx.cache.unfinished_jobs();
+        let all = jobs.iter().filter_map(|job| Slot::of_job(ctx, job));
+        all.filter(|other| other.class == slot.class).count() >= limit
+    });
     state(ctx).queues.keys().any(|request| {
         let repository = ctx.cache.repository(&request.repository);
-        repository.is_some_and(|repository| slot.is_in(ctx, &repository, request.class))
+        (fills_cluster && request.class == slot.class)
+            || repository.is_some_and(|repository| slot.is_in(ctx, &repository, request.class))
     })
 }
 

@@ -121,7 +121,7 @@ impl Request {
     }
 }
 
-fn cluster_limit(ctx: &Context, class: Class) -> Option<usize> {
+pub(super) fn cluster_limit(ctx: &Context, class: Class) -> Option<usize> {
     let limit = ctx.settings.max_concurrent_jobs;
     (class == Class::Backup && limit > 0).then_some(limit as usize)
 }
