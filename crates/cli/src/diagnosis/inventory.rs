@@ -263,40 +263,9 @@ impl Inventory {
             return Ok(());
         }
         let namespace = self.namespace.as_deref();
-        let params = ListParams::default().fields(&format!("reason={}", Reason::DataMissing));
-        let events = match list_matching(&scoped::<Event>(connection, namespace), params).await {
-            // A note already says that the ClusterRepositories were not checked.
-            Err(error) if RequestInfo::forbidden(&error) => return Ok(()),
-            listed => listed.map_err(|error| objects::failed("list", "events", namespace, error))?,
-        };
-        self.unlisted_losses = events
-            .iter()
-            .filter_map(|event| self.unlisted_loss(event))
-            .collect();
+        let backups = self.iter::<Snapshot>().collect();
+        self.unlisted_losses = unlisted_losses(connection, namespace, backups).await?;
         Ok(())
-    }
-
-    /// The subject of a `DataMissing` event, unless the event has expired or the backups have Snapshots by now.
-    fn unlisted_loss(&self, event: &Event) -> Option<ObjectName> {
-        let (namespace, at) = (event.namespace()?, event.creation_timestamp()?.0);
-        let subject = &event.involved_object;
-        let pvc = subject
-            .name
-            .as_deref()
-            .filter(|_| subject.kind.as_deref() != Some("Namespace"));
-        let is_listed = self.iter::<Snapshot>().any(|backup| {
-            backup.metadata.namespace == event.metadata.namespace
-                && snapshots::is_of(backup, pvc, None)
-                && snapshots::is_default_candidate(backup)
-                && snapshots::started(backup) < Some(at)
-        });
-        if is_listed || clock::now().duration_since(at) > LOSS_EVENT_VALIDITY {
-            return None;
-        }
-        Some(match pvc {
-            Some(name) => ObjectName::new::<PersistentVolumeClaim>(Some(&namespace), word(name)?),
-            None => ObjectName::new::<Namespace>(None, &namespace),
-        })
     }
 
     /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
@@ -488,6 +457,47 @@ pub fn needs_backups(pvc: &PersistentVolumeClaim) -> bool {
 pub fn is_opted_out(pvc: &PersistentVolumeClaim) -> bool {
     let value = pvc.labels().get(names::UNPROTECTED_LABEL);
     value.is_some_and(|value| value == "true")
+}
+
+/// The PVCs and namespaces that have a current `DataMissing` event and none of `backups`. Empty if the user may not list
+/// events.
+pub async fn unlisted_losses(
+    connection: &Connection,
+    namespace: Option<&str>,
+    backups: Vec<&Snapshot>,
+) -> Result<BTreeSet<ObjectName>> {
+    let params = ListParams::default().fields(&format!("reason={}", Reason::DataMissing));
+    let events = match list_matching(&scoped::<Event>(connection, namespace), params).await {
+        Err(error) if RequestInfo::forbidden(&error) => return Ok(BTreeSet::new()),
+        listed => listed.map_err(|error| objects::failed("list", "events", namespace, error))?,
+    };
+    Ok(events
+        .iter()
+        .filter_map(|event| unlisted_loss(event, &backups))
+        .collect())
+}
+
+/// The subject of a `DataMissing` event, unless the event has expired or the backups have Snapshots by now.
+fn unlisted_loss(event: &Event, backups: &[&Snapshot]) -> Option<ObjectName> {
+    let (namespace, at) = (event.namespace()?, event.creation_timestamp()?.0);
+    let subject = &event.involved_object;
+    let pvc = subject
+        .name
+        .as_deref()
+        .filter(|_| subject.kind.as_deref() != Some("Namespace"));
+    let is_listed = backups.iter().any(|backup| {
+        backup.metadata.namespace == event.metadata.namespace
+            && snapshots::is_of(backup, pvc, None)
+            && snapshots::is_default_candidate(backup)
+            && snapshots::started(backup) < Some(at)
+    });
+    if is_listed || clock::now().duration_since(at) > LOSS_EVENT_VALIDITY {
+        return None;
+    }
+    Some(match pvc {
+        Some(name) => ObjectName::new::<PersistentVolumeClaim>(Some(&namespace), word(name)?),
+        None => ObjectName::new::<Namespace>(None, &namespace),
+    })
 }
 
 #[cfg(test)]

@@ -16,8 +16,10 @@ use crate::repository_state::scan::ScanSummary;
 use crate::repository_state::status;
 use futures::{FutureExt, StreamExt, stream};
 use holdfast_api::repository::ScanProgress;
+use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_runtime::tasks::{CONCURRENCY, wait_until};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Number of objects between progress updates.
@@ -87,6 +89,19 @@ pub async fn apply(
     })
 }
 
+/// Orders writes so that an interrupted scan has created the most useful Snapshots: the newest of each source, then the
+/// second newest, and so on. Writes that create no Snapshot have no listing entry, and go first.
+fn newest_first<T>(mut writes: Vec<(Option<&ListedSnapshot>, T)>) -> Vec<T> {
+    writes.sort_by_key(|(listed, _)| Reverse(listed.map(|listed| listed.start_time)));
+    let mut counts = HashMap::<_, usize>::new();
+    let mut rounds = BTreeMap::<_, Vec<T>>::new();
+    for (listed, write) in writes {
+        let round = listed.map(|listed| *counts.entry(&listed.source).and_modify(|n| *n += 1).or_default());
+        rounds.entry(round).or_default().push(write);
+    }
+    rounds.into_values().flatten().collect()
+}
+
 impl Progress {
     /// Counts an error instead of returning it, unless leadership was lost.
     fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
@@ -154,49 +169,54 @@ impl Progress {
         view: &RepositoryView,
         plan: &CatalogPlan<'_>,
     ) -> Result<(), Error> {
-        let mut writes = Vec::new();
+        let mut namespaces = BTreeMap::<String, Vec<_>>::new();
+        let mut add =
+            |namespace, listed, write| namespaces.entry(namespace).or_default().push((listed, write));
         for removal in &plan.remove {
-            writes.push(write::remove(ctx, removal).map(|r| (None, r)).boxed());
+            let write = write::remove(ctx, removal).map(|r| (None, r));
+            add(removal.discovered.key().namespace, None, write.boxed());
         }
         for planned in &plan.adopt {
             let policy = planned.policy();
             if self.policies.contains_key(&policy) {
-                writes.push(
-                    write::adopt(ctx, view, planned)
-                        .map(|r| (Some(policy), r))
-                        .boxed(),
+                let write = write::adopt(ctx, view, planned).map(|r| (Some(policy), r));
+                add(
+                    planned.key.namespace.clone(),
+                    Some(planned.adoptee.listed),
+                    write.boxed(),
                 );
             }
         }
         for (object, listed) in &plan.complete {
-            writes.push(
-                write::complete(ctx, view, &**object, listed)
-                    .map(|r| (None, r))
-                    .boxed(),
-            );
+            let write = write::complete(ctx, view, &**object, listed).map(|r| (None, r));
+            add(object.key().namespace, None, write.boxed());
         }
         for (key, listed) in &plan.create {
-            writes.push(write::create(ctx, view, key, listed).map(|r| (None, r)).boxed());
+            let write = write::create(ctx, view, key, listed).map(|r| (None, r));
+            add(key.namespace.clone(), Some(*listed), write.boxed());
         }
-        let total = writes.len();
+        let total: usize = namespaces.values().map(Vec::len).sum();
         let mut done = 0;
-        let earlier_errors = self.errors.len();
-        let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
-        while let Some((policy, result)) = results.next().await {
-            done += 1;
-            self.count(policy, result)?;
-            if self.errors.len() - earlier_errors >= MAX_FAILURES {
-                // Requests in flight may still succeed.
-                self.policies.values_mut().for_each(|p| p.may_have_created = true);
-                break;
-            }
-            if total > PROGRESS_INTERVAL && done % PROGRESS_INTERVAL == 0 {
-                let done = done as i64;
-                let total = total as i64;
-                status::update_latest(ctx, view, |status| {
-                    status.catalog.get_or_insert_default().progress = Some(ScanProgress { done, total });
-                })
-                .await?;
+        // One namespace at a time, so that its list is incomplete only briefly, and its rejections stop no other.
+        for writes in namespaces.into_values() {
+            let earlier_errors = self.errors.len();
+            let mut results = stream::iter(newest_first(writes)).buffer_unordered(CONCURRENCY);
+            while let Some((policy, result)) = results.next().await {
+                done += 1;
+                self.count(policy, result)?;
+                if self.errors.len() - earlier_errors >= MAX_FAILURES {
+                    // Requests in flight may still succeed.
+                    self.policies.values_mut().for_each(|p| p.may_have_created = true);
+                    break;
+                }
+                if total > PROGRESS_INTERVAL && done % PROGRESS_INTERVAL == 0 {
+                    let done = done as i64;
+                    let total = total as i64;
+                    status::update_latest(ctx, view, |status| {
+                        status.catalog.get_or_insert_default().progress = Some(ScanProgress { done, total });
+                    })
+                    .await?;
+                }
             }
         }
         self.not_attempted = total - done;

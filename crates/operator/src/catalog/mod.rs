@@ -47,7 +47,7 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use plan::{Limits, Scan};
 
-/// After this many failed writes, the remaining ones are left for the next scan.
+/// After this many failed writes in one namespace or step, its remaining ones are left for the next scan.
 const MAX_FAILURES: usize = 50;
 
 /// Applies the complete listing of a scan Job created at `started`. After an error the scan must be repeated. A corrupt

@@ -2,7 +2,7 @@
 
 use crate::catalog::reappeared::listed;
 use crate::fixture::{Fixture, snapshot_path};
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::repository_state::scan::ScanRequest;
@@ -271,5 +271,44 @@ async fn fallback_namespace_receives_snapshots_without_a_namespace() {
                 .len()
         };
         assert_eq!((count("backup"), count("spare")), (1, placed));
+    }
+}
+
+#[tokio::test]
+async fn namespace_with_an_object_quota_gets_each_newest_backup_and_stops_no_other() {
+    let fixture = shared(4);
+    fixture.tenants(&[("spare", 0)]);
+    fixture.server.edit(SHARED, |r| {
+        r["spec"]["allowedNamespaces"] = json!({ "list": ["backup", "spare"] });
+    });
+    let mut created = 0;
+    fixture.server.on_write(move |write, _| {
+        let is_limited = write.path.ends_with("/namespaces/backup/snapshots");
+        created += usize::from(is_limited);
+        (is_limited && created > 10).then_some(StatusCode::FORBIDDEN)
+    });
+    let mut listing: Vec<_> = (0..100)
+        .map(|n| {
+            let mut snapshot = listed(&format!("s{n}"));
+            snapshot.snapshot_id = format!("id{n}");
+            snapshot.source.hostname = "backup".into();
+            snapshot.start_time = Timestamp::from_second(n).unwrap();
+            snapshot
+        })
+        .collect();
+    listing[20].source.path = "/pvc/weekly".into();
+    listing[99].source.hostname = "spare".into();
+    let view = RepositoryView::cluster(serde_json::from_value(fixture.shared()).unwrap());
+    let started = Timestamp::now() + SignedDuration::from_secs(1);
+    apply_listing(&fixture.ctx, &view, started, &ScanRequest::default(), &listing)
+        .await
+        .unwrap();
+    for (namespace, id) in [("backup", "id20"), ("backup", "id98"), ("spare", "id99")] {
+        let all = fixture.server.under(path_in(namespace, "").trim_end_matches('/'));
+        assert!(
+            all.iter()
+                .any(|(_, own)| own["status"]["snapshot"]["kopiaSnapshotID"] == id),
+            "{id}"
+        );
     }
 }

@@ -6,6 +6,7 @@
 
 pub mod describe;
 mod execute;
+mod hidden_scan;
 mod namespaces;
 mod overwrite;
 mod protect;
@@ -92,6 +93,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     takeover::run(&recovery, &plans, &report).await?;
     report.print(&recovery).await?;
     recovery.backups.report_gaps(&recovery.tally);
+    if recovery.backups.has_hidden_scans
+        && let [plan] = &plans[..]
+    {
+        hidden_scan::report_gaps(&recovery, plan).await?;
+    }
     recovery.say(&recovery.tally.finish(recovery.layout)?)?;
     Ok(String::new())
 }

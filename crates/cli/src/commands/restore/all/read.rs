@@ -11,6 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
 
+use super::hidden_scan;
 use super::tally::{Subject, Tally};
 use crate::backups::catalog::catalog;
 use crate::backups::{runs, snapshots};
@@ -29,6 +30,8 @@ pub struct Backups {
     /// The namespace, or `None` for all.
     scope: Option<String>,
     pub repositories: Vec<AnyObject>,
+    /// Whether backups may be in a ClusterRepository that the user may not read. Never set with `-A`.
+    pub has_hidden_scans: bool,
     /// The Snapshots by namespace.
     pub snapshots: BTreeMap<String, Vec<Snapshot>>,
     /// The start of the newest backup.
@@ -83,18 +86,23 @@ impl Backups {
         Ok(this)
     }
 
-    /// Like [`Self::read`], but neither requests nor awaits a scan.
+    /// Like [`Self::read`], but requests no scan, and awaits none that a repository reports.
     pub async fn list(connection: &Connection, args: &Args) -> Result<Self> {
         let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
-        let mut repositories = repositories_of(connection, scope).await?;
+        let (mut repositories, is_forbidden) = repositories_of(connection, scope).await?;
         // A namespace with its own Repository must not depend on a ClusterRepository that it does not use.
         let has_own = scope.is_some() && repositories.iter().any(|own| own.kind.namespaced);
         let mut others: Vec<_> = repositories
             .extract_if(.., |own| has_own && !own.kind.namespaced)
             .collect();
         repositories.retain(|own| args.backup.repository.iter().all(|name| *name == own.name_any()));
+        let has_hidden_scans = is_forbidden && (args.backup.repository.is_none() || repositories.is_empty());
+        let all = match has_hidden_scans {
+            true => hidden_scan::list_when_stable(connection, args.flags.deadline()).await?,
+            false => objects::list::<Snapshot>(connection, scope, None).await?,
+        };
         let mut snapshots = BTreeMap::<_, Vec<_>>::new();
-        for snapshot in objects::list::<Snapshot>(connection, scope, None).await? {
+        for snapshot in all {
             if args.backup.matches(&snapshot) {
                 let namespace = scope.map(str::to_owned).or(snapshot.namespace());
                 snapshots
@@ -108,6 +116,7 @@ impl Backups {
         let mut this = Self {
             scope: scope.map(str::to_owned),
             repositories,
+            has_hidden_scans,
             snapshots,
             newest: Timestamp::default(),
         };
@@ -260,6 +269,10 @@ impl Backups {
         let unplaced: Vec<_> = own.flat_map(|repository| catalog(repository).unplaced).collect();
         let advice = match elsewhere::describe(connection, &unplaced).await {
             Some(owners) => owners,
+            None if self.repositories.is_empty() && self.has_hidden_scans => format!(
+                "A ClusterRepository can take several minutes to list the backups of a new namespace, so try again \
+                 later. To connect to a repository of your own:\n    {init}"
+            ),
             None if self.repositories.is_empty() => format!("To connect to a repository:\n    {init}"),
             None => {
                 let names: Vec<_> = self.repositories.iter().map(|own| own.name_any()).collect();
@@ -282,8 +295,9 @@ pub fn is_in(backup: &Snapshot, repository: &AnyObject) -> bool {
             .is_none_or(|own| Some(own) == backup.namespace())
 }
 
-/// The repositories that a namespace can use and that the user may list. For `None`, all repositories.
-async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<Vec<AnyObject>> {
+/// The repositories that a namespace can use and that the user may list. For `None`, all repositories. Also returns
+/// whether the user was forbidden to list ClusterRepositories.
+async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<(Vec<AnyObject>, bool)> {
     let own = objects::list::<Repository>(connection, scope, None).await?;
     let mut all = own
         .into_iter()
@@ -291,7 +305,7 @@ async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result
         .collect::<Result<Vec<_>>>()?;
     let shared = match connect::list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
         Ok(shared) => shared,
-        Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => Vec::new(),
+        Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => return Ok((all, true)),
         Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
     };
     for repository in shared {
@@ -303,7 +317,7 @@ async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result
             all.push(repository.try_into()?);
         }
     }
-    Ok(all)
+    Ok((all, false))
 }
 
 /// Whether the namespace exists. A user who may not read it cannot create it either, so it then counts as existing.

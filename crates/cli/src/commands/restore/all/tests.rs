@@ -149,12 +149,16 @@ async fn recreated_pvcs_are_overwritten_only_by_name_and_with_a_safety_backup() 
 /// A cluster in which namespace `shop` was deleted and created again, and the user has access only to that namespace.
 async fn tenant_without_policy(pvcs: &[&str]) -> TestEnv {
     let env = shared(&["shop"], pvcs).await;
+    recreate_as_tenant(&env).await;
+    env
+}
+
+async fn recreate_as_tenant(env: &TestEnv) {
     env.delete("namespaces/shop");
     env.advance("2m").await;
     env.add_namespace("shop");
     env.advance("2m").await;
     env.confine_to("shop");
-    env
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,6 +177,79 @@ async fn tenant_recovers_from_a_cluster_repository_that_they_cannot_read() {
     env.ok(&format!("restore snapshot/{discovered} --to b")).await;
     env.settle().await;
     assert_eq!(["data", "a", "b"].map(|pvc| files(&env, pvc)), ["v1"; 3]);
+}
+
+/// Removes the Snapshots that are `hidden`, as if the scan had not created them yet, and returns them.
+fn hide(env: &TestEnv, hidden: impl Fn(&Value) -> bool) -> Vec<Value> {
+    env.set_fault(Op::List, Fault::Stall);
+    let mut all = env.list("snapshots");
+    all.retain(hidden);
+    for snapshot in &all {
+        env.delete(&format!(
+            "snapshots/{}",
+            snapshot["metadata"]["name"].as_str().unwrap()
+        ));
+    }
+    all
+}
+
+fn is_of_index(snapshot: &Value) -> bool {
+    snapshot["status"]["resolved"]["sources"][0]["pvc"] == "index"
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_waits_for_a_scan_that_is_creating_snapshots() {
+    let env = tenant_without_policy(&["data", "index"]).await;
+    let hidden = hide(&env, |_| true);
+    let (output, ()) = tokio::join!(env.ok(RECOVER), async {
+        for snapshot in hidden {
+            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+            env.apply(snapshot);
+        }
+        env.clear_faults();
+    });
+    output.assert_has("2 restored");
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_is_told_of_a_pvc_that_the_scan_had_not_listed() {
+    for is_listed_meanwhile in [true, false] {
+        let env = tenant_without_policy(&["data", "index"]).await;
+        let mut hidden = hide(&env, is_of_index);
+        env.settle().await;
+        env.set_fault(Op::Restore, Fault::Stall);
+        let (output, ()) = tokio::join!(env.run(RECOVER), async {
+            env.reached("restore").await;
+            if is_listed_meanwhile {
+                env.apply(hidden.remove(0));
+            }
+            env.clear_faults();
+            env.set_fault(Op::List, Fault::Stall);
+        });
+        assert_eq!(output.code, 5, "{output}");
+        output.assert_has("PVC index: The repository had not listed");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_is_told_of_a_newer_backup_that_is_listed_during_the_recovery() {
+    let env = shared(&["shop"], &["data"]).await;
+    env.set_files("data", &[("v2", 1 << 30)]);
+    env.advance("1m").await;
+    env.ok("backup wiki").await;
+    recreate_as_tenant(&env).await;
+    let started = |own: &Value| own["status"]["timing"]["startTime"].to_string();
+    let newest = env.list("snapshots").iter().map(started).max().unwrap();
+    let mut hidden = hide(&env, |own| started(own) == newest);
+    env.set_fault(Op::Restore, Fault::Stall);
+    let (output, ()) = tokio::join!(env.run(RECOVER), async {
+        env.reached("restore").await;
+        env.apply(hidden.remove(0));
+        env.clear_faults();
+    });
+    assert_eq!(output.code, 5, "{output}");
+    env.ok(&format!("{} --yes", output.command("rollback"))).await;
+    assert_eq!(files(&env, "data"), "v2");
 }
 
 #[tokio::test(start_paused = true)]
