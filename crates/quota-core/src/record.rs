@@ -114,16 +114,16 @@ impl Reason {
             Self::ReferencedByBackup => "the data is referenced by a Backup and counts against the quota",
             Self::ReferencedBySnapshot => "the data belongs to a Snapshot and counts against the quota",
             Self::SnapshotPruned => {
-                "retention pruned the snapshot, and its size counts until it expires from the recycle bin"
+                "retention pruned the backup, and its size counts until it expires from the recycle bin"
             }
             Self::SnapshotRetained => {
                 "no Snapshot owns the data, and it counts against the quota until it is deleted"
             }
             Self::SnapshotBinned => {
-                "the snapshot is in the recycle bin, and counts against the quota until it expires"
+                "the backup is in the recycle bin, and counts against the quota until it expires"
             }
             Self::ChargedToOtherArtifact => {
-                "another quota record (Artifact) counts this snapshot against the quota, usually because \
+                "another quota record (Artifact) counts this backup against the quota, usually because \
                  pinning changed its ID"
             }
             Self::DeletionRequested => {
@@ -167,7 +167,7 @@ impl Reason {
              again"
             }
             Self::PurgeConfirmed => "the backup driver confirmed that the data is deleted",
-            Self::SnapshotDeleted => "the snapshot is no longer in its repository",
+            Self::SnapshotDeleted => "the backup is no longer in its repository",
             Self::NoLongerListed => {
                 "the data was missing from two consecutive bucket listings and no longer counts against \
              the quota"
