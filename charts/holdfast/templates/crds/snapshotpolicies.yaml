@@ -110,8 +110,8 @@ spec:
               credentialProjection:
                 description: >-
                   Copies the ClusterRepository's Secrets into this namespace while a Job needs
-                  them. If unset, they are copied whenever the ClusterRepository and the Helm chart
-                  allow it.
+                  them. If unset, they are copied where the ClusterRepository and the Helm chart
+                  allow it, unless the namespace has its own.
                 nullable: true
                 properties:
                   enabled:
