@@ -156,7 +156,7 @@ fn bootstrap_survives_parameter_and_policy_errors() {
     let fixture = fixture();
     fixture.back_up(0..1);
     // Simulates a policy that kopia cannot load.
-    let fails = "case \"$*\" in *'policy show'*) echo 'error loading policy' >&2; exit 1;; esac";
+    let fails = "case \"$*\" in *'policy list'*) echo 'error loading policy' >&2; exit 1;; esac";
     let program = program(&fixture, fails);
     let mut spec = fixture.spec(Operation::Bootstrap { create: false });
     spec.repository.kopia = Some(KopiaFormat {
