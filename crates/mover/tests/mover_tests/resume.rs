@@ -253,6 +253,15 @@ fn resumed_restore_keeps_existing_files_if_asked_to(scenario: &Scenario) {
 fn edited_restore_does_not_trust_the_files_that_it_kept(scenario: &Scenario) {
     write_with_time(scenario.target(&file_name(0)), &[1; FILE_BYTES], backup_time());
     scenario.interrupt(&scenario.with(Existing::Keep, false), 8);
+    // The kill can leave temporary files of kopia. A restore that starts over keeps them, like any other extra file.
+    let known: Vec<_> = (0..FILES)
+        .map(|number| scenario.target(&file_name(number)))
+        .collect();
+    for path in walk(&scenario.target("data")) {
+        if path.is_file() && !known.contains(&path) {
+            fs::remove_file(path).unwrap();
+        }
+    }
     scenario.finish(&scenario.with(Existing::Replace, false), FILES);
     scenario.fixture().assert_restored("");
 }
