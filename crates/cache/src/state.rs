@@ -240,12 +240,10 @@ fn target_pvcs(restore: &Restore) -> impl Iterator<Item = ObjectKey> {
 }
 
 fn tested_policy(restore: &Restore) -> Option<ObjectKey> {
-    let policy = restore
-        .spec
-        .source
-        .from_policy
-        .as_ref()
-        .filter(|_| restore.is_test())?;
+    if !restore.is_test() {
+        return None;
+    }
+    let policy = restore.spec.source.from_policy.as_ref()?;
     Some(ObjectKey::new(
         restore.metadata.namespace.as_deref()?,
         &policy.name,

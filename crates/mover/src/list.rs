@@ -150,26 +150,13 @@ fn row(stored_bytes: Option<u64>, mut snapshot: SnapshotInfo) -> ListedSnapshot 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_engine::SourceId;
+    use crate::test_support;
 
     #[test]
     fn largest_settings_of_a_thousand_sources_are_listed_and_more_are_bounded() {
         let snapshot = |n: usize| SnapshotInfo {
-            id: n.to_string(),
-            source: SourceId {
-                username: "policy".to_owned(),
-                hostname: "namespace".to_owned(),
-                path: format!("/{n}"),
-            },
-            start: jiff::Timestamp::UNIX_EPOCH,
-            end: None,
-            cluster: None,
-            snapshot_uid: None,
-            pinned: false,
-            pin_is_ours: false,
-            root: None,
             tags: [(PROTECTION_TAG.to_owned(), " ".repeat(PROTECTION_LIMIT))].into(),
-            sizes: None,
+            ..test_support::snapshot(&n.to_string(), &format!("/{n}"))
         };
         let all: Vec<_> = (0..1100).map(snapshot).collect();
         assert_eq!(with_protection(&all).len(), 1024);

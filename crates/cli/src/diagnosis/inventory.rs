@@ -481,10 +481,10 @@ pub async fn unlisted_losses(
 fn unlisted_loss(event: &Event, backups: &[&Snapshot]) -> Option<ObjectName> {
     let (namespace, at) = (event.namespace()?, event.creation_timestamp()?.0);
     let subject = &event.involved_object;
-    let pvc = subject
-        .name
-        .as_deref()
-        .filter(|_| subject.kind.as_deref() != Some("Namespace"));
+    let pvc = match subject.kind.as_deref() {
+        Some("Namespace") => None,
+        _ => subject.name.as_deref(),
+    };
     let is_listed = backups.iter().any(|backup| {
         backup.metadata.namespace == event.metadata.namespace
             && snapshots::is_of(backup, pvc, None)

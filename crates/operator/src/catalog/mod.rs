@@ -253,7 +253,7 @@ fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) 
     let fallback = catalog.and_then(|catalog| catalog.fallback_namespace.clone());
     // A Snapshot never moves, so in the fallback namespace it would hide the loss once its own namespace is back.
     let is_own = listed.metadata.pvc.is_some() && listed.cluster.as_ref() == Some(&ctx.cluster);
-    let mut candidates = std::iter::once(name).chain(fallback.filter(|_| !is_own));
+    let mut candidates = std::iter::once(name).chain(if is_own { None } else { fallback });
     candidates.find(|name| may_use(ctx, view, name))
 }
 

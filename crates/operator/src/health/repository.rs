@@ -244,7 +244,7 @@ impl Tracker {
     /// Publishes an event for each loss that only a ClusterRepository's status shows, which a tenant may not read
     /// (`docs/design/health.md#before-the-next-scan`).
     async fn inform_tenants(&mut self, ctx: &Context, view: &RepositoryView, now: Timestamp) {
-        let Some(health) = view.status.pvc_health.as_ref().filter(|_| view.allowed.is_some()) else {
+        let (Some(health), Some(_)) = (&view.status.pvc_health, &view.allowed) else {
             return;
         };
         let is_loss = |entry: &&PvcHealth| entry.problems.iter().any(|problem| problem.accept_with.is_some());

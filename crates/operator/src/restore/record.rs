@@ -55,9 +55,11 @@ pub async fn ended(
     let Some((pvc, backup)) = filled_pvc(facts).zip(facts.resolved()) else {
         return Ok(());
     };
-    let backup_time = backup
-        .start_time
-        .filter(|_| reason == RestoreReason::RestoreSucceeded);
+    let backup_time = if reason == RestoreReason::RestoreSucceeded {
+        backup.start_time
+    } else {
+        None
+    };
     let is_left_empty = reason == RestoreReason::NoSnapshot && facts.restore.spec.target.pvc_ref.is_none();
     if backup_time.is_some() || is_left_empty {
         let is_earlier = backup_time

@@ -186,11 +186,10 @@ impl Inputs<'_> {
             // Another tool's backup records no application. One that runs as a single user would own some of its files.
             let owns_none = self.access == Some(FileAccess::OneUser)
                 && self.owners.iter().all(|owner| owner.uid != self.workload.uid);
-            return self
-                .owners
-                .iter()
-                .find_map(|owner| non_root(owner.uid))
-                .filter(|_| owns_none);
+            if !owns_none {
+                return None;
+            }
+            return self.owners.iter().find_map(|owner| non_root(owner.uid));
         }
         let ids = |user: &RecordedUser| (user.uid, user.fs_group);
         let has_changed = ids(&self.workload) != ids(&self.recorded);

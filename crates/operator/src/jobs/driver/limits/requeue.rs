@@ -45,9 +45,10 @@ impl Requeue {
     /// Returns `None` unless the Job's pod has failed to start for too long and another object waits. Changes nothing.
     pub async fn of(ctx: &Context, job: &MoverJob) -> Result<Option<Self>, Error> {
         // A replication does not wait for the limit, so it would start again at once.
-        let applies =
-            stuck::is_active(&job.job) && job.job.label(names::OP_LABEL) != Some(names::OP_REPLICATE);
-        let Some(cause) = stuck::startup_obstacle(job).filter(|_| applies) else {
+        if !stuck::is_active(&job.job) || job.job.label(names::OP_LABEL) == Some(names::OP_REPLICATE) {
+            return Ok(None);
+        }
+        let Some(cause) = stuck::startup_obstacle(job) else {
             return Ok(None);
         };
         let is_creating = job.output == Output::Missing(NoResult::Creating);
