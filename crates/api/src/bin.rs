@@ -161,7 +161,7 @@ pub struct Hold {
 /// Why a bin entry cannot expire without approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum HoldReason {
-    /// It is the last stored backup of a source that a policy backs up.
+    /// It is the last stored backup of a PVC that a policy backs up.
     LastSnapshot,
     /// Emptying the bin would leave too many days without a backup.
     ThresholdExceeded,

@@ -144,7 +144,7 @@ pub fn was_provisioned_directly(pvc: &PersistentVolumeClaim) -> bool {
         .is_some_and(|(volume, uid)| volume.ends_with(&format!("-{uid}")))
 }
 
-/// Whether neither a Restore nor another data source gave the PVC data when it was created.
+/// Whether the PVC was empty when it was created.
 #[must_use]
 pub fn was_created_empty(pvc: &PersistentVolumeClaim) -> bool {
     if populator(pvc).is_some() || created_by_restore(pvc).is_some() {

@@ -14,7 +14,7 @@ pub(crate) fn shrank(old: u64, new: u64) -> bool {
     new.saturating_mul(10) < old
 }
 
-/// Whether a source that lost `old` bytes has its data back with `new` bytes, which must be at least half as many.
+/// Whether a backup of `new` bytes is at least half the earlier size `old`.
 #[must_use]
 pub fn has_recovered(old: u64, new: u64) -> bool {
     new.saturating_mul(2) >= old

@@ -5,7 +5,6 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity::{self, IdentityError};
-use crate::jobs::credentials::projection;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, BackupVolume, Blocked, MoverJob, StartError, Workloads, backup, blocked};
 use crate::repository_state::access;
@@ -164,14 +163,13 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         };
         blocked(reason, format!("SnapshotPolicy {key}: {}", error.message()))
     })?;
-    let project_credentials = projection::is_used(
+    let project_credentials = jobs::check_with_projection(
         ctx,
         &repository,
         &namespace,
         policy.spec.credential_projection.as_ref(),
     )
     .await?;
-    jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await?;
     let source = BackupVolume::from_policy(&policy.spec);
     source.check(ctx, &view.key()).await?;
     if repository.central {

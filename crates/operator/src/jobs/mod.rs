@@ -28,7 +28,9 @@ pub mod volumes;
 pub use crate::cache::keys::name_repository;
 pub use blocked::{Blocked, StartError, blocked};
 pub(crate) use credentials::prerequisites::Credentials;
-pub use credentials::prerequisites::{check_prerequisites, check_storage, require_secret};
+pub use credentials::prerequisites::{
+    check_prerequisites, check_storage, check_with_projection, require_secret,
+};
 pub use driver::lifecycle::{check_capacity, delete, pod_template, set_ttl, start, start_if, stop, suspend};
 pub use driver::output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
 pub use driver::stuck::is_outdated;

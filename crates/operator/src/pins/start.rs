@@ -3,7 +3,6 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::jobs::credentials::projection;
 use crate::jobs::{self, Mover, Owner, StartError, backup, blocked, job_name, short_hash};
 use crate::repository_state::access;
 use crate::repository_state::snapshot_status::{pin_status, update};
@@ -21,8 +20,8 @@ const DEADLINE_SECONDS: i64 = 600;
 pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), StartError> {
     let repository = usable_repository(ctx, view)?;
     let setting = backup::credential_consumer(ctx, view).setting;
-    let project = projection::is_used(ctx, &repository, &view.key().namespace, setting.as_ref()).await?;
-    jobs::check_prerequisites(ctx, &repository, &view.key().namespace, project).await?;
+    let project =
+        jobs::check_with_projection(ctx, &repository, &view.key().namespace, setting.as_ref()).await?;
     let name = name(ctx, view);
     if pin_status(view).and_then(|pin| pin.job.as_ref()) != Some(&name) {
         return Ok(update(ctx, view, |s| s.pin.get_or_insert_default().job = Some(name)).await?);

@@ -280,7 +280,7 @@ impl Reconciler<'_> {
     /// Checks the Job's Secrets and volumes and suspends backups. Returns whether the Job may be created.
     async fn prepare(&mut self, repository: &RepositoryView, uncached: &Uncached) -> Result<bool, Error> {
         let namespace = repository.job_namespace(&self.ctx.settings.namespace);
-        match jobs::check_prerequisites(self.ctx, repository, namespace, false).await {
+        match jobs::check_prerequisites(self.ctx, repository, namespace).await {
             Ok(_) => {}
             Err(StartError::Blocked(blocked)) => {
                 self.report_blocked(repository, blocked.reason, &blocked.message)

@@ -76,7 +76,7 @@ pub async fn facts(
     maintenance: MaintenanceCondition,
 ) -> Result<RepositoryFacts, Error> {
     let namespace = view.job_namespace(&ctx.settings.namespace).to_owned();
-    let (secret_versions, blocked) = match jobs::check_prerequisites(ctx, &view, &namespace, false).await {
+    let (secret_versions, blocked) = match jobs::check_prerequisites(ctx, &view, &namespace).await {
         Ok(versions) => (versions, None),
         Err(StartError::Blocked(blocked)) => (String::new(), Some(blocked)),
         Err(StartError::Failed(error)) => return Err(error),

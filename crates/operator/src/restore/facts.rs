@@ -28,6 +28,8 @@ pub struct RestoreFacts {
     pub source: Option<SourceLookup>,
     /// The repository for the next Job, or why it cannot be used.
     pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
+    /// Whether the next Job gets projected credentials.
+    pub project_credentials: bool,
     /// The namespace that owns the selected snapshot.
     pub owning_namespace: Option<String>,
     /// The operator's namespace, if the Jobs and the prime PVC are there.
@@ -88,6 +90,7 @@ impl RestoreFacts {
             is_background: false,
             source: None,
             repository: None,
+            project_credentials: false,
             owning_namespace: None,
             central: None,
             named_pvc: None,

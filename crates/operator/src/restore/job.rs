@@ -78,7 +78,7 @@ pub fn mover(
     let RestoreSpec {
         mover: settings,
         failure_policy,
-        // Read by `start`.
+        // Read by `observe`.
         credential_projection: _,
         // Read by `select`.
         source: _,
@@ -97,6 +97,7 @@ pub fn mover(
         name(facts),
         operation,
     );
+    mover.project_credentials = facts.project_credentials;
     mover.configure(settings.as_ref(), failure_policy.as_ref(), None);
     mover.is_rollback = facts.restore.labels().contains_key(names::ROLLBACK);
     if facts.restore.is_test() {

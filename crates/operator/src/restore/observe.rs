@@ -8,7 +8,6 @@ use super::write::request;
 use super::{job, pvcs};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::credentials::projection;
 use crate::jobs::driver::completion::{as_unfinished, is_completing};
 use crate::jobs::driver::interruption;
 use crate::jobs::driver::limits::requeue::Requeue;
@@ -116,7 +115,10 @@ async fn observe_repository(ctx: &Context, facts: &mut RestoreFacts) -> Result<(
 }
 
 /// A degraded or suspended repository can still be restored from.
-async fn usable_repository(ctx: &Context, facts: &RestoreFacts) -> Result<Arc<RepositoryView>, StartError> {
+async fn usable_repository(
+    ctx: &Context,
+    facts: &mut RestoreFacts,
+) -> Result<Arc<RepositoryView>, StartError> {
     let key = facts.key();
     if let Some(message) = access::missing_consent(ctx, facts).await? {
         return Err(blocked(Reason::RestoreNotAllowed, message));
@@ -130,14 +132,13 @@ async fn usable_repository(ctx: &Context, facts: &RestoreFacts) -> Result<Arc<Re
         );
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
-    let project = projection::is_used(
+    facts.project_credentials = jobs::check_with_projection(
         ctx,
         &view,
         &key.namespace,
         facts.restore.spec.credential_projection.as_ref(),
     )
     .await?;
-    jobs::check_prerequisites(ctx, &view, &key.namespace, project).await?;
     if job::is_privileged(&facts.restore) {
         privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }

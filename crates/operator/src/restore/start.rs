@@ -9,7 +9,6 @@ use super::{finish, job, status};
 use crate::cache::Dirty;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::credentials::projection;
 use crate::jobs::driver::limits;
 use crate::jobs::{self, Mover, StartError, Workloads};
 use holdfast_api::restore::{ResolvedRestore, RestoreStatus};
@@ -132,9 +131,6 @@ async fn record_or_create(
     ctx.results
         .progress()
         .expect(&job::progress_id(facts), &key.namespace);
-    let setting = facts.restore.spec.credential_projection.as_ref();
-    mover.project_credentials =
-        projection::is_used(ctx, &mover.repository, facts.namespace(), setting).await?;
     jobs::start(ctx, mover).await?;
     // A recorded Job can have waited too, for example after a restart of the operator.
     if facts.status().queued_since.is_some() {

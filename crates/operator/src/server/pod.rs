@@ -25,7 +25,7 @@ pub async fn template(
     namespace: &str,
     login: Option<&LoginSecretRef>,
 ) -> Result<PodTemplateSpec, StartError> {
-    let mut versions = check_prerequisites(ctx, repository, namespace, false).await?;
+    let mut versions = check_prerequisites(ctx, repository, namespace).await?;
     let owner = Owner::repository(ctx, repository).in_namespace(namespace);
     let operation = Operation::Serve {
         address: format!("0.0.0.0:{PORT}"),

@@ -7,6 +7,7 @@ use crate::jobs::{StartError, blocked};
 use holdfast_api::backend::{BackendSecret, Storage};
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
+use holdfast_api::shared::ProjectionUse;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use k8s_openapi::ByteString;
@@ -15,10 +16,31 @@ use kube::Api;
 use kube::core::PartialObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Checks the prerequisites of a Job in `namespace` with uncached reads. With `project`, the Secrets are read from
-/// the repository's own namespace. Returns a version string that changes with the Secrets and the CA bundle.
-/// For a repository with central movers, the operator's namespace is checked instead.
+/// Checks the prerequisites of a Job in `namespace` with uncached reads. Returns a version string that changes with the
+/// Secrets and the CA bundle. For a repository with central movers, the operator's namespace is checked instead.
 pub async fn check_prerequisites(
+    ctx: &Context,
+    repository: &RepositoryView,
+    namespace: &str,
+) -> Result<String, StartError> {
+    check(ctx, repository, namespace, false).await
+}
+
+/// Like [`check_prerequisites`], for the Job of a SnapshotPolicy or Restore whose `spec.credentialProjection` is
+/// `setting`. Returns whether the Job gets projected credentials.
+pub async fn check_with_projection(
+    ctx: &Context,
+    repository: &RepositoryView,
+    namespace: &str,
+    setting: Option<&ProjectionUse>,
+) -> Result<bool, StartError> {
+    let project = projection::is_used(ctx, repository, namespace, setting).await?;
+    check(ctx, repository, namespace, project).await?;
+    Ok(project)
+}
+
+/// With `project`, the Secrets are read from the repository's own namespace.
+async fn check(
     ctx: &Context,
     repository: &RepositoryView,
     namespace: &str,

@@ -1,7 +1,8 @@
 //! Copies a ClusterRepository's credentials into a temporary Secret in the namespace where a Job runs.
 //!
 //! - The Helm release and the ClusterRepository must opt in, and a SnapshotPolicy or Restore can opt out. All three are
-//!   checked on every reconcile, and the Secret is deleted when one objects. Job metadata is never trusted.
+//!   checked on every reconcile, and the Secret is deleted when one of them disallows projection. Job metadata is never
+//!   trusted.
 //! - The Secret holds only the keys that the mover reads, and tracks changes to the originals.
 //! - It is deleted when the Job's result is recorded, and is garbage-collected with the Job at the latest.
 //! - A Secret that Holdfast did not create for the same owner is never modified.
@@ -19,7 +20,6 @@ use holdfast_api::shared::ProjectionUse;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
-use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::PropagationPolicy;
@@ -28,10 +28,10 @@ use serde_json::{Value, json};
 /// Whether a Job in `namespace` gets projected credentials. `setting` is `spec.credentialProjection` of its SnapshotPolicy
 /// or Restore.
 ///
-/// Without a setting, the Job gets them if they are allowed and the namespace has none of its own, which may be narrower.
-/// That grants nothing new, because the namespace could request them, and a tenant often may not read the
-/// ClusterRepository to find out.
-pub async fn is_used(
+/// Without a setting, the Job gets them if they are allowed and the namespace lacks the repository's Secrets. That
+/// grants nothing new, because the namespace could request them. Secrets that exist are used even if they are outdated
+/// or invalid, because they may be narrower on purpose.
+pub(super) async fn is_used(
     ctx: &Context,
     view: &RepositoryView,
     namespace: &str,
@@ -43,23 +43,9 @@ pub async fn is_used(
     if check_allowed(ctx, view).is_err() {
         return Ok(false);
     }
-    let Some(own) = password_in(ctx, view, namespace).await? else {
-        return Ok(true);
-    };
-    // Secrets with the same names but another password belong to another repository.
-    let original = password_in(ctx, view, view.job_namespace(&ctx.settings.namespace)).await?;
-    Ok(original.is_some_and(|original| original != own))
-}
-
-/// The password in the namespace's Secrets. `None` unless the namespace has all Secrets that the repository names.
-async fn password_in(
-    ctx: &Context,
-    view: &RepositoryView,
-    namespace: &str,
-) -> Result<Option<ByteString>, Error> {
     match Box::pin(Credentials::read(ctx, view, namespace)).await {
-        Ok(mut credentials) => Ok(credentials.data.remove(names::PASSWORD_KEY)),
-        Err(StartError::Blocked(_)) => Ok(None),
+        Ok(_) => Ok(false),
+        Err(StartError::Blocked(blocked)) => Ok(blocked.reason == Reason::MissingCredentialsSecret),
         Err(StartError::Failed(error)) => Err(error),
     }
 }

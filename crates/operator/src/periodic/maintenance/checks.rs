@@ -60,7 +60,7 @@ pub async fn check_repository(
     if reached.is_some_and(|c| c.status == "False" && c.reason == Reason::BackendUnreachable) {
         return Err(Blocked::because(Reason::BackendUnreachable).into());
     }
-    jobs::check_prerequisites(ctx, view, namespace, false).await?;
+    jobs::check_prerequisites(ctx, view, namespace).await?;
     let others = access::maintenances(ctx, &view.key);
     if others
         .iter()

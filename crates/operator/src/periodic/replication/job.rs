@@ -39,7 +39,7 @@ pub async fn mover(
     } = sync.clone().unwrap_or_default();
     let key = ObjectKey::of(replication);
     let storage = destination.storage();
-    jobs::check_prerequisites(ctx, source, &key.namespace, false).await?;
+    jobs::check_prerequisites(ctx, source, &key.namespace).await?;
     jobs::check_storage(ctx, storage, &key.namespace).await?;
     let (destination, mount) = jobs::second_storage(storage, "destination", DESTINATION_DIR)?;
     let operation = Operation::Replicate(Box::new(Replication {

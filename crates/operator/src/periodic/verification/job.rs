@@ -5,7 +5,6 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::identity;
-use crate::jobs::credentials::projection;
 use crate::jobs::{self, Mover, Owner, StartError, blocked};
 use crate::repository_state::access;
 use crate::targets::Target;
@@ -45,14 +44,13 @@ pub(super) async fn mover(
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved =
         identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
-    let project = projection::is_used(
+    let project = jobs::check_with_projection(
         ctx,
         &repository,
         &key.namespace,
         policy.spec.credential_projection.as_ref(),
     )
     .await?;
-    jobs::check_prerequisites(ctx, &repository, &key.namespace, project).await?;
     // Another sample could miss known damage and clear the alert.
     let damaged = [Mode::Quick, Mode::Deep]
         .into_iter()

@@ -217,8 +217,9 @@ async fn policy_without_a_setting_gets_a_copy_only_where_that_is_allowed() {
 }
 
 #[tokio::test]
-async fn policy_without_a_setting_prefers_the_namespaces_own_secret_for_that_repository() {
-    for (password, copies) in [("eA==", 0), ("eXk=", 1)] {
+async fn policy_without_a_setting_gets_no_copy_if_the_namespace_has_its_own_secret() {
+    // The current password, an outdated one and an empty one.
+    for (password, has_job) in [("eA==", true), ("eXk=", true), ("", false)] {
         let fixture = projection_fixture();
         fixture.projecting("a");
         fixture.server.edit(&policy_path(), |p| {
@@ -227,8 +228,8 @@ async fn policy_without_a_setting_prefers_the_namespaces_own_secret_for_that_rep
         let own = json!({ "metadata": { "name": "key" }, "data": { "KOPIA_PASSWORD": password } });
         fixture.server.put(&format!("{SECRETS}/key"), own);
         fixture.runs("a").await;
-        assert!(fixture.job_of("a").is_some());
-        assert_eq!(fixture.server.under(SECRETS).len(), 1 + copies);
+        assert_eq!(fixture.job_of("a").is_some(), has_job);
+        assert_eq!(fixture.server.under(SECRETS).len(), 1);
     }
 }
 
