@@ -1,7 +1,7 @@
 //! Carries out one step for a repository: starts the Jobs that connect to it or list its snapshots, and records
 //! their results before deleting them.
 
-use super::decide::{CONNECTED, Connection, RepositoryStep, failed_reason, last_message};
+use super::decide::{CONNECTED, Connection, RepositoryStep, failed_reason, last_message, reason_of};
 use super::observe::{RepositoryFacts, job_name};
 use super::reason::RepositoryReason;
 use super::{health, object_lock, report};
@@ -349,7 +349,13 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
             .finish(&id, *chunks, *snapshots, digest)
             .map_err(|error| error.to_string()),
         Ok((None, _)) => Err(UNEXPECTED_RESULT.to_owned()),
-        Ok((Some(failure), _)) => Err(failure.message.clone()),
+        Ok((Some(failure), _)) => {
+            // Only a connection changes the conditions, so the repository would otherwise stay Ready.
+            if reason_of(failure.class).is_stalled() {
+                access::request_probe(ctx, &facts.view.key, ctx.clock.now()).await?;
+            }
+            Err(failure.message.clone())
+        }
         Err(cause) => Err(cause.to_string()),
     };
     ctx.results.forget(&id);

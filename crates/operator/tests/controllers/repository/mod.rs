@@ -30,6 +30,15 @@ impl Fixture {
         self.server.get(&format!("{JOBS}/nas-bootstrap"))
     }
 
+    /// A scan starts only once its Job has an address to post the listing to.
+    fn set_results_endpoint(&self) {
+        *self.ctx.endpoint.write() = Some(Endpoint {
+            address: "127.0.0.1:1".to_owned(),
+            server_name: "nobody".to_owned(),
+            ca: String::new(),
+        });
+    }
+
     fn listings_begun(&self) -> usize {
         let jobs = self.server.writes(&Method::POST, JOBS);
         jobs.iter()
@@ -238,11 +247,7 @@ async fn periodic_refresh_scans_after_interval() {
         (json!({ "periodicRefresh": true, "refreshInterval": "90m" }), 1),
     ] {
         let fixture = Fixture::new(10);
-        *fixture.ctx.endpoint.write() = Some(Endpoint {
-            address: "127.0.0.1:1".to_owned(),
-            server_name: "nobody".to_owned(),
-            ca: String::new(),
-        });
+        fixture.set_results_endpoint();
         fixture
             .server
             .edit(&repository_path(), |r| r["spec"]["catalog"] = catalog.clone());
@@ -253,6 +258,29 @@ async fn periodic_refresh_scans_after_interval() {
         });
         fixture.reconcile_repository().await;
         assert_eq!(fixture.listings_begun(), listed, "{catalog}");
+    }
+}
+
+#[tokio::test]
+async fn scan_that_finds_the_repository_gone_starts_a_probe() {
+    for (class, is_probed) in [("RepositoryNotInitialized", true), ("OperationFailed", false)] {
+        let fixture = Fixture::new(10);
+        fixture.set_results_endpoint();
+        fixture.connects().await;
+        // A requested probe may follow after a minute, but no periodic one is due.
+        let last_probe = jiff::Timestamp::now() - jiff::SignedDuration::from_mins(1);
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["health"]["lastProbeAt"] = json!(last_probe);
+            r["metadata"]["annotations"][holdfast_api::names::SCAN_REQUESTED_AT] = json!("now");
+        });
+        fixture.reconcile_repository().await;
+        let error = json!({ "class": class, "message": "no" });
+        let message = json!({ "version": 1, "error": error, "result": "none" });
+        fixture.end(&format!("{JOBS}/nas-list"), &message.to_string(), false);
+        fixture.reconcile_repository().await;
+        assert_eq!(fixture.nas()["status"]["catalog"]["lastError"], "no");
+        fixture.reconcile_repository().await;
+        assert_eq!(fixture.connecting().is_some(), is_probed, "{class}");
     }
 }
 
@@ -513,11 +541,7 @@ async fn read_only_mode_allows_restores_and_catalog_scans() {
 
     let fixture = Fixture::new(10);
     set_mode(&fixture, "ReadOnly");
-    *fixture.ctx.endpoint.write() = Some(Endpoint {
-        address: "127.0.0.1:1".to_owned(),
-        server_name: "nobody".to_owned(),
-        ca: String::new(),
-    });
+    fixture.set_results_endpoint();
     fixture.server.edit(&repository_path(), |r| {
         r["spec"]["catalog"] = json!({ "periodicRefresh": true })
     });
