@@ -31,7 +31,7 @@ use crate::cache::CachedNamespace;
 use crate::cache::Term;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::health::namespaces::Scanned;
+use crate::health::namespaces::{Scanned, is_namespace_name};
 use crate::identity;
 use crate::repository_state::access::allows;
 use crate::repository_state::batch_log::BatchLog;
@@ -39,7 +39,6 @@ use crate::repository_state::journal::Journal;
 use crate::repository_state::scan::{self, ScanRequest, ScanSummary};
 use crate::repository_state::{binned, status, usage};
 use holdfast_api::catalog::ForeignSnapshots;
-use holdfast_api::reference::is_name;
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
@@ -251,19 +250,18 @@ fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) 
     let name = original_namespace(ctx, view, listed)?;
     let catalog = view.spec.catalog.as_ref();
     let fallback = catalog.and_then(|catalog| catalog.fallback_namespace.clone());
-    // A Snapshot never moves, so in the fallback namespace it would hide the loss once its own namespace is back.
-    let is_own = listed.metadata.pvc.is_some() && listed.cluster.as_ref() == Some(&ctx.cluster);
-    let mut candidates = std::iter::once(name).chain(if is_own { None } else { fallback });
+    // A Snapshot never moves, so in the fallback namespace it would hide the PVC from health and from a recovery. In a
+    // rebuilt cluster, the backups to recover have another cluster's ID.
+    let is_recoverable = listed.metadata.pvc.is_some()
+        && (listed.cluster.as_ref() == Some(&ctx.cluster) || is_namespace_name(&name));
+    let mut candidates = std::iter::once(name).chain(if is_recoverable { None } else { fallback });
     candidates.find(|name| may_use(ctx, view, name))
 }
 
 /// The namespace that would get the snapshot's object if a user created and allowed it.
 fn missing_namespace(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
     let name = original_namespace(ctx, view, listed)?;
-    let is_missing = is_name(&name)
-        && name.len() <= 63
-        && !name.contains('.')
-        && namespace_for(ctx, view, listed).is_none();
+    let is_missing = is_namespace_name(&name) && namespace_for(ctx, view, listed).is_none();
     is_missing.then_some(name)
 }
 

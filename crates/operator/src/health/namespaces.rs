@@ -47,8 +47,7 @@ impl Scanned {
                 .unwrap_or_default();
             let pvc = ObjectKey::new(&namespace, name);
             pvcs.insert(pvc.to_string());
-            let is_valid = is_name(&namespace) && namespace.len() <= 63 && !namespace.contains('.');
-            if is_valid
+            if is_namespace_name(&namespace)
                 && listed.cluster.as_ref() == Some(&ctx.cluster)
                 && !listed.metadata.safety
                 && !listed.metadata.inconsistent
@@ -88,6 +87,11 @@ impl Scanned {
         }
         health.omitted_namespaces = set(health, missing);
     }
+}
+
+/// Whether a namespace can have this name. A hostname with another cluster's suffix is not such a name.
+pub(crate) fn is_namespace_name(name: &str) -> bool {
+    is_name(name) && name.len() <= 63 && !name.contains('.')
 }
 
 /// A Repository is deleted with its namespace, and so never reports it.

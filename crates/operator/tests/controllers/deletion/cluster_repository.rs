@@ -275,6 +275,32 @@ async fn fallback_namespace_receives_snapshots_without_a_namespace() {
 }
 
 #[tokio::test]
+async fn fallback_namespace_does_not_receive_recoverable_backups() {
+    for (cluster, hostname, is_recoverable) in [
+        ("cluster", "lost", true),
+        ("old", "lost", true),
+        ("west", "lost.west", false),
+    ] {
+        let fixture = shared(4);
+        fixture.server.edit(SHARED, |r| {
+            r["spec"]["catalog"] = json!({ "fallbackNamespace": "backup" });
+        });
+        let mut backup = listed("a");
+        backup.source.hostname = hostname.into();
+        backup.cluster = Some(cluster.into());
+        backup.metadata.pvc = Some("data".into());
+        let view = RepositoryView::cluster(serde_json::from_value(fixture.shared()).unwrap());
+        let started = Timestamp::now() + SignedDuration::from_secs(1);
+        apply_listing(&fixture.ctx, &view, started, &ScanRequest::default(), &[backup])
+            .await
+            .unwrap();
+        assert_eq!(fixture.children().is_empty(), is_recoverable, "{cluster}");
+        let missing = &fixture.shared()["status"]["catalog"]["unplacedNamespaces"];
+        assert_eq!(missing[0]["name"] == "lost", is_recoverable, "{cluster}");
+    }
+}
+
+#[tokio::test]
 async fn namespace_with_an_object_quota_gets_each_newest_backup_and_stops_no_other() {
     let fixture = shared(4);
     fixture.tenants(&[("spare", 0)]);

@@ -289,6 +289,20 @@ async fn recovery_does_not_wait_for_delayed_scans_and_scans_once_for_all_namespa
 }
 
 #[tokio::test(start_paused = true)]
+async fn rebuilt_cluster_with_a_fallback_namespace_recovers_missing_namespaces() {
+    let old = shared(&["blog"], &["data"]).await;
+    let env = rebuild(&old, "--cluster").await;
+    let fallback = json!({
+        "metadata": { "annotations": { names::SCAN_REQUESTED_AT: "now" } },
+        "spec": { "catalog": { "fallbackNamespace": "shop" } },
+    });
+    env.put("clusterrepositories/nas", fallback);
+    env.advance("2m").await;
+    env.ok(&format!("{RECOVER} -A")).await;
+    assert_eq!(files(&env, "blog/data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn accepted_namespace_is_created_only_after_the_acceptance_is_withdrawn() {
     let env = shared(&["shop"], &["data"]).await;
     env.delete("namespaces/shop");
