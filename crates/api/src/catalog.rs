@@ -21,7 +21,7 @@ pub struct Catalog {
     /// Limits the number of discovered Snapshot objects. Never deletes data.
     pub retain: Option<CatalogRetain>,
     /// Namespace for discovered Snapshots whose own namespace is missing or not allowed. It must itself be
-    /// allowed. Not used for this cluster's backups. ClusterRepository only.
+    /// allowed. Not used for backups that a recovery can restore. ClusterRepository only.
     #[schemars(length(min = 1, max = 63))]
     pub fallback_namespace: Option<String>,
     /// Default for `spec.adoption` of the SnapshotPolicies that use this repository. Defaults to Adopt.

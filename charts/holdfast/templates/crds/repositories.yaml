@@ -552,7 +552,7 @@ spec:
                   fallbackNamespace:
                     description: >-
                       Namespace for discovered Snapshots whose own namespace is missing or not
-                      allowed. It must itself be allowed. Not used for this cluster's backups.
+                      allowed. It must itself be allowed. Not used for backups that a recovery can restore.
                       ClusterRepository only.
                     maxLength: 63
                     minLength: 1
