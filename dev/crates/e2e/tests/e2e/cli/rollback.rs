@@ -309,6 +309,11 @@ async fn volumes_of_a_policy_return_to_one_run_with_one_stop_and_one_undo() -> R
     assert_eq!(app.generation().await?, before + 3);
     app.undo(&output, "To undo").await?;
     assert_eq!(app.exec("cat a/n b/n").await?, "2\n2\n");
+    let found = app
+        .tenant
+        .expect("find app n -o json", 0, r#""pvc": "a""#)
+        .await?;
+    assert!(found.contains(r#""pvc": "b""#), "{found}");
     app.scenario.end().await
 }
 
