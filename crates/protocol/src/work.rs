@@ -70,7 +70,6 @@ pub struct CacheSizes {
     pub metadata: [u32; 2],
 }
 
-/// Small enough for a pod without a cache volume.
 impl CacheSizes {
     /// Share of its volume that the cache may fill. The rest is for kopia's temporary files.
     pub const USABLE_PERCENT: u64 = 90;
@@ -90,6 +89,7 @@ impl CacheSizes {
     }
 }
 
+/// Small enough for a pod without a cache volume.
 impl Default for CacheSizes {
     fn default() -> Self {
         Self {
