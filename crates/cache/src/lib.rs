@@ -557,6 +557,17 @@ impl Cache {
             .collect()
     }
 
+    /// The Snapshots of a PVC. Of the `skipped` policies, decodes only those that accept a loss, because an acceptance
+    /// applies to every policy of the PVC.
+    #[must_use]
+    pub fn snapshots_of_pvc(&self, pvc: &ObjectKey, skipped: &BTreeSet<ObjectKey>) -> Vec<Arc<SnapshotView>> {
+        let candidates = self.read().snapshots.of_pvc_except(pvc, skipped);
+        let views = candidates.iter().map(store::Stored::view);
+        views
+            .filter(|view| store::has_term(view, |term| *term == Term::Pvc(&pvc.namespace, &pvc.name)))
+            .collect()
+    }
+
     /// The Snapshots of one namespace.
     #[must_use]
     pub fn snapshots_in(&self, namespace: &str) -> Vec<Arc<SnapshotView>> {

@@ -6,6 +6,7 @@
 use crate::keys::ObjectKey;
 use crate::state::is_finished;
 use crate::views::SnapshotView;
+use holdfast_api::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::RefCell;
@@ -125,6 +126,8 @@ struct Entry {
     hashes: [u64; TERMS],
     /// The hash of the UID and resourceVersion.
     version: u64,
+    /// The Snapshot has [`names::LOSS_ACCEPTED`].
+    has_acceptance: bool,
 }
 
 /// All cached Snapshots.
@@ -146,6 +149,7 @@ impl Store {
             stored: compressed.unwrap_or_else(|| Stored::Decoded(Arc::clone(view))),
             hashes: terms(view).map(|term| term.map_or(0, |term| self.hash(&term))),
             version: self.version(view),
+            has_acceptance: view.annotation(names::LOSS_ACCEPTED).is_some(),
         };
         let key = Arc::new(view.key());
         if let Some(old) = self
@@ -195,6 +199,19 @@ impl Store {
             .range((hash, Arc::new(ObjectKey::new("", "")))..)
             .take_while(move |(other, _)| *other == hash)
             .filter_map(|(_, key)| Some((&**key, &self.entries.get(key)?.stored)))
+    }
+
+    /// The [candidates](Self::candidates) for a PVC, without the Snapshots of `policies` that accept no loss.
+    pub(crate) fn of_pvc_except(&self, pvc: &ObjectKey, policies: &BTreeSet<ObjectKey>) -> Vec<Stored> {
+        let skipped: BTreeSet<u64> = policies
+            .iter()
+            .map(|key| self.hash(&Term::Policy(key.clone())))
+            .collect();
+        self.candidates(&Term::Pvc(&pvc.namespace, &pvc.name))
+            .filter_map(|(key, _)| self.entries.get(key))
+            .filter(|entry| entry.has_acceptance || !entry.hashes.iter().any(|hash| skipped.contains(hash)))
+            .map(|entry| entry.stored.clone())
+            .collect()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &Stored)> {
@@ -300,6 +317,22 @@ mod tests {
             Timestamp::UNIX_EPOCH,
         );
         assert_eq!(cache.read().snapshots.index.len(), COMPRESS_FROM * TERMS);
+    }
+
+    #[test]
+    fn snapshot_of_a_skipped_policy_is_read_only_for_its_acceptance() {
+        let cache = Cache::new();
+        let mut view = snapshot(1);
+        let pvc = ObjectKey::new(view.key().namespace, view.pvc().unwrap());
+        let skipped = BTreeSet::from([view.policy().unwrap()]);
+        set(&cache, &view);
+        assert_eq!(cache.snapshots_of_pvc(&pvc, &BTreeSet::new()).len(), 1);
+        assert!(cache.snapshots_of_pvc(&pvc, &skipped).is_empty());
+
+        let acceptance = (names::LOSS_ACCEPTED.to_owned(), Timestamp::UNIX_EPOCH.to_string());
+        view.metadata.annotations = Some([acceptance].into());
+        set(&cache, &view);
+        assert_eq!(cache.snapshots_of_pvc(&pvc, &skipped).len(), 1);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::acceptance;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, Term, health};
+use crate::cache::{Cache, health};
 use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
 use holdfast_api::restore::RestorePhase;
@@ -11,6 +11,7 @@ use holdfast_core::health::{Evidence, Facts};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A PVC, which may not exist, with its Snapshots in all repositories.
@@ -22,9 +23,14 @@ pub struct Pvc {
 
 impl Pvc {
     pub fn read(cache: &Cache, key: ObjectKey) -> Self {
+        Self::read_without(cache, key, &BTreeSet::new())
+    }
+
+    /// Leaves out the Snapshots of `policies`, unless they accept a loss.
+    pub fn read_without(cache: &Cache, key: ObjectKey, policies: &BTreeSet<ObjectKey>) -> Self {
         Self {
             state: cache.pvc(&key),
-            snapshots: cache.snapshots_with([Term::Pvc(&key.namespace, &key.name)]),
+            snapshots: cache.snapshots_of_pvc(&key, policies),
             key,
         }
     }

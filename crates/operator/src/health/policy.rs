@@ -142,15 +142,16 @@ fn of_target(
     let repository = cache
         .repository(&repository_key)
         .filter(|view| !cache.excludes(&view.key, &key.namespace));
-    let pvc = Pvc::read(cache, ObjectKey::new(&key.namespace, target.pvc_name()));
+    let pvc_key = ObjectKey::new(&key.namespace, target.pvc_name());
+    let mut other_policies = cache.policies_of_pvc(&pvc_key);
+    other_policies.remove(&key);
+    let pvc = Pvc::read_without(cache, pvc_key, &other_policies);
     let previous = previous(policy, target.pvc_name(), repository_key.name());
 
     // Backups of an earlier policy or in an earlier repository count, unless another entry reports them.
-    let policies = cache.policies_of_pvc(&pvc.key);
     let repositories: Vec<_> = keys::repositories(policy).collect();
     let is_relevant = |view: &SnapshotView| {
-        view.policy()
-            .is_none_or(|other| other == key || !policies.contains(&other))
+        view.policy().is_none_or(|other| !other_policies.contains(&other))
             && view
                 .recorded_repository()
                 .is_none_or(|other| other == repository_key || !repositories.contains(&other))
