@@ -13,7 +13,7 @@ use crate::backups::deletions::{Deletion, Listing, State};
 use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::terminal::output::{Output, cell, table, wrap};
+use crate::terminal::output::{Output, cell, fitted_table, wrap};
 use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};
 
@@ -128,7 +128,14 @@ fn list(
         ("STATE", true),
         (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
     ];
-    table(columns, rows) + &legend(all) + &commands(all, namespace, style)
+    let optional: &[&str] = if !each {
+        &["TAKEN", "NEXT EXPIRY"]
+    } else if all.iter().all(|one| one.pvc == all[0].pvc) {
+        &["PVC", "EXPIRES"]
+    } else {
+        &["EXPIRES"]
+    };
+    fitted_table(columns, optional, wide, rows) + &legend(all) + &commands(all, namespace, style)
 }
 
 /// Explains the causes and states in the table that are not self-explanatory.
@@ -187,6 +194,23 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
 mod tests {
     use super::*;
     use crate::fixtures::{lines, listing, now};
+
+    #[test]
+    fn tables_fit_with_ordinary_names() {
+        let mut all = listing().deletions();
+        for one in &mut all {
+            one.namespace = "home-assistant".to_owned();
+            one.name = "home-assistant-x7k2p-0a1b2c3d".to_owned();
+            one.policy = Some("home-assistant".to_owned());
+            one.pvc = Some("home-assistant-config".to_owned());
+        }
+        for namespace in [None, Some("home-assistant")] {
+            for each in [false, true] {
+                let text = list(&all, namespace, each, false, now(), Style::PLAIN);
+                assert!(text.lines().take(5).all(|line| line.len() <= 100), "{text}");
+            }
+        }
+    }
 
     #[test]
     fn deletions_are_listed_by_policy_with_dates_cause_and_expiry() {

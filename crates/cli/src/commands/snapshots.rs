@@ -12,7 +12,7 @@ use crate::backups::snapshots::{
 };
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
-use crate::terminal::output::{self, Output, cell, table};
+use crate::terminal::output::{self, Output, cell, fitted_table};
 use crate::terminal::style::bytes;
 
 #[derive(Debug, clap::Args)]
@@ -85,7 +85,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         ("REPOSITORY", wide),
         ("DESCRIPTION", wide),
     ];
-    Ok(table(columns, all.iter().map(row)))
+    let optional = ["ID", "DURATION", "POLICY", "SIZE"];
+    Ok(fitted_table(columns, &optional, wide, all.iter().map(row)))
 }
 
 fn row(snapshot: &Snapshot) -> [String; 12] {
@@ -101,8 +102,11 @@ fn row(snapshot: &Snapshot) -> [String; 12] {
     {
         state = format!("{state},{}", ready.reason);
     }
-    for flag in [conditions::DELETION_HELD, conditions::VANISHED] {
-        if conditions::is_true(&status.conditions, flag) {
+    for (condition, flag) in [
+        (conditions::DELETION_HELD, "Held"),
+        (conditions::VANISHED, "Vanished"),
+    ] {
+        if conditions::is_true(&status.conditions, condition) {
             state = format!("{state},{flag}");
         }
     }

@@ -13,15 +13,13 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::report::{PvcRow, Report, RepositoryRow};
 use crate::terminal::findings::{by_reason, count, summary};
-use crate::terminal::output::{self, Output, cell, table};
+use crate::terminal::output::{self, Output, cell, fitted_table};
 use crate::terminal::restore_test::age_and_duration;
 use crate::terminal::style::{Style, ago, bytes};
 
 /// Length and heading of the timeline.
 const DAYS: i64 = 14;
 const TIMELINE: &str = "LAST 14 DAYS";
-/// Maximum width of a table without `-o wide`.
-const WIDTH: usize = 100;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "The label selector applies to SnapshotPolicies.")]
@@ -206,23 +204,14 @@ impl Layout {
         output::wrap(&lines.join("\n")) + "\n"
     }
 
-    /// Hides the `optional` columns, in their order, until the table fits in [`WIDTH`].
     fn table<const N: usize>(
         &self,
-        mut columns: [(&str, bool); N],
+        columns: [(&str, bool); N],
         optional: &[&str],
         rows: impl Iterator<Item = [String; N]> + Clone,
     ) -> Option<String> {
         rows.clone().next()?;
-        let mut text = table(columns, rows.clone());
-        for hidden in optional {
-            if self.wide || text.lines().all(|line| line.chars().count() <= WIDTH) {
-                break;
-            }
-            columns = columns.map(|(heading, is_shown)| (heading, is_shown && heading != *hidden));
-            text = table(columns, rows.clone());
-        }
-        Some(text)
+        Some(fitted_table(columns, optional, self.wide, rows))
     }
 
     fn when(&self, time: Option<Timestamp>) -> String {

@@ -127,7 +127,7 @@ fn repository_state<'a>(inventory: &Inventory, object: &'a AnyObject) -> Option<
     Some(if ready.status != "True" || conditions::is_suspended(ready) {
         &ready.reason
     } else if holds.into_iter().any(|hold| conditions::is_true(list, hold)) {
-        conditions::DELETION_HELD.name
+        "Deletion held"
     } else {
         conditions::READY.name
     })

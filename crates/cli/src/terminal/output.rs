@@ -14,6 +14,9 @@ use crate::terminal::transcript;
 #[cfg(test)]
 use crate::testing::terminal::stdout;
 
+/// Maximum width of a table without `-o wide`.
+const WIDTH: usize = 100;
+
 /// Output format. `wide` adds columns where a command has more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
@@ -59,6 +62,25 @@ pub fn table<const N: usize>(
         column.set_padding((0, 3));
     }
     format!("{}\n", table.trim_fmt())
+}
+
+/// Formats a [`table`]. Unless `wide` is set, hides the `optional` columns, in their order, until it fits in [`WIDTH`].
+pub fn fitted_table<const N: usize>(
+    mut columns: [(&str, bool); N],
+    optional: &[&str],
+    wide: bool,
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = rows.into_iter().collect();
+    let mut text = table(columns, rows.clone());
+    for hidden in optional {
+        if wide || text.lines().all(|line| line.chars().count() <= WIDTH) {
+            break;
+        }
+        columns = columns.map(|(heading, is_shown)| (heading, is_shown && heading != *hidden));
+        text = table(columns, rows.clone());
+    }
+    text
 }
 
 /// A table cell for a value that may be unknown.

@@ -78,6 +78,7 @@ async fn deleted_backups() {
         env.advance("3h").await;
     };
     delete(3).await;
+    env.run("snapshots").await.assert_has(",Held");
     let held = session(&env, &["deletions", "undelete wiki"]).await;
     assert_snapshot!("undelete", held);
 

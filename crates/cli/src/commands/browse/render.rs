@@ -9,7 +9,7 @@ use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
 
 use crate::backups::browse::protocol::path_of;
-use crate::terminal::output::{Output, cell, table};
+use crate::terminal::output::{Output, cell, fitted_table, table};
 use crate::terminal::style::bytes;
 
 /// `snapshot/NAME` or `deletedsnapshot/NAME`, by snapshot ID.
@@ -160,7 +160,7 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
             format!("{}{}", file.path, suffix(file)),
         ])
     });
-    Ok(table(columns, rows))
+    Ok(fitted_table(columns, &["BACKUPS", "SIZE"], wide, rows))
 }
 
 /// The type of a change, the property before and after it, and the path.
