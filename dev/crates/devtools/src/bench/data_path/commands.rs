@@ -111,8 +111,12 @@ impl<'a> Cluster<'a> {
                 .await?;
             "kubectl holdfast init pvc://backups".to_owned()
         };
+        // The volume keeps a second file, because a restore into an empty volume skips the check of the backup's data.
         application
-            .protect(&format!("{init} --engine {engine}"), "echo first > file")
+            .protect(
+                &format!("{init} --engine {engine}"),
+                "echo first | tee file other",
+            )
             .await?;
         Ok(application)
     }
