@@ -112,7 +112,7 @@ pub async fn writing(
 async fn record_or_create(
     ctx: &Context,
     facts: &RestoreFacts,
-    mut mover: Mover,
+    mover: Mover,
     record: impl FnOnce(&mut RestoreStatus),
 ) -> Result<Next, StartError> {
     let key = mover.key();
