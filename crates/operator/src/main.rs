@@ -21,6 +21,7 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
 #[global_allocator]
@@ -29,8 +30,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// How long shutdown waits for admitted backups to be recorded against their quota.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
-#[tokio::main(worker_threads = 2)]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
     let settings = Settings::parse();
     init_logging(settings.log_format);
     // With huge pages, every partly used 2 MiB of the heap counts fully against the pod's memory limit.
@@ -42,14 +42,19 @@ async fn main() -> anyhow::Result<()> {
         .map_err(|_| {
             anyhow::anyhow!("another TLS provider was installed before ours; this is a bug in Holdfast")
         })?;
+    // Busy reconcilers must not delay the Lease or the probes (`docs/design/runtime.md#task-supervision`).
+    let runtime = || Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let (services, reconcilers) = (runtime()?, runtime()?);
+    services.block_on(run(settings, reconcilers.handle()))
+}
+
+/// Runs the operator until a signal arrives or a task ends. The backup controllers run on `reconcilers`.
+async fn run(settings: Settings, reconcilers: &Handle) -> anyhow::Result<()> {
     let mut tasks = Tasks::default();
     let signalled = shutdown::on_signal(&mut tasks).context("cannot install the signal handlers")?;
     // Cancelled only after the admission webhook has drained.
     let end = CancellationToken::new();
-    let client = Client::try_default()
-        .await
-        .map(utf8::lossy)
-        .context("no access to a Kubernetes API server: run inside a cluster, or set KUBECONFIG")?;
+    let client = connect().await?;
     let cluster = cluster_uid(&client).await?;
     let election = settings.leader.settings()?;
     let ctx = Arc::new(Context::new(
@@ -60,7 +65,8 @@ async fn main() -> anyhow::Result<()> {
     ));
     let candidate = Candidate::new(
         KubeLease::new(
-            client.clone(),
+            // A shared client could reuse a connection that runs on the reconcilers' threads.
+            connect().await?,
             &ctx.settings.namespace,
             &ctx.settings.leader.lease_name,
         ),
@@ -86,7 +92,7 @@ async fn main() -> anyhow::Result<()> {
     };
     serve(&mut tasks, &ctx, admission.as_ref(), &end)?;
     if ctx.settings.backup_enabled {
-        start_backup(&mut tasks, &ctx, quota_ctx.clone(), &end);
+        start_backup(&mut tasks, &ctx, quota_ctx.clone(), reconcilers, &end);
     }
     if let Some(quota_ctx) = &quota_ctx {
         tasks.append(holdfast_quota::start(quota_ctx, &end));
@@ -100,11 +106,19 @@ async fn main() -> anyhow::Result<()> {
     Ok(supervise(tasks, candidate, signalled, drain, end).await?)
 }
 
+async fn connect() -> anyhow::Result<Client> {
+    Client::try_default()
+        .await
+        .map(utf8::lossy)
+        .context("no access to a Kubernetes API server: run inside a cluster, or set KUBECONFIG")
+}
+
 /// Starts the watches and workers of the backup controllers.
 fn start_backup(
     tasks: &mut Tasks,
     ctx: &Arc<Context>,
     quota: Option<Arc<QuotaContext>>,
+    reconcilers: &Handle,
     end: &CancellationToken,
 ) {
     if let Some(quota) = quota {
@@ -125,6 +139,7 @@ fn start_backup(
     tasks.append(controllers::watch::start(ctx, |ctx, dirty| ctx.queues.add(dirty)));
     let pods = holdfast_operator::jobs::driver::completion::watch_pods(Arc::clone(ctx));
     tasks.service("mover pod watch", pods);
+    let _runtime = reconcilers.enter();
     tasks.append(controllers::start(ctx, end));
 }
 

@@ -53,8 +53,9 @@ pub async fn work<K, F, Fut>(
         span.in_scope(|| tracing::debug!(?next, took = ?begin.elapsed(), "reconciled"));
         metrics.reconciled(kind, begin.elapsed(), failure);
         queue.done(key, next);
-        // Most reconciles of a resync never wait, and would otherwise starve the renewal of the leader Lease.
-        tokio::task::coop::consume_budget().await;
+        // Most reconciles of a resync never wait, and would otherwise starve the other controllers. Tokio's own budget
+        // allows 128 in a row, which can take seconds.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -114,6 +115,24 @@ mod tests {
     use super::*;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
+
+    #[tokio::test]
+    async fn other_tasks_run_between_reconciles_that_never_wait() {
+        let queue = Queue::new();
+        queue.add("a");
+        queue.add("b");
+        let end = CancellationToken::new();
+        let calls = AtomicU32::new(0);
+        let reconcile = |_| {
+            calls.fetch_add(1, Ordering::Relaxed);
+            let end = end.clone();
+            tokio::spawn(async move { end.cancel() });
+            std::future::ready(Ok(Next::Settled))
+        };
+        let (leadership, metrics) = (Leadership::always(), Metrics::new());
+        work(&leadership, &metrics, Kind::Snapshot, &queue, reconcile, &end).await;
+        assert_eq!(calls.into_inner(), 1);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn panicking_reconcile_is_logged_in_its_span_and_retried_after_other_keys() {

@@ -71,7 +71,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     for pvc in tracker.due(ctx, &view, now) {
         tracker.update(ctx, &view, pvc, &mut sets, now).await;
         // The first reconcile decodes every Snapshot of the repository.
-        tokio::task::consume_budget().await;
+        tokio::task::yield_now().await;
     }
     let view = tracker.publish(ctx, &view, now).await?;
     tracker.inform_tenants(ctx, &view, now).await;

@@ -121,6 +121,11 @@ impl<'a> Installation<'a> {
         })
         .await?;
         recording.until_quiet().await?;
+        let log = pods.logs(&leader.pod, &LogParams::default()).await?;
+        ensure!(
+            !log.contains("lost leadership"),
+            "the operator lost its Lease during the first reconciles"
+        );
         let first = recording
             .requests()?
             .first()
