@@ -258,10 +258,17 @@ fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) 
     candidates.find(|name| may_use(ctx, view, name))
 }
 
-/// The namespace that would get the snapshot's object if a user created and allowed it.
+/// The namespace that would get the snapshot's object if a user created and allowed it. The name keeps the suffix of
+/// another cluster, so that a recovery can say what it leaves out.
 fn missing_namespace(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
     let name = original_namespace(ctx, view, listed)?;
-    let is_missing = is_namespace_name(&name) && namespace_for(ctx, view, listed).is_none();
+    let is_valid = match name.split_once('.') {
+        Some((namespace, suffix)) => {
+            is_namespace_name(namespace) && holdfast_core::identity::is_cluster(suffix)
+        }
+        None => is_namespace_name(&name),
+    };
+    let is_missing = is_valid && namespace_for(ctx, view, listed).is_none();
     is_missing.then_some(name)
 }
 
@@ -271,7 +278,7 @@ fn would_allow(ctx: &Context, view: &RepositoryView, name: &str) -> bool {
         Some(namespace) => namespace.labels,
         None => [("kubernetes.io/metadata.name".to_owned(), name.to_owned())].into(),
     };
-    view.allowed.iter().all(|allowed| allows(allowed, name, &labels))
+    is_namespace_name(name) && view.allowed.iter().all(|allowed| allows(allowed, name, &labels))
 }
 
 /// The namespace that the snapshot's identity names, which may not exist. `None` if the snapshot is ignored.

@@ -9,7 +9,7 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-// With the longest names, both lists together take two thirds of the 1.5 MiB that etcd allows for an object.
+// With the longest names, both lists together take about two thirds of the 1.5 MiB that etcd allows for an object.
 const MAX_NAMESPACES: usize = 2_000;
 const MAX_PVCS: usize = 500;
 

@@ -70,6 +70,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         consent: Consent::new(args),
         tally: Tally::default(),
     };
+    recovery.say(&recovery.backups.describe_other_clusters())?;
     // Backups get their Snapshots only in a namespace that exists, and the plan needs the Snapshots.
     Box::pin(namespaces::create_missing(&mut recovery)).await?;
     let has_created = !recovery.consent.namespaces.is_empty();

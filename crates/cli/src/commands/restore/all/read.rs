@@ -7,6 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_api::catalog::{UnplacedNamespace, UnplacedOmitted};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
+use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
@@ -17,6 +18,7 @@ use crate::backups::catalog::catalog;
 use crate::backups::{runs, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
+use crate::client::text::some_of;
 use crate::client::{clock, objects};
 use crate::commands::restore::Args;
 use crate::recovery::elsewhere;
@@ -74,7 +76,9 @@ impl Backups {
                 .is_some_and(|at| clock::now().duration_since(at) > MAX_SCAN_AGE);
             let has_unplaced =
                 !catalog.unplaced_namespaces.is_empty() || catalog.without_namespace_count.is_some();
-            is_old || catalog.scan_due.is_some() || (is_stale && has_unplaced)
+            let is_renamed = cluster_name(repository)
+                .is_some_and(|name| pvcs_by_suffix(repository, None).contains_key(name));
+            is_old || is_renamed || catalog.scan_due.is_some() || (is_stale && has_unplaced)
         };
         if this.repositories.iter().any(needs_scan) {
             this.scan(connection, args, needs_scan).await?;
@@ -152,7 +156,8 @@ impl Backups {
             .shared()
             .flat_map(|own| catalog(own).unplaced_namespaces)
             .collect();
-        all.retain(|own| self.scope.iter().all(|name| *name == own.name));
+        // A name with a dot has the suffix of another cluster.
+        all.retain(|own| !own.name.contains('.') && self.scope.iter().all(|name| *name == own.name));
         // Several repositories usually have backups of the same PVCs.
         all.sort_by_key(|own| {
             (
@@ -198,6 +203,30 @@ impl Backups {
         catalogs.any(|own| own.fallback_namespace.as_deref() == Some(namespace))
     }
 
+    /// Explains which backups are left out because of their hostname's suffix. Empty if there are none.
+    pub fn describe_other_clusters(&self) -> String {
+        let paragraphs = self.shared().filter_map(|repository| {
+            let pvcs = pvcs_by_suffix(repository, self.scope.as_deref());
+            let suffixes: Vec<_> = pvcs.keys().cloned().collect();
+            let suffix = match &suffixes[..] {
+                [] => return None,
+                [only] => only.as_str(),
+                _ => "NAME",
+            };
+            let patch = serde_json::json!({ "spec": { "identityDefaults": { "cluster": suffix } } });
+            Some(format!(
+                "The backups of {} in repository {} are left out, because their hostnames end in the name of \
+                 another cluster: {}. Only if this cluster replaces that one, give it the same name, and repeat the \
+                 command:\n    kubectl patch {} --type=merge -p '{patch}'",
+                units::count(pvcs.values().sum::<usize>(), "PVC"),
+                repository.name_any(),
+                some_of(&suffixes, 8),
+                repository.object_name()
+            ))
+        });
+        paragraphs.collect::<Vec<_>>().join("\n")
+    }
+
     /// Reports the repositories that may have backups of PVCs which the command has not seen.
     pub fn report_gaps(&self, tally: &Tally) {
         for (name, more) in self.omitted() {
@@ -206,6 +235,16 @@ impl Backups {
                 more.namespaces
             );
             tally.fail(Subject::Repository(&name, more.pvcs as usize), reason);
+        }
+        // A cluster that has its own name shares the repository on purpose. One without may have lost its name.
+        for repository in self.shared().filter(|own| cluster_name(own).is_none()) {
+            let pvcs: usize = pvcs_by_suffix(repository, self.scope.as_deref()).values().sum();
+            if pvcs > 0 {
+                let reason = "It has backups of a named cluster, and this cluster has no name. Set \
+                              spec.identityDefaults.cluster to the same name to restore them, or to another name if \
+                              that cluster still runs.";
+                tally.fail(Subject::Repository(&repository.name_any(), pvcs), reason);
+            }
         }
         for repository in &self.repositories {
             let status = catalog(repository);
@@ -267,8 +306,10 @@ impl Backups {
         };
         let own = self.repositories.iter().filter(|own| own.kind.is::<Repository>());
         let unplaced: Vec<_> = own.flat_map(|repository| catalog(repository).unplaced).collect();
+        let other_clusters = self.describe_other_clusters();
         let advice = match elsewhere::describe(connection, &unplaced).await {
             Some(owners) => owners,
+            None if !other_clusters.is_empty() => other_clusters,
             None if self.repositories.is_empty() && self.has_hidden_scans => format!(
                 "A ClusterRepository can take several minutes to list the backups of a new namespace, so try again \
                  later. To connect to a repository of your own:\n    {init}"
@@ -284,6 +325,29 @@ impl Backups {
         };
         format!("found no backup of {place}. {advice}")
     }
+}
+
+/// The suffix that the repository gives this cluster's hostnames.
+fn cluster_name(repository: &AnyObject) -> Option<&str> {
+    repository
+        .repository_spec()?
+        .identity_defaults
+        .as_ref()?
+        .cluster
+        .as_deref()
+}
+
+/// Counts the PVCs whose backups had another cluster's suffix in the last scan, in one namespace or (`None`) in all.
+fn pvcs_by_suffix(repository: &AnyObject, scope: Option<&str>) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::<String, usize>::new();
+    for own in catalog(repository).unplaced_namespaces {
+        if let Some((namespace, suffix)) = own.name.split_once('.')
+            && scope.is_none_or(|name| name == namespace)
+        {
+            *counts.entry(suffix.to_owned()).or_default() += own.pvc_count as usize;
+        }
+    }
+    counts
 }
 
 /// Whether the backup is in the repository.

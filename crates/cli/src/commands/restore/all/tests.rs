@@ -289,6 +289,34 @@ async fn recovery_does_not_wait_for_delayed_scans_and_scans_once_for_all_namespa
 }
 
 #[tokio::test(start_paused = true)]
+async fn backups_with_the_suffix_of_another_cluster_are_reported() {
+    let old = shared(&["blog", "shop"], &["data"]).await;
+    old.edit_backups(|backup| {
+        if backup.source.hostname == "blog" {
+            backup.source.hostname = "blog.west".into();
+        }
+    });
+    let env = rebuild(&old, "--cluster").await;
+    let line = "restore --all -A --yes";
+    let named = |name: &str| json!({ "spec": { "identityDefaults": { "cluster": name } } });
+    let unnamed = env.run(line).await;
+    assert_eq!(unnamed.code, 5, "{unnamed}");
+    unnamed
+        .assert_has("1 left out")
+        .assert_has(&named("west").to_string());
+
+    env.put("clusterrepositories/nas", named("east"));
+    env.advance("10s").await;
+    env.ok(line).await.assert_has("The backups of 1 PVC");
+    assert!(env.get("namespaces/blog").is_null());
+
+    env.put("clusterrepositories/nas", named("west"));
+    env.advance("10s").await;
+    env.ok(line).await;
+    assert_eq!(files(&env, "blog/data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn rebuilt_cluster_with_a_fallback_namespace_recovers_missing_namespaces() {
     let old = shared(&["blog"], &["data"]).await;
     let env = rebuild(&old, "--cluster").await;
