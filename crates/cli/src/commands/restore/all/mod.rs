@@ -33,6 +33,7 @@ use super::Args;
 use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::connect::Connection;
+use crate::client::failure::{Code, code_of, failure};
 use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::plan::Plan;
 use crate::recovery::storage::Storage;
@@ -86,6 +87,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return restores::preview(&recovery, &plans).await;
     }
     match Box::pin(questions::ask_all(&mut recovery, &mut plans)).await {
+        Err(error) if has_created && code_of(&error) == Code::NotConfirmed.number() => {
+            let message = "not confirmed: nothing was restored, but the new namespaces remain";
+            return Err(failure(Code::NotConfirmed, message.to_owned()));
+        }
         Err(error) if has_created => return Err(error.context("stopped after creating the namespaces")),
         result => result?,
     }

@@ -317,6 +317,16 @@ async fn backups_with_the_suffix_of_another_cluster_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn declined_recovery_says_that_the_new_namespaces_remain() {
+    let old = shared(&["blog"], &["data"]).await;
+    let env = rebuild(&old, "--cluster").await;
+    let output = env.answer("restore --all -A", &["yes", "yes", "no"]).await;
+    assert_eq!(output.assert_has("the new namespaces remain").code, 4);
+    assert!(!env.get("namespaces/blog").is_null());
+    assert!(env.get("persistentvolumeclaims/blog/data").is_null());
+}
+
+#[tokio::test(start_paused = true)]
 async fn rebuilt_cluster_with_a_fallback_namespace_recovers_missing_namespaces() {
     let old = shared(&["blog"], &["data"]).await;
     let env = rebuild(&old, "--cluster").await;
