@@ -80,7 +80,12 @@ impl PlannedTest {
         let mut restore = new_policy::populator(policy)?;
         restore.metadata = metadata.clone();
         restore.spec.policy.get_or_insert_default().on_missing_snapshot = Some(OnMissingSnapshot::Fail);
-        let schedule = match current.and_then(|test| test.cron_job.as_ref()?.spec.as_ref()) {
+        let current = current.and_then(|test| test.cron_job.as_ref()?.spec.as_ref());
+        // A CronJob without a time zone uses that of the kube-controller-manager, which the plugin cannot read.
+        let zone = current
+            .and_then(|spec| spec.time_zone.as_deref())
+            .unwrap_or("UTC");
+        let schedule = match current {
             Some(spec) => spec.schedule.clone(),
             None => cron::substitute(SCHEDULE, &format!("{namespace}/{name}"))?,
         };
@@ -91,11 +96,12 @@ impl PlannedTest {
                 spec: Some(deny_all_traffic(&labels)),
             },
             restore,
-            summary: summary(name, &schedule, pod),
+            summary: summary(name, &schedule, zone, pod),
             cron_job: CronJob {
                 metadata,
                 spec: Some(CronJobSpec {
                     schedule,
+                    time_zone: Some(zone.to_owned()),
                     concurrency_policy: Some("Forbid".to_owned()),
                     job_template: job_template(&labels, pod),
                     ..CronJobSpec::default()
@@ -224,7 +230,7 @@ fn describe_schedule(cron: &str) -> String {
     in_words().unwrap_or_else(|| cron.to_owned())
 }
 
-fn summary(name: &str, schedule: &str, pod: &PodSpec) -> String {
+fn summary(name: &str, schedule: &str, zone: &str, pod: &PodSpec) -> String {
     let container = pod.containers.first().cloned().unwrap_or_default();
     let paths = |is_wanted: fn(&Volume) -> bool| {
         let mounts = container
@@ -251,7 +257,7 @@ fn summary(name: &str, schedule: &str, pod: &PodSpec) -> String {
         }
     };
     format!(
-        "Restore test {name} runs in the image {} of container {}.\n  Command: {}\n  Schedule: {}\n  Restored \
+        "Restore test {name} runs in the image {} of container {}.\n  Command: {}\n  Schedule: {} ({zone})\n  Restored \
          volumes: {}\n  Empty volumes: {}\n  Network: denied, if the cluster enforces NetworkPolicies and no other one \
          allows the traffic\n",
         container.image.as_deref().unwrap_or_default(),
