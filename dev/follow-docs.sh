@@ -114,6 +114,7 @@ follow_readme() {
   kubectl delete namespace shop blog --timeout=5m
   kubectl delete kopiacrepo/shared secret/shared-password secret/shared-credentials -n holdfast-system --timeout=5m
   run_lines "$recovery"
+  kubectl get cronjob/wiki-restore-test -n shop
 
   for namespace in shop blog; do
     kubectl apply -f examples/wiki/ -n "$namespace"
