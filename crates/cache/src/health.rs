@@ -15,6 +15,7 @@ use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How far an acceptance may be ahead of the clock and the newest backup. A later one would hide future losses.
@@ -141,6 +142,32 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         backups: backups.into_iter().map(|(backup, _)| backup).collect(),
         ..Facts::default()
     }
+}
+
+/// Reduces a PVC's Snapshots, which are sorted by name, to the few from which [`facts`] gets the same acceptance and the
+/// same newest backups in each repository.
+#[must_use]
+pub fn newest_and_accepting(
+    snapshots: impl Iterator<Item = Arc<SnapshotView>>,
+    now: Timestamp,
+) -> Vec<Arc<SnapshotView>> {
+    let mut kept: Vec<Arc<SnapshotView>> = Vec::new();
+    let mut newest: BTreeMap<_, Arc<SnapshotView>> = BTreeMap::new();
+    for view in snapshots {
+        if accepted_before(&view.metadata).is_some() {
+            kept.push(view);
+            continue;
+        }
+        let is_foreign = backup(&view, now).map(|backup| backup.is_foreign);
+        let group = (view.recorded_repository(), is_foreign, is_of_own_namespace(&view));
+        let entry = newest.entry(group).or_insert_with(|| Arc::clone(&view));
+        if view.started_at() >= entry.started_at() {
+            *entry = view;
+        }
+    }
+    kept.extend(newest.into_values());
+    kept.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+    kept
 }
 
 /// Adds what only the `previous` published result still knows (see [`Facts::recall`]).

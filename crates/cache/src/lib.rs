@@ -449,12 +449,6 @@ impl Cache {
         self.snapshots_with([Term::Policy(policy.clone())])
     }
 
-    /// Snapshots that a schedule of this UID owns.
-    #[must_use]
-    pub fn snapshots_of_schedule(&self, uid: &str) -> Vec<Arc<SnapshotView>> {
-        self.snapshots_with([Term::Schedule(uid)])
-    }
-
     /// A Snapshot other than `except` that still references this snapshot ID
     /// (`docs/design/deletion.md#shared-snapshots-and-unknown-repositories`).
     #[must_use]
@@ -542,8 +536,15 @@ impl Cache {
     /// The Snapshots that have any of these field values, sorted by key.
     #[must_use]
     pub fn snapshots_with<'a>(&self, terms: impl IntoIterator<Item = Term<'a>>) -> Vec<Arc<SnapshotView>> {
-        let terms: HashSet<_> = terms.into_iter().collect();
-        let candidates: Vec<_> = {
+        self.iter_snapshots(terms.into_iter().collect()).collect()
+    }
+
+    /// Like [`Self::snapshots_with`], but decodes each Snapshot only when the iterator reaches it. Holds no lock.
+    pub fn iter_snapshots<'a>(
+        &self,
+        terms: HashSet<Term<'a>>,
+    ) -> impl Iterator<Item = Arc<SnapshotView>> + use<'a> {
+        let candidates: Vec<store::Stored> = {
             let state = self.read();
             let by_key: BTreeMap<_, _> = terms
                 .iter()
@@ -551,10 +552,8 @@ impl Cache {
                 .collect();
             by_key.into_values().cloned().collect()
         };
-        let views = candidates.iter().map(store::Stored::view);
-        views
-            .filter(|view| store::has_term(view, |term| terms.contains(term)))
-            .collect()
+        let views = candidates.into_iter().map(|stored| stored.view());
+        views.filter(move |view| store::has_term(view, |term| terms.contains(term)))
     }
 
     /// The Snapshots of a PVC. Of the `skipped` policies, decodes only those that accept a loss, because an acceptance

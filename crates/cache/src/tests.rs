@@ -2,7 +2,7 @@
 
 use super::keys::{ObjectKey, QueueKey, RepositoryKey};
 use super::views::{RepositoryView, SnapshotView};
-use super::{Cache, Change, Dirty, Kind, NamespaceView, Observed, ResolvedTo};
+use super::{Cache, Change, Dirty, Kind, NamespaceView, Observed, ResolvedTo, Term};
 use holdfast_api::shared::LabelSelector;
 use holdfast_api::{Repository, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
@@ -567,7 +567,7 @@ fn incremental_indexes_match_a_rebuilt_cache() {
     };
     assert_eq!(of(&cache), of(&fresh));
     assert_eq!(of(&cache).len(), truth.len());
-    let children = |w: &Cache| w.snapshots_of_schedule("sched-1").len();
+    let children = |w: &Cache| w.snapshots_with([Term::Schedule("sched-1")]).len();
     assert_eq!(children(&cache), children(&fresh));
 }
 

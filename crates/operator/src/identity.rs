@@ -10,10 +10,10 @@
 //!
 //! Pass a policy with one source and one repository, as [`crate::targets::Target::reduced`] returns.
 
-use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::retention::is_policy_managed;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Cache, Term};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::approval::Approval;
@@ -316,11 +316,8 @@ fn existing_identity(
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
 ) -> Option<SourceIdentity> {
-    let used_identities =
-        used_identities(cache, key, view?).filter(|(_, named)| may_keep(cache, key, view, named));
-    let newest = used_identities
-        .max_by(|a, b| a.0.cmp(&b.0))
-        .map(|(_, named)| named)?;
+    let mut used = used_identities(cache, key, view?).filter(|(_, named)| may_keep(cache, key, view, named));
+    let first = used.next()?;
     let recorded = recorded_for(cache, policy, key, view).or_else(|| {
         // Kopiur records no unique ID, so look for a snapshot with the recorded identity.
         let recorded = recorded(policy, None).filter(|recorded| recorded.unique_id.is_none())?;
@@ -328,7 +325,10 @@ fn existing_identity(
             may_keep(cache, key, view, &recorded.named) && is_in_use(cache, key, view?, &recorded.named);
         is_in_use.then_some(recorded)
     });
-    Some(recorded.map_or(newest, |recorded| recorded.named))
+    recorded.map(|recorded| recorded.named).or_else(|| {
+        let newest = std::iter::once(first).chain(used).max_by_key(|(start, _)| *start);
+        newest.map(|(_, named)| named)
+    })
 }
 
 /// Start time and identity of each of the policy's snapshots in a repository.
@@ -337,7 +337,7 @@ fn used_identities(
     key: &ObjectKey,
     view: &RepositoryView,
 ) -> impl Iterator<Item = (Option<jiff::Timestamp>, SourceIdentity)> {
-    let own = cache.snapshots_of_policy(key).into_iter();
+    let own = cache.iter_snapshots([Term::Policy(key.clone())].into());
     own.filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
         .filter_map(|snapshot| Some((start_time(&snapshot), snapshot_name(&snapshot)?)))
 }
@@ -441,7 +441,7 @@ fn has_snapshots_at(
     let Some(view) = view else {
         return false;
     };
-    let own = cache.snapshots_of_policy(key).into_iter();
+    let own = cache.iter_snapshots([Term::Policy(key.clone())].into());
     own.filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
         .filter_map(|snapshot| snapshot_identity(&snapshot))
         .any(|identity| {

@@ -3,7 +3,7 @@
 use super::acceptance;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, health};
+use crate::cache::{Cache, Term, health};
 use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
 use holdfast_api::restore::RestorePhase;
@@ -23,14 +23,42 @@ pub struct Pvc {
 
 impl Pvc {
     pub fn read(cache: &Cache, key: ObjectKey) -> Self {
-        Self::read_without(cache, key, &BTreeSet::new())
+        let snapshots = cache.snapshots_of_pvc(&key, &BTreeSet::new());
+        Self::new(cache, key, snapshots)
     }
 
-    /// Leaves out the Snapshots of `policies`, unless they accept a loss.
-    pub fn read_without(cache: &Cache, key: ObjectKey, policies: &BTreeSet<ObjectKey>) -> Self {
+    /// Keeps only [`health::newest_and_accepting`], which is enough to copy an acceptance but not to evaluate the PVC.
+    pub fn read_newest(cache: &Cache, key: ObjectKey, now: Timestamp) -> Self {
+        let all = cache.iter_snapshots([Term::Pvc(&key.namespace, &key.name)].into());
+        let snapshots = health::newest_and_accepting(all, now);
+        Self::new(cache, key, snapshots)
+    }
+
+    /// Reuses the Snapshots of `policy`, which the caller has `decoded`. Leaves out those of the `others`, unless they
+    /// accept a loss.
+    pub fn read_for_policy(
+        cache: &Cache,
+        key: ObjectKey,
+        policy: &ObjectKey,
+        decoded: &[Arc<SnapshotView>],
+        others: &BTreeSet<ObjectKey>,
+    ) -> Self {
+        let mut skipped = others.clone();
+        skipped.insert(policy.clone());
+        let mut snapshots = cache.snapshots_of_pvc(&key, &skipped);
+        snapshots.retain(|view| view.policy().as_ref() != Some(policy));
+        let own = decoded
+            .iter()
+            .filter(|view| view.pvc() == Some(key.name.as_str()));
+        snapshots.extend(own.cloned());
+        snapshots.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        Self::new(cache, key, snapshots)
+    }
+
+    fn new(cache: &Cache, key: ObjectKey, snapshots: Vec<Arc<SnapshotView>>) -> Self {
         Self {
             state: cache.pvc(&key),
-            snapshots: cache.snapshots_of_pvc(&key, policies),
+            snapshots,
             key,
         }
     }

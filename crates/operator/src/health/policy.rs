@@ -145,7 +145,7 @@ fn of_target(
     let pvc_key = ObjectKey::new(&key.namespace, target.pvc_name());
     let mut other_policies = cache.policies_of_pvc(&pvc_key);
     other_policies.remove(&key);
-    let pvc = Pvc::read_without(cache, pvc_key, &other_policies);
+    let pvc = Pvc::read_for_policy(cache, pvc_key, &key, snapshots, &other_policies);
     let previous = previous(policy, target.pvc_name(), repository_key.name());
 
     // Backups of an earlier policy or in an earlier repository count, unless another entry reports them.

@@ -126,7 +126,13 @@ impl Tracker {
         sets: &mut StatefulSets,
         now: Timestamp,
     ) {
-        let pvc = Pvc::read(&ctx.cache, key.clone());
+        let is_protected = !ctx.cache.policies_of_pvc(&key).is_empty();
+        // The policies evaluate a protected PVC, so its history need not be in memory here.
+        let pvc = if is_protected {
+            Pvc::read_newest(&ctx.cache, key.clone(), now)
+        } else {
+            Pvc::read(&ctx.cache, key.clone())
+        };
         let is_here = |snapshot: &SnapshotView| snapshot.recorded_repository().as_ref() == Some(&view.key);
         let mut facts = pvc.facts(&ctx.cache, Some(view), is_here, self.problems.get(&key), now);
         facts.accepted_before = facts.accepted_before.max(self.accepted.get(&key).copied());
@@ -139,7 +145,6 @@ impl Tracker {
             facts.backups = vec![newest.clone()];
         }
 
-        let is_protected = !ctx.cache.policies_of_pvc(&key).is_empty();
         let is_retired = !is_protected && accept_if_retired(&mut facts, pvc.state.as_deref());
         let copied = match sets.accept_scale_in(ctx, &key, &mut facts).await {
             Ok(()) => acceptance::copy(ctx, &pvc, &facts, is_retired).await,

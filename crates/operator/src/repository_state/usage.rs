@@ -2,10 +2,10 @@
 //! (`docs/design/quota.md#holdfast-snapshots`). Does nothing if quota is disabled.
 
 use super::binned::entries_named;
-use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::recycle_bin::SourceKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Cache, Term};
 use crate::context::{Context, Error};
 use holdfast_api::bin::Cause;
 use holdfast_api::shared::Origin;
@@ -25,11 +25,15 @@ pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
     let cache = Arc::clone(&ctx.cache);
     quota.connect(Box::new(move |namespace, only| {
         cache.is_synced().then(|| {
-            let views = match only {
-                None => cache.snapshots_in(namespace),
+            let mut facts: Vec<SnapshotFact> = match only {
+                None => cache
+                    .iter_snapshots([Term::Namespace(namespace)].into())
+                    .map(|view| fact(&cache, &view))
+                    .collect(),
                 Some(names) => names
                     .iter()
                     .filter_map(|name| cache.snapshot(&ObjectKey::new(namespace, name)))
+                    .map(|view| fact(&cache, &view))
                     .collect(),
             };
             let entries = match only {
@@ -42,8 +46,8 @@ pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
             let own = entries
                 .iter()
                 .filter(|entry| entry.spec.snapshot.namespace == namespace);
-            let facts = views.iter().map(|view| fact(&cache, view));
-            facts.chain(own.map(|entry| binned(&cache, entry))).collect()
+            facts.extend(own.map(|entry| binned(&cache, entry)));
+            facts
         })
     }));
     ctx.quota.get_or_init(|| quota);

@@ -2,6 +2,7 @@
 //! backup is due.
 
 use super::defaults::{self, Effective};
+use crate::cache::Term;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
@@ -13,6 +14,7 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::schedule::{Concurrency, Runs, ScheduleFacts, Timetable};
 use jiff::{SignedDuration, Timestamp};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A SnapshotSchedule with its policies and Snapshots, and the decision inputs derived from them.
@@ -45,8 +47,19 @@ pub struct ScheduledPolicy {
 /// Reads the cache.
 pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) -> ObservedSchedule {
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
-    let children = ctx.cache.snapshots_of_schedule(&uid);
     let policies = policies(ctx, key, &schedule);
+    // Most Snapshots belong to both the schedule and a policy, and a single lookup decodes them once.
+    let terms = policies
+        .iter()
+        .map(|policy| Term::Policy(ObjectKey::of(&**policy)));
+    let mut children: Vec<Arc<SnapshotView>> = Vec::new();
+    let mut by_policy: BTreeMap<Option<ObjectKey>, Vec<Arc<SnapshotView>>> = BTreeMap::new();
+    for view in ctx.cache.snapshots_with(terms.chain([Term::Schedule(&uid)])) {
+        if view.schedule_owner().is_some_and(|(owner, _)| owner == uid) {
+            children.push(Arc::clone(&view));
+        }
+        by_policy.entry(view.policy()).or_default().push(view);
+    }
     let policies_suspended = !policies.is_empty() && policies.iter().all(|policy| is_suspended(ctx, policy));
     let effective = defaults::effective(ctx, &schedule, &policies);
     let created_at = schedule
@@ -68,7 +81,9 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let next = status.next_schedule.as_ref();
     let slot = next.map_or(created_at, |s| s.at);
     let health = policies.iter().flat_map(|policy| {
-        let snapshots = ctx.cache.snapshots_of_policy(&ObjectKey::of(&**policy));
+        let snapshots = by_policy
+            .remove(&Some(ObjectKey::of(&**policy)))
+            .unwrap_or_default();
         health::of_targets(ctx, policy, &snapshots, ctx.clock.now())
     });
     let health = health.collect();
