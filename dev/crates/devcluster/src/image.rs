@@ -89,7 +89,9 @@ impl Content {
 pub fn build(directory: &Path, repository: &str, tag: Option<&str>, content: &Content) -> Result<Image> {
     fs::create_dir_all(directory)?;
     let short = repository.rsplit('/').next().unwrap_or(repository);
-    let layer = directory.join(format!("{short}.layer"));
+    // Another command may be building or loading the same image.
+    let staging = tempfile::tempdir_in(directory)?;
+    let [layer, unfinished] = ["layer", "archive"].map(|name| staging.path().join(name));
     let digest =
         write_layer(&layer, content).with_context(|| format!("cannot build the image {repository}"))?;
     let config = serde_json::to_vec(&json!({
@@ -114,7 +116,7 @@ pub fn build(directory: &Path, repository: &str, tag: Option<&str>, content: &Co
         "Layers": [format!("{digest}.tar")],
     }]))?;
     let archive = directory.join(format!("{short}.tar"));
-    let mut tar = tar::Builder::new(BufWriter::new(File::create(&archive)?));
+    let mut tar = tar::Builder::new(BufWriter::new(File::create(&unfinished)?));
     append(
         &mut tar,
         &format!("{config_digest}.json"),
@@ -138,7 +140,7 @@ pub fn build(directory: &Path, repository: &str, tag: Option<&str>, content: &Co
         manifest.as_slice(),
     )?;
     tar.into_inner()?.flush()?;
-    fs::remove_file(layer)?;
+    fs::rename(unfinished, &archive)?;
     Ok(Image { reference, archive })
 }
 
