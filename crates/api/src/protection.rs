@@ -134,6 +134,12 @@ pub struct RecordedTest {
 }
 
 impl RecordedProtection {
+    /// The value of a Snapshot's `status.unrestoredBackupTime`.
+    #[must_use]
+    pub fn unrestored_backup_time(&self) -> Option<jiff::Timestamp> {
+        self.pvc_recreated.then_some(self.last_good_backup_time?)
+    }
+
     /// Returns JSON of at most [`SIZE_LIMIT`] bytes. The settings that can be large are removed until the rest fits.
     #[must_use]
     pub fn encode(mut self) -> String {

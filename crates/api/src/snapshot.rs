@@ -121,6 +121,8 @@ pub struct SnapshotStatus {
     pub source: Option<Box<crate::restore::RecordedSource>>,
     /// What the repository records about a discovered or adopted backup.
     pub discovered: Option<Discovered>,
+    /// Set if the PVC had been re-created and not restored: the start of the last good backup, whose data this one lacks.
+    pub unrestored_backup_time: Option<Timestamp>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Size and file counts of the backup.
@@ -205,9 +207,6 @@ pub struct Discovered {
     pub protection: Option<String>,
     /// Start of what was the PVC's last good backup when this backup began.
     pub last_good_backup_time: Option<Timestamp>,
-    /// The PVC had been re-created and not restored, so this backup lacks the data of the last good one.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub pvc_recreated: bool,
     /// A pod restarted between the hooks, so the backup is restored only by name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,

@@ -81,7 +81,7 @@ pub fn of_pvc(
         .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
         .map(PvcState::of);
     let mut facts = facts(state.as_ref(), snapshots, now);
-    recall(&mut facts, snapshots, previous, now);
+    recall(&mut facts, previous);
     accept_if_retired(&mut facts, state.as_ref());
     let health = evaluate(&facts, now);
     let good = health.last_good.as_ref().map(|backup| &backup.name);
@@ -125,11 +125,6 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         known_good: newest.and_then(|(backup, view)| {
             Some(view.discovered()?.last_good_backup_time?.min(backup.started_at))
         }),
-        unrestored: newest.and_then(|(_, view)| {
-            view.discovered()
-                .filter(|record| record.pvc_recreated)?
-                .last_good_backup_time
-        }),
         // A Snapshot is discovered when its policy is gone, so this needs no stored time, which a tenant could not read.
         missing_since: newest
             .filter(|(_, view)| view.is_discovered())
@@ -171,12 +166,7 @@ pub fn newest_and_accepting(
 }
 
 /// Adds what only the `previous` published result still knows (see [`Facts::recall`]).
-pub fn recall(
-    facts: &mut Facts,
-    snapshots: &[Arc<SnapshotView>],
-    previous: Option<&PvcHealth>,
-    now: Timestamp,
-) {
+pub fn recall(facts: &mut Facts, previous: Option<&PvcHealth>) {
     let Some(entry) = previous else {
         return;
     };
@@ -191,8 +181,7 @@ pub fn recall(
         recreated_at: since(Reason::PvcRecreated),
         follows_unrestored: causes.any(|cause| cause == Reason::PvcRecreated.as_str()),
     };
-    let safety_backups = snapshots.iter().filter(|view| view.is_safety_backup());
-    facts.recall(&previous, safety_backups.map(|view| view.started_at()).max(), now);
+    facts.recall(&previous);
 }
 
 /// The latest acceptance on a PVC and its Snapshots.
@@ -249,6 +238,7 @@ fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
         ended_at: retention::ended_at(view, now).unwrap_or(view.started_at()),
         bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
         is_foreign: view.policy().is_none() && !is_ours,
+        unrestored: view.status.as_ref()?.unrestored_backup_time,
     })
 }
 

@@ -281,6 +281,12 @@ spec:
                   uniqueId:
                     description: Unique ID of the physical repository.
                     type: string
+                  unrestoredBackupTime:
+                    description: The Snapshot's `status.unrestoredBackupTime`.
+                    format: date-time
+                    nullable: true
+                    pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
+                    type: string
                   unverified:
                     description: The Snapshot recorded no unique ID, so its data may be in another repository.
                     type: boolean

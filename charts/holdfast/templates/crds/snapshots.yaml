@@ -329,11 +329,6 @@ spec:
                       of a source show them.
                     nullable: true
                     type: string
-                  pvcRecreated:
-                    description: >-
-                      The PVC had been re-created and not restored, so this backup lacks the data of
-                      the last good one.
-                    type: boolean
                   volume:
                     description: Size, StorageClass and modes of the PVC that was backed up.
                     nullable: true
@@ -1076,6 +1071,11 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              unrestoredBackupTime:
+                description: "Set if the PVC had been re-created and not restored: the start of the last good backup, whose data this one lacks."
+                format: date-time
+                nullable: true
+                type: string
             type: object
         required:
         - spec

@@ -247,7 +247,9 @@ async fn recover(env: &TestEnv) {
 /// Makes the event happen in a cluster that is in the state `model`.
 async fn perform(env: &TestEnv, model: &Model, event: Event) {
     if matches!(event, Event::Backup | Event::Night) && model.is_in_use() {
-        env.set_files("data", &[(&file(model.version + 1), 1 << 30)]);
+        // The newest good backup is not always the largest.
+        let version = model.version + 1;
+        env.set_files("data", &[(&file(version), (1 << 30) - u64::from(version % 3))]);
     }
     match event {
         Event::Backup if model.lacks_policy => protect(env).await,
@@ -396,11 +398,25 @@ fn check_events(events: &[Event], noise: Noise) {
 
 #[test]
 fn backup_of_a_reinstalled_application_is_not_taken_for_its_data() {
-    use Event::{Backup, DeleteNamespace, DeletePvc, Reinstall, Restore, Wipe};
-    check_events(&[Reinstall, Backup, DeletePvc, Restore], Noise::None);
+    use Event::{Backup, DeleteBackups, DeleteNamespace, DeletePvc, Reinstall, Restore, Undelete, Wipe};
+    check_events(
+        &[Reinstall, Backup, DeletePvc, Restore, DeletePvc, Restore],
+        Noise::None,
+    );
     check_events(&[Reinstall, Backup, DeleteNamespace, Restore], Noise::None);
-    check_events(&[Reinstall, Backup, Restore, DeletePvc, Restore], Noise::CleanUp);
-    check_events(&[Wipe, Reinstall, Backup], Noise::None);
+    check_events(
+        &[
+            Reinstall,
+            Backup,
+            Restore,
+            DeleteBackups,
+            Undelete,
+            DeletePvc,
+            Restore,
+        ],
+        Noise::CleanUp,
+    );
+    check_events(&[Wipe, Reinstall, Backup, Restore, Reinstall], Noise::None);
 }
 
 #[test]

@@ -19,10 +19,7 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
     let has_data = |backup: &&Backup| {
         larger.is_none_or(|old| backup.started_at <= old.started_at || is_as_large(backup.bytes, old))
     };
-    let mut good = backups
-        .iter()
-        .copied()
-        .filter(|backup| has_data(backup) && !is_of_unfilled_pvc(facts, backup));
+    let mut good = of_filled_pvcs(facts, &backups).into_iter().filter(has_data);
     let mut last_good = good.clone().next_back().unwrap_or(newest);
 
     let loss = if let Some(volume) = &facts.volume {
@@ -103,15 +100,37 @@ fn own_history(facts: &Facts) -> Vec<&Backup> {
     backups
 }
 
-/// Whether the backup is of a re-created PVC that was restored only later, or was deleted again without a restore.
-fn is_of_unfilled_pvc(facts: &Facts, backup: &Backup) -> bool {
-    match &facts.volume {
-        Some(volume) if backup.started_at >= volume.created_at => {
-            let refilled_at = volume.restored.and_then(|restored| restored.refilled_at);
-            volume.created_empty && !volume.lacks_earlier_data() && Some(backup.started_at) < refilled_at
+/// The backups without those of a re-created PVC that was restored only later, or was deleted again without a restore.
+fn of_filled_pvcs<'a>(facts: &Facts, backups: &[&'a Backup]) -> Vec<&'a Backup> {
+    let oldest = backups.first().map(|backup| backup.started_at);
+    // A backup's record no longer matters once the data that it lacks has expired, or a user has accepted its loss.
+    let is_wanted = |good: &Timestamp| Some(*good) >= oldest.max(accepted_with_later_backup(facts, backups));
+    let mut unrestored = facts.unrestored;
+    let mut filled = Vec::new();
+    for &backup in backups.iter().rev() {
+        unrestored = unrestored
+            .into_iter()
+            .chain(backup.unrestored.filter(is_wanted))
+            .min();
+        let is_unfilled = match &facts.volume {
+            Some(volume) if backup.started_at >= volume.created_at => {
+                let refilled_at = volume.restored.and_then(|restored| restored.refilled_at);
+                volume.created_empty && !volume.lacks_earlier_data() && Some(backup.started_at) < refilled_at
+            }
+            Some(_) | None => unrestored.is_some_and(|good| good < backup.started_at),
+        };
+        if !is_unfilled {
+            filled.push(backup);
         }
-        Some(_) | None => facts.unrestored.is_some_and(|good| good < backup.started_at),
     }
+    filled.reverse();
+    filled
+}
+
+/// The acceptance, unless it covers every backup: accepting that all data is gone does not make an empty backup good.
+fn accepted_with_later_backup(facts: &Facts, backups: &[&Backup]) -> Option<Timestamp> {
+    let newest = backups.last()?;
+    accepted_since_restore(facts).filter(|time| *time <= newest.started_at)
 }
 
 /// The largest backup whose size the newest one has not regained, by the rule with which retention exempts it.
@@ -138,13 +157,30 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
     sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
 
     let restored = volume.and_then(|volume| volume.restored);
-    // Accepting that every backup's data is gone does not make an empty backup the good one.
-    let accepted = accepted_since_restore(facts).filter(|time| *time <= newest.started_at);
+    let accepted = accepted_with_later_backup(facts, backups);
     // The labels and records that excused a drop were deleted with the earlier PVC, but their effect is known.
     let known_good = facts
         .known_good
         .filter(|time| volume.is_none_or(|volume| *time < volume.created_at));
+    // If that backup has been pruned, the next one stands for it.
+    let known = known_good.map(|time| {
+        series
+            .clone()
+            .find(|backup| backup.started_at >= time)
+            .unwrap_or(newest)
+    });
     let is_settled = |old: &Backup| {
+        // A good backup excuses no later drop, even if the exempt backup is older because it was a little larger.
+        let was_excused = known.is_some_and(|known| {
+            let mut between = series
+                .clone()
+                .filter(|backup| (old.started_at..=known.started_at).contains(&backup.started_at));
+            between.any(|backup| {
+                old.bytes
+                    .zip(backup.bytes)
+                    .is_some_and(|(old, new)| shrink::shrank(old, new))
+            })
+        });
         let matches_restore = restored.is_some_and(|restored| {
             (old.started_at..=newest.started_at).contains(&restored.at)
                 && restored.backup_started_at <= old.started_at
@@ -153,9 +189,10 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
                     .zip(newest.bytes)
                     .is_some_and(|(then, new)| has_recovered(then, new))
         });
-        Some(old.started_at) < accepted.max(known_good) || is_as_large(newest.bytes, old) || matches_restore
+        Some(old.started_at) < accepted || was_excused || is_as_large(newest.bytes, old) || matches_restore
     };
     series
+        .clone()
         .filter(|old| sizes.is_exempt(&old.id) && !is_settled(old))
         .max_by_key(|old| old.bytes)
 }

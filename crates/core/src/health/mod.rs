@@ -76,22 +76,12 @@ pub struct Previous {
 
 impl Facts {
     /// Adds what the previous evaluation knew about a PVC that has since been deleted together with its annotations.
-    /// `rolled_back_at` is the start of the newest safety backup.
-    pub fn recall(&mut self, previous: &Previous, rolled_back_at: Option<Timestamp>, now: Timestamp) {
+    pub fn recall(&mut self, previous: &Previous) {
         self.known_good = self.known_good.max(previous.last_good);
         self.missing_since = self.missing_since.or(previous.missing_since);
         let created_at = self.volume.as_ref().map(|volume| volume.created_at);
         if previous.follows_unrestored || previous.recreated_at.is_some_and(|at| Some(at) != created_at) {
             self.unrestored = previous.last_good;
-        }
-        // A later rollback shows that the previous evaluation already knew the newest backup, and did not find it good.
-        if let Some((good, newest)) = previous.last_good.zip(self.backups.last())
-            && good < newest.started_at
-            && created_at.is_none_or(|at| newest.started_at < at)
-            && rolled_back_at > Some(newest.ended_at)
-            && evaluate(self, now).last_good.as_ref() == Some(newest)
-        {
-            self.unrestored = Some(good);
         }
     }
 }
@@ -160,6 +150,8 @@ pub struct Backup {
     pub bytes: Option<u64>,
     /// Another cluster or tool took the backup, and no policy has adopted it.
     pub is_foreign: bool,
+    /// The start of the last good backup, if the PVC had been re-created and not restored when this backup began.
+    pub unrestored: Option<Timestamp>,
 }
 
 /// How a policy backs up a PVC to one repository. Safety backups count nowhere.

@@ -35,6 +35,7 @@ fn after(events: &[Event]) -> Facts {
     let mut facts = Facts::default();
     for (day, &event) in (1..).zip([Recreate].iter().chain(events)) {
         let now = at(day);
+        let is_recreated = kinds(&facts, now).contains(&Kind::Recreated);
         match event {
             Own(bytes) | Foreign(bytes) => facts.backups.push(Backup {
                 id: day.to_string(),
@@ -42,6 +43,7 @@ fn after(events: &[Event]) -> Facts {
                 ended_at: now,
                 bytes: Some(bytes),
                 is_foreign: matches!(event, Foreign(_)),
+                unrestored: if is_recreated { facts.known_good } else { None },
                 ..Backup::default()
             }),
             Delete => (facts.volume, facts.missing_since) = (None, Some(now)),
@@ -103,6 +105,10 @@ fn loss_lasts_until_it_is_restored_or_accepted() {
         (&[full, Own(0), Recreate, Rollback(3)], shrunk, 2),
         (&[full, Recreate, Own(0), Rollback(2)], None, 2),
         (&[full, Recreate, full, Rollback(2)], None, 2),
+        (&[full, Recreate, full, Rollback(2), Own(0), Delete], missing, 2),
+        (&[full, Recreate, full, Delete, Populate, Rollback(2), Delete], missing, 2),
+        (&[full, Own(0), Recreate, full, Rollback(2), Recreate], recreated, 2),
+        (&[full, Recreate, full, Accept, Recreate], recreated, 4),
         (&[full, Recreate, full, Rollback(4)], recreated, 2),
         (&[full, Recreate, Rollback(2), full, Rollback(5)], None, 5),
         (&[full, Recreate, Rollback(2), Rollback(3)], recreated, 2),
@@ -114,6 +120,8 @@ fn loss_lasts_until_it_is_restored_or_accepted() {
         (&[Foreign(1000), Recreate, Own(0)], recreated, 2),
         (&[Foreign(1000), Recreate, Foreign(1000), Own(0)], None, 5),
         (&[full, Own(800), Own(0)], shrunk, 3),
+        (&[full, Own(800), Own(0), Delete], missing, 3),
+        (&[full, Own(800), Own(5), Recreate], recreated, 3),
         (&[full, Own(0), Own(500)], None, 4),
         (&[full, Own(0), Rollback(2)], None, 2),
         (&[full, Own(0), Rollback(2), Rollback(4)], shrunk, 2),

@@ -22,6 +22,7 @@ use holdfast_api::conditions::{
 };
 use holdfast_api::one_time::Start;
 use holdfast_api::policy::SnapshotPolicySpec;
+use holdfast_api::protection::RecordedProtection;
 use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, SnapshotPhase};
 use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
@@ -320,6 +321,14 @@ async fn start(
         .await?;
         return Ok(Next::Settled);
     }
+    let protection = protection::record(&ctx.cache, inputs);
+    let unrestored = protection
+        .as_ref()
+        .and_then(RecordedProtection::unrestored_backup_time);
+    if view.status.as_ref().and_then(|s| s.unrestored_backup_time) != unrestored {
+        update(ctx, view, |status| status.unrestored_backup_time = unrestored).await?;
+        return Ok(Next::Settled);
+    }
     let workloads = &inputs.workloads;
     let pvc = inputs.source.pvc();
     let application = workloads.usual_user(pvc).await.map_err(Error::from)?;
@@ -331,7 +340,6 @@ async fn start(
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
-    let protection = protection::record(&ctx.cache, inputs);
     let protection = protection.map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
     let own_tags = std::iter::once(metadata.tag()).chain(protection);
     let items = vec![BackupItem {

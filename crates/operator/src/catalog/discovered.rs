@@ -157,16 +157,18 @@ pub fn ready_patch(
         stalled: false,
     };
     ready.set(&mut status.conditions, reason, message, generation, now);
-    let mut patch =
-        holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
-    patch["observedGeneration"] = json!(generation);
     let record = listed
         .metadata
         .protection
         .as_deref()
         .and_then(RecordedProtection::decode);
+    status.unrestored_backup_time = record
+        .as_ref()
+        .and_then(RecordedProtection::unrestored_backup_time);
+    let mut patch =
+        holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
+    patch["observedGeneration"] = json!(generation);
     patch["discovered"] = json!(Discovered {
-        pvc_recreated: record.as_ref().is_some_and(|record| record.pvc_recreated),
         last_good_backup_time: record.and_then(|record| record.last_good_backup_time),
         other_cluster: None,
         volume: crate::jobs::volumes::recorded::listed(&listed.metadata),

@@ -93,7 +93,7 @@ impl Pvc {
         let mut facts = health::facts(self.state.as_deref(), &snapshots, now);
         facts.accepted_before = health::acceptance(self.state.as_deref(), &self.snapshots, now)
             .max(repository.and_then(|view| acceptance::stored(view, &self.key)));
-        health::recall(&mut facts, &snapshots, previous, now);
+        health::recall(&mut facts, previous);
         for restore in cache.restores_into(&self.key) {
             if restore.filled_pvc() == Some(&self.key.name) && is_active(&restore) {
                 let created = restore.creation_timestamp().map_or(now, |time| time.0);
