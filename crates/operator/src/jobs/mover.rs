@@ -135,9 +135,8 @@ impl Mover {
         mover
     }
 
-    fn base(repository: &RepositoryView, mut owner: Owner, name: String, operation: Operation) -> Self {
+    fn base(repository: &RepositoryView, owner: Owner, name: String, operation: Operation) -> Self {
         let profile = Profile::of(&operation);
-        owner.controls &= profile.cleanup != Cleanup::DeleteUnowned;
         Self {
             document: MoverJobSpec {
                 version: holdfast_protocol::VERSION,
@@ -305,7 +304,7 @@ impl Mover {
         };
         // An owner reference cannot cross namespaces.
         let key = self.key();
-        let is_owned = self.owner.controls && self.central.is_none();
+        let is_owned = self.profile.cleanup != Cleanup::DeleteUnowned && self.central.is_none();
         Ok(Job {
             metadata: ObjectMeta {
                 labels: Some(labels),
@@ -411,7 +410,6 @@ pub(crate) mod tests {
             key: ObjectKey::new("shop", "nightly"),
             uid: "u".into(),
             works_for: "nightly".into(),
-            controls: false,
         };
         let mut mover = Mover::base(
             &view,

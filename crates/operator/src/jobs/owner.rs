@@ -21,8 +21,6 @@ pub struct Owner {
     pub(crate) uid: String,
     /// Value of the `job-owner` annotation, which routes Job events to the object.
     pub(crate) works_for: String,
-    /// Whether the Jobs carry a controller reference.
-    pub(crate) controls: bool,
 }
 
 impl Owner {
@@ -33,12 +31,10 @@ impl Owner {
             key: ObjectKey::of(object),
             uid: object.uid().unwrap_or_default(),
             works_for: object.name_any(),
-            controls: true,
         }
     }
 
-    /// A repository. Jobs of a ClusterRepository have no controller reference: they run in the operator's
-    /// namespace, where tenants cannot create Jobs.
+    /// A repository. The Jobs of a ClusterRepository run in the operator's namespace.
     #[must_use]
     pub fn repository(ctx: &Context, view: &RepositoryView) -> Self {
         Self {
@@ -46,7 +42,6 @@ impl Owner {
             key: ObjectKey::new(view.job_namespace(&ctx.settings.namespace), view.key.name()),
             uid: view.uid().to_owned(),
             works_for: name_repository(&view.key),
-            controls: view.key.namespace().is_some(),
         }
     }
 
@@ -67,13 +62,7 @@ impl Owner {
     #[must_use]
     pub fn owns(&self, job: &JobView) -> bool {
         // A tenant can forge an owner reference, but admission reserves this label.
-        if job.label(names::OP_LABEL).is_none() {
-            return false;
-        }
-        if self.controls {
-            return job.is_of(&self.kind, &self.key, &self.uid);
-        }
-        job.key().namespace == self.key.namespace && job.label(names::OWNER_UID_LABEL) == Some(&self.uid)
+        job.label(names::OP_LABEL).is_some() && job.is_of(&self.kind, &self.key, &self.uid)
     }
 
     /// Whether the Job runs for the object in the operator's namespace.

@@ -317,6 +317,22 @@ async fn backups_with_the_suffix_of_another_cluster_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn scan_of_a_deleted_cluster_repository_does_not_block_its_successor() {
+    let env = shared(&["blog"], &["data"]).await;
+    env.set_fault(Op::List, Fault::Stall);
+    env.delete("namespaces/blog");
+    env.advance("2m").await;
+    assert!(!env.get("jobs/holdfast-system/cluster-nas-list").is_null());
+    env.delete("clusterrepositories/nas");
+    env.advance("10s").await;
+    env.clear_faults();
+
+    env.init("--existing --cluster --timeout 5m").await;
+    env.ok("restore --all -A --yes").await;
+    assert_eq!(files(&env, "blog/data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn declined_recovery_says_that_the_new_namespaces_remain() {
     let old = shared(&["blog"], &["data"]).await;
     let env = rebuild(&old, "--cluster").await;
