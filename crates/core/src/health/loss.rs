@@ -140,10 +140,12 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
     if volume.is_some_and(|volume| volume.size_varies) {
         return None;
     }
+    // An accepted backup must not take the exemption of a later one that is a little smaller.
+    let accepted = accepted_with_later_backup(facts, backups);
     let series = backups
         .iter()
         .copied()
-        .filter(|backup| backup.series == newest.series);
+        .filter(|backup| backup.series == newest.series && Some(backup.started_at) >= accepted);
     let sized = series.clone().filter_map(|backup| {
         Some(shrink::Backup {
             id: backup.id.clone(),
@@ -157,7 +159,6 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
     sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
 
     let restored = volume.and_then(|volume| volume.restored);
-    let accepted = accepted_with_later_backup(facts, backups);
     // The labels and records that excused a drop were deleted with the earlier PVC, but their effect is known.
     let known_good = facts
         .known_good
@@ -189,7 +190,7 @@ fn lost_by_shrinking<'a>(facts: &Facts, backups: &[&'a Backup], now: Timestamp) 
                     .zip(newest.bytes)
                     .is_some_and(|(then, new)| has_recovered(then, new))
         });
-        Some(old.started_at) < accepted || was_excused || is_as_large(newest.bytes, old) || matches_restore
+        was_excused || is_as_large(newest.bytes, old) || matches_restore
     };
     series
         .clone()

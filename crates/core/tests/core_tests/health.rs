@@ -95,6 +95,7 @@ fn loss_lasts_until_it_is_restored_or_accepted() {
         (&[full, Own(5), Accept, Delete], missing, 3),
         (&[full, Own(5), AcceptAlways, Delete], missing, 3),
         (&[full, Delete, Accept, Recreate], None, 2),
+        (&[full, Delete, Accept, Recreate, Own(900), Own(0)], shrunk, 6),
         (&[full, Delete, Accept, Populate, Rollback(2), Own(0)], shrunk, 2),
         (&[full, Recreate], recreated, 2),
         (&[Own(0), Recreate], None, 2),
