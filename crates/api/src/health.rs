@@ -4,7 +4,7 @@ use crate::names;
 use holdfast_core::health::{self, Health};
 use holdfast_core::reasons::{Reason, Severity};
 use jiff::Timestamp;
-use kube::api::ObjectMeta;
+use kube::core::ObjectMeta;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;

@@ -9,7 +9,7 @@ use crate::policy::{CopyMethod, Retention};
 use crate::shared::{AdoptionMode, DeletionPolicy, LabelSelector};
 use crate::source_options::Files;
 use k8s_openapi::api::core::v1::PodSpec;
-use kube::api::ObjectMeta;
+use kube::core::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
