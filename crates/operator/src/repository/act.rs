@@ -321,7 +321,8 @@ async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanReques
         Ok(_) => {}
         Err(StartError::Blocked(blocked)) => {
             tracing::warn!(repository = %facts.view.key, "cannot scan the repository: {}", blocked.message);
-            return Ok(Next::Failed);
+            // A scan waits for no lock or concurrency limit, so the obstacle is one that a user must remove.
+            catalog::record_failure(ctx, &facts.view, request, &blocked.message).await?;
         }
         Err(StartError::Failed(error)) => return Err(error),
     }

@@ -262,6 +262,32 @@ async fn periodic_refresh_scans_after_interval() {
 }
 
 #[tokio::test]
+async fn rejected_scan_job_is_reported_and_retried_after_a_delay() {
+    let fixture = Fixture::new(10);
+    let server = &fixture.server;
+    fixture.set_results_endpoint();
+    fixture.connects().await;
+    server.edit(&repository_path(), |r| {
+        r["metadata"]["annotations"][holdfast_api::names::SCAN_REQUESTED_AT] = json!("now");
+    });
+    server.on_write(|write, _| (write.path == JOBS).then_some(StatusCode::FORBIDDEN));
+    fixture.reconcile_repository().await;
+    fixture.reconcile_repository().await;
+    let status = &fixture.nas()["status"];
+    let error = status["catalog"]["lastError"].to_string();
+    assert!(error.contains("Cannot create Job backup/nas-list"), "{status}");
+    assert_eq!(status["catalog"]["failures"], 1, "the second reconcile waits");
+    assert_eq!(status["phase"], "Ready");
+
+    server.on_write(|_, _| None);
+    server.edit(&repository_path(), |r| {
+        r["status"]["catalog"]["scanRequestAttemptAt"] = json!(LONG_AGO);
+    });
+    fixture.reconcile_repository().await;
+    assert!(server.get(&format!("{JOBS}/nas-list")).is_some());
+}
+
+#[tokio::test]
 async fn scan_that_finds_the_repository_gone_starts_a_probe() {
     for (class, is_probed) in [("RepositoryNotInitialized", true), ("OperationFailed", false)] {
         let fixture = Fixture::new(10);
