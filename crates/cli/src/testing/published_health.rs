@@ -121,6 +121,12 @@ async fn unprotect(env: &TestEnv) {
     delete(env, &["snapshotschedules/wiki", "snapshotpolicies/wiki"]).await;
 }
 
+/// Fails each write of a status that `matches`, until the next call.
+fn reject_statuses(env: &TestEnv, matches: fn(&Value) -> bool) {
+    env.server
+        .on_write(move |write, _| matches(&write.body["status"]).then(|| 503_u16.try_into().unwrap()));
+}
+
 /// Lets a requested scan run, and makes the operator forget what it has not stored.
 async fn scan_and_restart(env: &TestEnv) {
     env.stop_operator().await;
@@ -263,6 +269,25 @@ async fn recreated_pvc_needs_a_restore_but_not_the_restore_object() {
     delete_all(&env, "restores").await;
     scan_and_restart(&env).await;
     assert_eq!(problems(&env).await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_records_a_loss_that_is_not_published_yet() {
+    let env = TestEnv::protected().await;
+    let good = last_good(&env);
+    uninstall(&env).await;
+    reject_statuses(&env, |status| status["health"].is_object());
+    install(&env).await;
+    env.put(
+        "snapshots/early",
+        json!({ "spec": { "policyRef": { "name": "wiki" } } }),
+    );
+    env.settle().await;
+    assert_eq!(env.get("snapshots/early")["status"]["phase"], "Succeeded");
+    uninstall(&env).await;
+    reject_statuses(&env, |_| false);
+    env.advance("1h").await;
+    assert_eq!(last_good(&env), good);
 }
 
 #[tokio::test(start_paused = true)]

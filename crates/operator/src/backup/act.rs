@@ -321,7 +321,7 @@ async fn start(
         .await?;
         return Ok(Next::Settled);
     }
-    let protection = protection::record(&ctx.cache, inputs);
+    let protection = protection::record(ctx, inputs, now);
     let unrestored = protection
         .as_ref()
         .and_then(RecordedProtection::unrestored_backup_time);

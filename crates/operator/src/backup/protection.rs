@@ -3,6 +3,8 @@
 use super::observe::BackupInputs;
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
+use crate::context::Context;
+use crate::health;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::protection::{
     Manager, RecordedProtection, RecordedSchedule, RecordedTest, SCHEDULES_LIMIT,
@@ -10,6 +12,7 @@ use holdfast_api::protection::{
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 /// The settings that a recovery resets to their defaults, and therefore names.
@@ -29,10 +32,11 @@ const UNRECORDED: [&str; 12] = [
 ];
 
 /// The record for a backup with these inputs. Returns `None` if its policy does not exist.
-pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection> {
+pub fn record(ctx: &Context, inputs: &BackupInputs, now: Timestamp) -> Option<RecordedProtection> {
+    let cache = &*ctx.cache;
     let key = ObjectKey::of(inputs.policy.as_ref());
     // The policy of the inputs is reduced to one source, which has lost its selector.
-    let policy = &*cache.policy(&key)?;
+    let policy = &cache.policy(&key)?;
     let spec = &policy.spec;
     let index = cache.selector_of(policy, inputs.source.pvc());
     let selector = index.and_then(|index| spec.sources.get(index)?.pvc_selector.as_ref());
@@ -50,19 +54,9 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
             managed_by: Manager::of(&schedule.metadata),
         }
     });
-    let health = policy.status.iter().flat_map(|status| &status.health);
-    // The first backup of a new policy can start before the policy has taken over the PVC's health from the repository.
-    let unclaimed = inputs
-        .repository
-        .status
-        .pvc_health
-        .iter()
-        .flat_map(|health| &health.pvcs);
-    let mut entries = health
-        .flat_map(|health| &health.pvcs)
-        .chain(unclaimed.filter(|entry| entry.namespace == key.namespace));
-    let entry = entries
-        .find(|entry| entry.pvc == inputs.source.pvc() && entry.repository == inputs.repository.key.name());
+    // A backup that has waited for its PVC can start before the policy's status shows that the PVC was re-created.
+    let entry = health::of_pvc(ctx, policy, inputs.source.pvc(), &inputs.repository.key, now);
+    let entry = entry.as_ref();
     let fields = serde_json::json!(spec);
     let is_set = |path: &&str| !path.split('.').fold(&fields, |value, key| &value[key]).is_null();
     Some(RecordedProtection {

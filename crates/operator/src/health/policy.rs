@@ -3,7 +3,7 @@
 use super::observe::Pvc;
 use super::{acceptance, bounds, metrics, protection};
 use crate::cache::health::accept_if_retired;
-use crate::cache::keys::{self, ObjectKey};
+use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::retention::size_history;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
@@ -127,6 +127,24 @@ pub fn of_targets(
     valid
         .filter_map(|target| of_target(ctx, target, snapshots, now))
         .collect()
+}
+
+/// Evaluates one PVC of the policy in one repository. `None` if the policy can have no such target.
+#[must_use]
+pub fn of_pvc(
+    ctx: &Context,
+    policy: &Arc<SnapshotPolicy>,
+    pvc: &str,
+    repository: &RepositoryKey,
+    now: Timestamp,
+) -> Option<PvcHealth> {
+    let target = targets::of_pvc(policy, pvc)
+        .into_iter()
+        .find(|target| target.repository_key().as_ref() == Some(repository))?;
+    let key = ObjectKey::of(&**policy);
+    let mut snapshots = Pvc::read(&ctx.cache, ObjectKey::new(&key.namespace, pvc)).snapshots;
+    snapshots.retain(|view| view.policy().as_ref() == Some(&key));
+    Some(of_target(ctx, &target, &snapshots, now)?.entry)
 }
 
 fn of_target(
