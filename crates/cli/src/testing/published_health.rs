@@ -291,6 +291,29 @@ async fn backup_records_a_loss_that_is_not_published_yet() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn partly_applied_scan_does_not_make_an_empty_backup_good() {
+    let env = TestEnv::protected().await;
+    let good_size = || {
+        published::<PvcHealth>(&env, "pvcs")
+            .remove(0)
+            .last_good_backup
+            .unwrap()
+            .size_bytes
+    };
+    let full = good_size();
+    env.set_files("data", &[]);
+    env.ok("backup wiki").await;
+    uninstall(&env).await;
+    reject_statuses(&env, |status| status["stats"]["sizeBytes"].as_u64() > Some(0));
+    unprotect(&env).await;
+    env.advance("2m").await;
+    assert_eq!(good_size(), Some(0), "only the empty backup is listed");
+    reject_statuses(&env, |_| false);
+    env.advance("1h").await;
+    assert_eq!(good_size(), full);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failure_outlasts_a_safety_backup_and_its_own_snapshot() {
     let env = TestEnv::protected().await;
     env.set_fault(Op::Backup, Fault::Fail(FailureClass::OperationFailed, "broken"));

@@ -77,7 +77,9 @@ pub struct Previous {
 impl Facts {
     /// Adds what the previous evaluation knew about a PVC that has since been deleted together with its annotations.
     pub fn recall(&mut self, previous: &Previous) {
-        self.known_good = self.known_good.max(previous.last_good);
+        // A scan lists the newest backup first, so the previous evaluation may have seen no other. That backup's own
+        // record therefore takes precedence.
+        self.known_good = self.known_good.or(previous.last_good);
         self.missing_since = self.missing_since.or(previous.missing_since);
         let created_at = self.volume.as_ref().map(|volume| volume.created_at);
         if previous.follows_unrestored || previous.recreated_at.is_some_and(|at| Some(at) != created_at) {
