@@ -90,9 +90,6 @@ pub struct RecordedProtection {
     pub test: Option<RecordedTest>,
     /// The start of the PVC's last good backup, so that a recovery does not find a loss that was settled before it.
     pub last_good_backup_time: Option<jiff::Timestamp>,
-    /// The PVC had been re-created and not restored, so this backup lacks the data of the last good one.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub pvc_recreated: bool,
     /// Paths below `spec`, such as `mover.resources`, that the policy set and that are not recorded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrecorded: Vec<String>,
@@ -134,12 +131,6 @@ pub struct RecordedTest {
 }
 
 impl RecordedProtection {
-    /// The value of a Snapshot's `status.unrestoredBackupTime`.
-    #[must_use]
-    pub fn unrestored_backup_time(&self) -> Option<jiff::Timestamp> {
-        self.pvc_recreated.then_some(self.last_good_backup_time?)
-    }
-
     /// Returns JSON of at most [`SIZE_LIMIT`] bytes. The settings that can be large are removed until the rest fits.
     #[must_use]
     pub fn encode(mut self) -> String {

@@ -81,6 +81,8 @@ pub struct ListedMetadata {
     /// The application restarted between the hooks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+    /// See [`BackupMetadata::unrestored`].
+    pub unrestored: Option<Timestamp>,
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,
@@ -104,6 +106,7 @@ impl From<BackupMetadata> for ListedMetadata {
             safety: tag.safety,
             incomplete: tag.incomplete,
             inconsistent: tag.inconsistent,
+            unrestored: tag.unrestored,
             restore_needs_root: false,
             protection: None,
         }

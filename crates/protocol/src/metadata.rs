@@ -1,7 +1,8 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
 //! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume`, `run`, `safety`,
-//! `incomplete` and `inconsistent`. Any client of the repository can write the tag, so its values are untrusted.
+//! `incomplete`, `inconsistent` and `unrestored`. Any client of the repository can write the tag, so its values are
+//! untrusted.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -152,6 +153,8 @@ pub struct BackupMetadata {
     /// is known too late for this tag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+    /// If the PVC had been re-created and not restored, the start of the last good backup, whose data this one lacks.
+    pub unrestored: Option<jiff::Timestamp>,
 }
 
 impl BackupMetadata {
@@ -173,6 +176,7 @@ impl BackupMetadata {
             safety: false,
             incomplete: false,
             inconsistent: false,
+            unrestored: None,
         }
     }
 

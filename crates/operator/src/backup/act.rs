@@ -22,7 +22,6 @@ use holdfast_api::conditions::{
 };
 use holdfast_api::one_time::Start;
 use holdfast_api::policy::SnapshotPolicySpec;
-use holdfast_api::protection::RecordedProtection;
 use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, SnapshotPhase};
 use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
@@ -321,10 +320,8 @@ async fn start(
         .await?;
         return Ok(Next::Settled);
     }
-    let protection = protection::record(ctx, inputs, now);
-    let unrestored = protection
-        .as_ref()
-        .and_then(RecordedProtection::unrestored_backup_time);
+    let (protection, unrestored) = protection::record(ctx, inputs, now).unzip();
+    let unrestored = unrestored.flatten();
     if view.status.as_ref().and_then(|s| s.unrestored_backup_time) != unrestored {
         update(ctx, view, |status| status.unrestored_backup_time = unrestored).await?;
         return Ok(Next::Settled);
@@ -339,6 +336,7 @@ async fn start(
     metadata.access = access.map(|access| access.as_str().to_owned());
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
+    metadata.unrestored = unrestored;
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let protection = protection.map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
     let own_tags = std::iter::once(metadata.tag()).chain(protection);

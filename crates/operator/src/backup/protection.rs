@@ -31,8 +31,13 @@ const UNRECORDED: [&str; 12] = [
     "mover.affinity",
 ];
 
-/// The record for a backup with these inputs. Returns `None` if its policy does not exist.
-pub fn record(ctx: &Context, inputs: &BackupInputs, now: Timestamp) -> Option<RecordedProtection> {
+/// The record for a backup with these inputs, and its `status.unrestoredBackupTime`.
+/// Returns `None` if its policy does not exist.
+pub fn record(
+    ctx: &Context,
+    inputs: &BackupInputs,
+    now: Timestamp,
+) -> Option<(RecordedProtection, Option<Timestamp>)> {
     let cache = &*ctx.cache;
     let key = ObjectKey::of(inputs.policy.as_ref());
     // The policy of the inputs is reduced to one source, which has lost its selector.
@@ -59,7 +64,7 @@ pub fn record(ctx: &Context, inputs: &BackupInputs, now: Timestamp) -> Option<Re
     let entry = entry.as_ref();
     let fields = serde_json::json!(spec);
     let is_set = |path: &&str| !path.split('.').fold(&fields, |value, key| &value[key]).is_null();
-    Some(RecordedProtection {
+    let record = RecordedProtection {
         policy: key.name,
         managed_by: Manager::of(&policy.metadata),
         selector: selector.map(|selector| selector.label_selector.clone()),
@@ -73,10 +78,12 @@ pub fn record(ctx: &Context, inputs: &BackupInputs, now: Timestamp) -> Option<Re
         hooks: spec.hooks.clone(),
         test: test(cache, policy),
         last_good_backup_time: entry.and_then(|entry| Some(entry.last_good_backup.as_ref()?.start_time)),
-        pvc_recreated: entry.is_some_and(|entry| entry.problem(Reason::PvcRecreated).is_some()),
         unrecorded: UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect(),
         truncated,
-    })
+    };
+    let is_recreated = entry.is_some_and(|entry| entry.problem(Reason::PvcRecreated).is_some());
+    let unrestored = record.last_good_backup_time.filter(|_| is_recreated);
+    Some((record, unrestored))
 }
 
 /// The user and groups of the configured security context. Sets `privilegedMode` if they are inherited from a pod that

@@ -162,9 +162,7 @@ pub fn ready_patch(
         .protection
         .as_deref()
         .and_then(RecordedProtection::decode);
-    status.unrestored_backup_time = record
-        .as_ref()
-        .and_then(RecordedProtection::unrestored_backup_time);
+    status.unrestored_backup_time = listed.metadata.unrestored;
     let mut patch =
         holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     patch["observedGeneration"] = json!(generation);

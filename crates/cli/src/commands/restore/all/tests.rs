@@ -621,3 +621,23 @@ async fn second_namespace_is_told_which_namespace_owns_the_backups() {
     output.assert_has("belong to namespace shop");
     output.assert_has("restore policy/wiki --pvc data --to copy/data -n shop");
 }
+
+#[tokio::test(start_paused = true)]
+async fn backup_of_an_unrestored_pvc_is_passed_over_without_recorded_settings() {
+    let old = TestEnv::protected().await;
+    old.delete("persistentvolumeclaims/data");
+    old.settle().await;
+    deploy_afresh(&old, "shop", &["data"]).await;
+    old.ok("backup wiki").await;
+    // A scan omits the settings for which its listing has no room.
+    old.edit_backups(|backup| {
+        backup.tags.remove(PROTECTION_TAG);
+    });
+    let env = rebuild(&old, "").await;
+    let refused = env.run(RECOVER).await;
+    assert_ne!(refused.code, 0, "{refused}");
+    env.answer("restore --all", &["yes"; 3])
+        .await
+        .assert_has("no recorded settings");
+    assert_eq!(files(&env, "data"), "v1");
+}
