@@ -89,7 +89,7 @@ fn overview(namespaces: &[Namespace], wide: bool) -> String {
         "COUNT",
         "LIMIT",
         "RETAINED",
-        "PENDING PURGE",
+        "PENDING DELETION",
         "UNREPORTED",
         "UNACCOUNTED",
     ];
