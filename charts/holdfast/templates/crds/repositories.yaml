@@ -2770,12 +2770,15 @@ spec:
                     description: >-
                       Namespaces with PVCs whose backups have no Snapshot objects for this
                       repository, at most 2000. For a ClusterRepository, the namespace does not exist or is not
-                      allowed. For a Repository, it has the objects.
+                      allowed. For a Repository, it has the objects. A name of the form
+                      `NAMESPACE.CLUSTER` stands for the backups of another named cluster.
                     items:
                       description: A namespace whose backups have no Snapshot objects.
                       properties:
                         name:
-                          description: Name of the namespace.
+                          description: >-
+                            Name of the namespace, or `NAMESPACE.CLUSTER` for the backups of another named
+                            cluster.
                           type: string
                         needsRoot:
                           description: One of those backups ran as root, or only root can restore it.
