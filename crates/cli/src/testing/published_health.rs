@@ -292,7 +292,7 @@ async fn backup_records_a_loss_that_is_not_published_yet() {
 
 #[tokio::test(start_paused = true)]
 async fn partly_applied_scan_does_not_make_an_empty_backup_good() {
-    let env = TestEnv::protected().await;
+    let env = shared(&["shop"]).await;
     let good_size = || {
         published::<PvcHealth>(&env, "pvcs")
             .remove(0)
@@ -303,9 +303,10 @@ async fn partly_applied_scan_does_not_make_an_empty_backup_good() {
     let full = good_size();
     env.set_files("data", &[]);
     env.ok("backup wiki").await;
-    uninstall(&env).await;
+    delete(&env, &["namespaces/shop"]).await;
+    scan_and_restart(&env).await;
     reject_statuses(&env, |status| status["stats"]["sizeBytes"].as_u64() > Some(0));
-    unprotect(&env).await;
+    env.add_namespace("shop");
     env.advance("2m").await;
     assert_eq!(good_size(), Some(0), "only the empty backup is listed");
     reject_statuses(&env, |_| false);

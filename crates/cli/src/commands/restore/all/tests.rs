@@ -636,7 +636,7 @@ async fn backup_of_an_unrestored_pvc_is_passed_over_without_recorded_settings() 
     let env = rebuild(&old, "").await;
     let refused = env.run(RECOVER).await;
     assert_ne!(refused.code, 0, "{refused}");
-    env.answer("restore --all", &["yes"; 3])
+    env.answer("restore --all", &["yes"; 2])
         .await
         .assert_has("no recorded settings");
     assert_eq!(files(&env, "data"), "v1");
