@@ -95,7 +95,6 @@ kind: SnapshotPolicy
 metadata: {name: sqlite, namespace: notes}
 spec:
   repository: {kind: ClusterRepository, name: shared}
-  credentialProjection: {enabled: true}
   copyMethod: Direct
   sources: [{pvc: {name: sqlite}}]
   files:
