@@ -74,6 +74,15 @@ async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
         if !entry.path().is_dir() || tested.contains(&format!("kubectl apply {files}")) {
             continue;
         }
+        if entry.path().join("01-administrator.yaml").exists() {
+            // Kubernetes rejects the tenant's objects until it has computed the usage of a new ResourceQuota.
+            let script = format!(
+                r"ns=$(kubectl apply {files}01-administrator.yaml -o name | sed -n 's,^namespace/,,p')
+                kubectl -n $ns wait resourcequota --all --timeout=6m \
+                  --for=jsonpath='{{.status.used.count/snapshotpolicies\.kopiur\.home-operations\.com}}'"
+            );
+            run(&lab, &script).await?;
+        }
         let script = format!(
             r#"kubectl apply {files}
             for ns in $(kubectl get {files} -o name | sed -n 's,^namespace/,,p'); do
