@@ -153,7 +153,8 @@ pub struct BackupMetadata {
     /// is known too late for this tag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
-    /// If the PVC had been re-created and not restored, the start of the last good backup, whose data this one lacks.
+    /// Set only if this backup is of a PVC that was re-created without a restore. The value is the start time of the
+    /// last backup that contains the earlier PVC's data.
     pub unrestored: Option<jiff::Timestamp>,
 }
 

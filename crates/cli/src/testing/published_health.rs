@@ -121,7 +121,8 @@ async fn unprotect(env: &TestEnv) {
     delete(env, &["snapshotschedules/wiki", "snapshotpolicies/wiki"]).await;
 }
 
-/// Fails each write of a status that `matches`, until the next call.
+/// Makes the API server reject a write with HTTP 503 if `matches` returns true for its `status`. Each call replaces
+/// the previous predicate.
 fn reject_statuses(env: &TestEnv, matches: fn(&Value) -> bool) {
     env.server
         .on_write(move |write, _| matches(&write.body["status"]).then(|| 503_u16.try_into().unwrap()));

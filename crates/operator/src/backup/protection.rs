@@ -31,8 +31,8 @@ const UNRECORDED: [&str; 12] = [
     "mover.affinity",
 ];
 
-/// The record for a backup with these inputs, and its `status.unrestoredBackupTime`.
-/// Returns `None` if its policy does not exist.
+/// Returns the policy and schedule settings to store with a backup, and the value for the Snapshot's
+/// `status.unrestoredBackupTime`. Returns `None` if the SnapshotPolicy does not exist.
 pub fn record(
     ctx: &Context,
     inputs: &BackupInputs,

@@ -129,7 +129,8 @@ pub fn of_targets(
         .collect()
 }
 
-/// Evaluates one PVC of the policy in one repository. `None` if the policy can have no such target.
+/// Computes the current health of a PVC's backups in one repository. Returns `None` if no source of the policy can
+/// match the PVC, or if the policy does not use the repository.
 #[must_use]
 pub fn of_pvc(
     ctx: &Context,
