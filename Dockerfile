@@ -24,5 +24,7 @@ COPY --from=build /holdfast/target/release/holdfast-mover /usr/bin/holdfast-move
 COPY --from=kopia /bin/kopia /usr/bin/kopia
 # Otherwise glibc keeps freed memory for each restore thread, which adds up to hundreds of MiB.
 ENV MALLOC_ARENA_MAX=2
+# Otherwise a Restic backup looks for /etc/localtime several times for each file.
+ENV TZ=UTC0
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/holdfast-mover"]

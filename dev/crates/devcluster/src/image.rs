@@ -102,8 +102,8 @@ pub fn build(directory: &Path, repository: &str, tag: Option<&str>, content: &Co
             "Entrypoint": content.entrypoint,
             "User": format!("{USER}:{USER}"),
             "WorkingDir": "/",
-            // See the Dockerfile for why the mover needs MALLOC_ARENA_MAX.
-            "Env": ["PATH=/usr/bin:/bin", "MALLOC_ARENA_MAX=2"],
+            // See the Dockerfile for why the mover needs MALLOC_ARENA_MAX and TZ.
+            "Env": ["PATH=/usr/bin:/bin", "MALLOC_ARENA_MAX=2", "TZ=UTC0"],
         },
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
         "history": [{"created": "1970-01-01T00:00:00Z", "created_by": "cargo xtask"}],

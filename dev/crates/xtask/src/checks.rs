@@ -3,9 +3,11 @@
 mod commands;
 mod layers;
 mod links;
+mod patch;
 mod purity;
 
 pub use self::commands::commands_are_unambiguous;
 pub use self::layers::layers_are_respected;
 pub use self::links::links_resolve;
+pub use self::patch::chunker_is_patched;
 pub use self::purity::{api_has_no_client, core_is_pure, xtask_is_small};

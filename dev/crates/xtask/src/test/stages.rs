@@ -87,6 +87,9 @@ pub fn lint(context: &Context) -> Result<Outcome> {
     all.run("layers", None, || checks::layers_are_respected(workspace));
     all.run("api-has-no-client", None, || checks::api_has_no_client(workspace));
     all.run("xtask-is-small", None, || checks::xtask_is_small(workspace));
+    all.run("chunker-is-patched", None, || {
+        checks::chunker_is_patched(workspace)
+    });
     all.run("links", None, || checks::links_resolve(workspace));
     all.run("commands", None, || checks::commands_are_unambiguous(workspace));
     all.run("generated", Need::Helm.unmet(context.args), || {

@@ -167,7 +167,8 @@ impl<'a> Repository<'a> {
             .env("HOLDFAST_BACKEND_DIR", home)
             .env("KOPIA_BIN", &self.setup.cli)
             // As in the mover image.
-            .env("MALLOC_ARENA_MAX", "2");
+            .env("MALLOC_ARENA_MAX", "2")
+            .env("TZ", "UTC0");
         let usage = process::measure(vec![mover])?;
         let outcome = Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?;
         ensure!(outcome.error.is_none(), "the mover failed: {:?}", outcome.error);
