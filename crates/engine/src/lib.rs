@@ -29,7 +29,7 @@ pub mod survey;
 
 pub use backend::{Bucket, Location, S3Credentials, Service};
 pub use error::{EngineError, ErrorClass};
-pub use holdfast_protocol::work::{BackupOptions, Effort, SourceId};
+pub use holdfast_protocol::work::{BackupOptions, Effort, KnownSnapshots, SourceId};
 pub use restore::{
     Attempt, Attribute, Existing, Milestone, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped,
 };
@@ -169,6 +169,12 @@ impl Listing {
         self.find(id).is_some() || self.unreadable.iter().any(|u| u == id)
     }
 
+    /// Whether each of `ids` is a readable snapshot of `source`. False if `ids` is empty.
+    fn has_all(&self, source: &SourceId, ids: &[impl AsRef<str>]) -> bool {
+        let is_listed = |id: &str| self.find(id).is_some_and(|snapshot| snapshot.source == *source);
+        !ids.is_empty() && ids.iter().all(|id| is_listed(id.as_ref()))
+    }
+
     /// The readable snapshot with this id.
     #[must_use]
     pub fn find(&self, id: &str) -> Option<&SnapshotInfo> {
@@ -248,15 +254,26 @@ pub trait Repository: Send {
     /// changed.
     fn list(&self) -> Result<Listing, EngineError>;
 
-    /// Like [`Repository::list`], but may omit the snapshots of other sources. Restic omits none, because only a
-    /// snapshot's own file names its source.
+    /// Like [`Repository::list`], but may omit the snapshots of other sources. Only a Restic snapshot's own file names
+    /// its source, so Restic omits only what [`Repository::list_before_backup`] omitted.
     fn list_source(&self, _source: &SourceId) -> Result<Listing, EngineError> {
         self.list()
     }
 
+    /// Like [`Repository::list_source`], but may return only the snapshots `ids` if all of them are readable and belong
+    /// to `source`.
+    fn list_including(&self, source: &SourceId, _ids: &[&str]) -> Result<Listing, EngineError> {
+        self.list_source(source)
+    }
+
     /// Like [`Repository::list_source`], directly before a [`Repository::back_up`] of only that source. The engine may
-    /// prepare that backup at the same time, without writing.
-    fn list_before_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
+    /// prepare that backup at the same time, without writing. If all `known` snapshots exist, it may omit the others that
+    /// precede the backup's first attempt.
+    fn list_before_backup(
+        &mut self,
+        source: &SourceId,
+        _known: Option<&KnownSnapshots>,
+    ) -> Result<Listing, EngineError> {
         self.list_source(source)
     }
 

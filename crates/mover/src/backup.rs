@@ -42,7 +42,7 @@ pub(crate) fn run(
         .map(|first| &first.source)
         .filter(|source| items.iter().all(|item| item.source == **source));
     let before = match only_source {
-        Some(source) => repository.list_before_backup(source)?,
+        Some(source) => repository.list_before_backup(source, items[0].known.as_ref())?,
         None => repository.list()?,
     };
     for snapshot in before.snapshots.clone() {
@@ -366,6 +366,7 @@ mod tests {
             options: Default::default(),
             default_user: None,
             check: None,
+            known: None,
         };
         let a = snapshot("a", "/data");
         let renamed = snapshot("b", "/data");
@@ -398,6 +399,7 @@ mod tests {
             options: Default::default(),
             default_user: None,
             check: None,
+            known: None,
         };
         let Ok(result) = run(
             &mut repository,

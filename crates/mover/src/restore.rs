@@ -56,7 +56,7 @@ pub(crate) fn run(
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
-    let snapshots = repository.list_source(&item.source)?;
+    let snapshots = repository.list_including(&item.source, &[&item.snapshot_id])?;
     let snapshot = pick(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
     drop(snapshots);
     if item.skip_target {

@@ -332,6 +332,19 @@ pub struct BackupItem {
     /// Set while the repository is known to be damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<BackupCheck>,
+    /// Set if the operator knows earlier snapshots of the source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known: Option<KnownSnapshots>,
+}
+
+/// Lets a Restic backup skip the snapshot files of other sources (`docs/design/engines.md#performance`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct KnownSnapshots {
+    /// Full IDs of the source's newest snapshots.
+    pub ids: Vec<String>,
+    /// No earlier attempt of this backup saved a snapshot before this time.
+    pub attempted_since: jiff::Timestamp,
 }
 
 /// Makes a backup prove that its snapshot can be restored (`docs/design/engines.md#known-damage`).

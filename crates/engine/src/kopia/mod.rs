@@ -597,7 +597,11 @@ impl Repository for Connection {
         self.checked_listing(&source.to_string())
     }
 
-    fn list_before_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
+    fn list_before_backup(
+        &mut self,
+        source: &SourceId,
+        _known: Option<&crate::KnownSnapshots>,
+    ) -> Result<Listing, EngineError> {
         self.list_and_read_policy(source)
     }
 

@@ -4,7 +4,7 @@ use super::convert::{self, failed};
 use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
-use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository, SnapshotInfo, request};
+use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, SnapshotInfo, request};
 use jiff::Timestamp;
 use rustic_core::repofile::{IndexId, SnapshotFile};
 use rustic_core::{
@@ -22,7 +22,7 @@ pub(super) const CONTEXT: &str = "the backup failed";
 pub(super) type BackupIndex = rustic_core::Repository<IndexedIdsStatus>;
 
 impl Connection {
-    /// Implements [`Repository::back_up`]. As in restic, the parent of a snapshot is the newest one with the same
+    /// Implements [`crate::Repository::back_up`]. As in restic, the parent of a snapshot is the newest one with the same
     /// hostname and path.
     pub(super) fn back_up_all(
         &self,
@@ -31,7 +31,7 @@ impl Connection {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         let mut newest: BTreeMap<(String, String), (Timestamp, String)> = BTreeMap::new();
-        let mut snapshots = self.list()?.snapshots;
+        let mut snapshots = self.list_except(&self.skipped)?.snapshots;
         for known in &snapshots {
             let key = (known.source.hostname.clone(), known.source.path.clone());
             let entry = (known.start, known.id.clone());

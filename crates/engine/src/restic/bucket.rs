@@ -143,8 +143,8 @@ impl Client {
         self.child(LOCKS).join(id.to_hex().as_str())
     }
 
-    pub(super) fn list_locks(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
-        self.list(&self.child(LOCKS), |meta| {
+    pub(super) fn list_with_times(&self, directory: &str) -> RusticResult<Vec<(Id, Timestamp)>> {
+        self.list(&self.child(directory), |meta| {
             Timestamp::from_second(meta.last_modified.timestamp()).unwrap_or(Timestamp::MAX)
         })
     }

@@ -7,6 +7,8 @@ use crate::{Listing, SnapshotInfo};
 use rayon::prelude::*;
 use std::collections::BTreeSet;
 
+pub(super) const CONTEXT: &str = "cannot list backups";
+
 /// The number of small files that are read at the same time. The storage's latency, not the CPU, limits such reads.
 pub(super) const CONCURRENT_READS: usize = 16;
 

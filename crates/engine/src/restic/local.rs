@@ -175,8 +175,8 @@ fn create_lock_directory(root: &Path) -> RusticResult<PathBuf> {
     }
 }
 
-pub(super) fn list_locks(root: &Path) -> RusticResult<Vec<(Id, Timestamp)>> {
-    let directory = root.join(LOCKS);
+pub(super) fn list_with_times(root: &Path, directory: &str) -> RusticResult<Vec<(Id, Timestamp)>> {
+    let directory = root.join(directory);
     let failed = |cause| backend_error("The directory `{path}` cannot be listed.", &directory, cause);
     let mut found = Vec::new();
     for entry in optional(fs::read_dir(&directory))

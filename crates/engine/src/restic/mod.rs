@@ -27,8 +27,9 @@ mod verify;
 mod writer;
 
 use crate::{
-    BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, Password,
-    ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceId, request,
+    BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, KnownSnapshots, Listing, Location,
+    Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
+    SourceId, request,
 };
 use convert::failed;
 use layout::Contents;
@@ -58,7 +59,9 @@ struct Connection {
     opened_at: Instant,
     backup_progress: ProgressCounter,
     /// The listing before a backup. Snapshot files never change, so later listings download only the new files.
-    known: Listing,
+    before_backup: Listing,
+    /// The snapshot files that this listing omitted, and that the backup therefore never reads.
+    skipped: BTreeSet<SnapshotId>,
 }
 
 /// Turns a panic inside rustic into an error.
@@ -175,7 +178,8 @@ fn connection(storage: Storage, opened: Opened) -> Connection {
         opened,
         opened_at: Instant::now(),
         backup_progress: ProgressCounter::default(),
-        known: Listing::default(),
+        before_backup: Listing::default(),
+        skipped: BTreeSet::new(),
     }
 }
 
@@ -248,13 +252,49 @@ impl Connection {
 
     /// Reads one snapshot: `None` if it was deleted meanwhile, `Err(id)` if it is unreadable.
     fn read(&self, id: SnapshotId) -> Option<Result<SnapshotInfo, String>> {
-        if let Some(info) = self.known.find(&hex(id)) {
+        if let Some(info) = self.before_backup.find(&hex(id)) {
             return Some(Ok(info.clone()));
         }
         match self.opened.get_file::<SnapshotFile>(&id) {
             Ok(file) => Some(Ok(convert::info(hex(id), &file))),
             Err(_) => self.storage.may_exist(&hex(id)).then(|| Err(hex(id))),
         }
+    }
+
+    /// Checks the repository's unique id, and reads the snapshot files that `list` returns.
+    fn read_snapshots(
+        &self,
+        list: impl FnMut() -> RusticResult<Vec<SnapshotId>>,
+    ) -> Result<Listing, EngineError> {
+        catch_panic(listing::CONTEXT, || {
+            self.check_unique_id(listing::CONTEXT)?;
+            listing::read_all(list, |id| self.read(id), hex).map_err(|e| failed(listing::CONTEXT, &e))
+        })
+    }
+
+    fn list_except(&self, skipped: &BTreeSet<SnapshotId>) -> Result<Listing, EngineError> {
+        self.read_snapshots(|| Ok(self.opened.list()?.filter(|id| !skipped.contains(id)).collect()))
+    }
+
+    /// Reads the known snapshots and those that an earlier attempt may have saved. Also returns the IDs of all others.
+    fn list_known_and_recent(
+        &self,
+        known: &KnownSnapshots,
+    ) -> Result<(Listing, BTreeSet<SnapshotId>), EngineError> {
+        let mut skipped = BTreeSet::new();
+        let listing = self.read_snapshots(|| {
+            let mut selected = Vec::new();
+            for (id, modified) in self.storage.list_with_times(FileType::Snapshot.dirname())? {
+                let id = SnapshotId::from(id);
+                if modified >= known.attempted_since || known.ids.contains(&hex(id)) {
+                    selected.push(id);
+                } else {
+                    skipped.insert(id);
+                }
+            }
+            Ok(selected)
+        })?;
+        Ok((listing, skipped))
     }
 
     /// Opens the repository through `backend`, reusing the master key to skip key derivation.
@@ -355,20 +395,35 @@ impl Repository for Connection {
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
-        const CONTEXT: &str = "cannot list backups";
-        catch_panic(CONTEXT, || {
-            self.check_unique_id(CONTEXT)?;
-            listing::read_all(
-                || Ok(self.opened.list().map_err(|e| failed(CONTEXT, &e))?.collect()),
-                |id| self.read(id),
-                hex,
-            )
-        })
+        self.list_except(&BTreeSet::new())
     }
 
-    fn list_before_backup(&mut self, _source: &SourceId) -> Result<Listing, EngineError> {
-        self.known = self.list()?;
-        Ok(self.known.clone())
+    fn list_source(&self, _source: &SourceId) -> Result<Listing, EngineError> {
+        self.list_except(&self.skipped)
+    }
+
+    fn list_including(&self, source: &SourceId, ids: &[&str]) -> Result<Listing, EngineError> {
+        let files: BTreeSet<_> = ids.iter().flat_map(|id| parse_id(listing::CONTEXT, id)).collect();
+        let listing = self.read_snapshots(|| Ok(files.iter().copied().collect()))?;
+        if listing.has_all(source, ids) {
+            Ok(listing)
+        } else {
+            self.list()
+        }
+    }
+
+    fn list_before_backup(
+        &mut self,
+        source: &SourceId,
+        known: Option<&KnownSnapshots>,
+    ) -> Result<Listing, EngineError> {
+        if let Some(known) = known {
+            (self.before_backup, self.skipped) = self.list_known_and_recent(known)?;
+        }
+        if !known.is_some_and(|known| self.before_backup.has_all(source, &known.ids)) {
+            (self.before_backup, self.skipped) = (self.list()?, BTreeSet::new());
+        }
+        Ok(self.before_backup.clone())
     }
 
     fn back_up(

@@ -88,11 +88,11 @@ impl Storage {
         }
     }
 
-    /// The lock files and their modification times.
-    pub(super) fn list_locks(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
+    /// The files in a directory of the repository, and their modification times. A missing directory is empty.
+    pub(super) fn list_with_times(&self, directory: &str) -> RusticResult<Vec<(Id, Timestamp)>> {
         match self {
-            Self::Directory(root) => local::list_locks(root),
-            Self::Bucket(client) => client.list_locks(),
+            Self::Directory(root) => local::list_with_times(root, directory),
+            Self::Bucket(client) => client.list_with_times(directory),
         }
     }
 

@@ -260,7 +260,7 @@ fn unchanged_backup_shares_processes_between_its_checks() {
     let mut repository = fake.connect().unwrap();
     let request = fake.request();
     assert_eq!(repository.unique_id(), "000aff");
-    repository.list_before_backup(&request.source).unwrap();
+    repository.list_before_backup(&request.source, None).unwrap();
     let mut added = None;
     repository
         .back_up(&[request], &mut |_, info| added = info.sizes.unwrap().bytes_new)

@@ -5,8 +5,11 @@ use crate::kopia::kopia;
 use crate::privileged::walk;
 use crate::restores::restore_item;
 use crate::support::{Fixture, PASSWORD, random_bytes};
+use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::restore::Existing;
-use holdfast_protocol::work::{BackupItem, CacheSizes, EngineKind, Operation};
+use holdfast_protocol::work::{BackupItem, CacheSizes, EngineKind, KnownSnapshots, Operation};
+use jiff::{SignedDuration, Timestamp};
+use sha2::{Digest as _, Sha256};
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
@@ -28,6 +31,37 @@ impl Bucket {
         self.write_file("source", uid);
         let items = vec![self.fixture.item(uid)];
         self.run(Operation::Backup { items });
+    }
+
+    /// Backs up a change as the operator would, if it knows the snapshot `known_id`.
+    fn back_up_after(&self, uid: &str, known_id: &str) -> TakenSnapshot {
+        self.write_file("source", uid);
+        let mut item = self.fixture.item(uid);
+        item.known = Some(KnownSnapshots {
+            ids: vec![known_id.to_owned()],
+            attempted_since: Timestamp::now() - SignedDuration::from_hours(1),
+        });
+        self.run(Operation::Backup { items: vec![item] })
+            .taken()
+            .remove(0)
+    }
+
+    /// Takes Restic backups, and makes all snapshot files a day old.
+    fn fill_restic(&self, items: Vec<BackupItem>) -> Vec<TakenSnapshot> {
+        // A restic repository has the same layout in a directory, which is faster to fill.
+        for directory in ["data", "index", "snapshots"] {
+            self.fixture.directory(&format!("repository/{directory}"), 0o700);
+        }
+        let filled = self.fixture.run(Operation::Backup { items });
+        assert_eq!(filled.class(), None, "{}", filled.message);
+        let yesterday = Timestamp::now() - SignedDuration::from_hours(24);
+        for path in walk(&self.fixture.path("repository/snapshots")) {
+            fs::File::open(path)
+                .unwrap()
+                .set_modified(yesterday.into())
+                .unwrap();
+        }
+        filled.taken()
     }
 
     /// Runs the restic CLI with an empty cache.
@@ -128,16 +162,8 @@ fn restic_backup_needs_at_most_110_percent_of_the_requests_of_the_cli() {
         read_from,
         ..bucket.fixture.item(&n.to_string())
     });
-    // A restic repository has the same layout in a directory, which is faster to fill.
-    for directory in ["data", "index", "snapshots"] {
-        bucket
-            .fixture
-            .directory(&format!("repository/{directory}"), 0o700);
-    }
-    let filled = bucket.fixture.run(Operation::Backup {
-        items: items.collect(),
-    });
-    assert_eq!(bucket.fixture.ids().len(), 500, "{}", filled.message);
+    bucket.fill_restic(items.collect());
+    assert_eq!(bucket.fixture.ids().len(), 500);
     check_large_repository(&bucket, 110, |source| bucket.restic(&["backup", source]));
 }
 
@@ -155,6 +181,78 @@ fn kopia_backup_needs_at_most_120_percent_of_the_requests_of_the_cli() {
     check_large_repository(&bucket, 120, |source| {
         bucket.kopia(&["snapshot", "create", source])
     });
+}
+
+/// Backs up and restores one source in a Restic repository that has `others` snapshots of another source.
+fn check_shared_restic_repository(others: usize) {
+    let bucket = Bucket::new(EngineKind::Restic);
+    let fixture = &bucket.fixture;
+    bucket.write_file("source", "first");
+    let items = (0..others).map(|number| {
+        let mut item = fixture.item(&number.to_string());
+        item.source.hostname = "other".to_owned();
+        item
+    });
+    let foreign = bucket.fill_restic(items.collect());
+    let first = bucket.fill_restic(vec![fixture.item("first")]).remove(0);
+    let back_up = || bucket.back_up_after("second", &first.snapshot_id);
+    let backup = bucket.requests_of(|| assert_eq!(back_up().files_modified, 1));
+    let second = back_up();
+    assert_eq!(
+        fixture.ids().len(),
+        others + 2,
+        "a retry finds the earlier attempt"
+    );
+
+    fixture.directory("target", 0o755);
+    let item = restore_item(fixture, &second, Existing::Reject);
+    let restore = bucket.requests_of(|| bucket.run(Operation::Restore { item }));
+    fixture.assert_restored("");
+    println!("requests: backup {}, restore {}", backup.len(), restore.len());
+    for requests in [backup, restore] {
+        assert!(requests.len() <= 60, "{requests:?}");
+        assert!(!requests.iter().any(|path| path.contains(&foreign[0].snapshot_id)));
+    }
+}
+
+#[test]
+fn restic_jobs_read_no_snapshot_of_another_source() {
+    check_shared_restic_repository(2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn restic_jobs_beside_3000_snapshots_need_at_most_60_requests() {
+    check_shared_restic_repository(3_000);
+}
+
+#[test]
+fn restic_backup_finds_its_parent_if_a_known_snapshot_is_missing() {
+    let bucket = Bucket::new(EngineKind::Restic);
+    bucket.write_file("source", "first");
+    bucket.fill_restic(vec![bucket.fixture.item("first")]);
+    let second = bucket.back_up_after("second", &"0".repeat(64));
+    assert_eq!((second.first_of_source, second.files_modified), (false, 1));
+}
+
+#[test]
+#[ignore = "needs restic"]
+fn restic_backup_uploads_no_chunk_that_the_cli_has_stored() {
+    let bucket = Bucket::new(EngineKind::Restic);
+    let source = bucket.write_file("source", "CLI");
+    let contents: Vec<u8> = (0..250_000_u32)
+        .flat_map(|n| Sha256::digest(n.to_le_bytes()))
+        .collect();
+    fs::write(format!("{source}/large"), &contents).unwrap();
+    let stored = || -> u64 {
+        let packs = walk(&bucket.fixture.path("repository/data"));
+        packs.iter().map(|path| path.metadata().unwrap().len()).sum()
+    };
+    bucket.restic(&["backup", &source]);
+    let by_cli = stored();
+    bucket.back_up_change("mover");
+    // A different boundary would add at least one chunk of 512 KiB.
+    assert!(by_cli > 8_000_000 && stored() - by_cli < 100_000);
 }
 
 /// Backs up `files` random files of 20 kB, and returns the operation that restores them into an empty target.

@@ -300,6 +300,7 @@ impl Fixture {
             options: Default::default(),
             default_user: None,
             check: None,
+            known: None,
         }
     }
 

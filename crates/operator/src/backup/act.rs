@@ -344,6 +344,7 @@ async fn start(
         uid: view.uid().to_owned(),
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
         check: damage::backup_check(ctx, repository, view, &source),
+        known: super::known::snapshots(ctx, repository, view, &source),
         source,
         tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),

@@ -7,6 +7,7 @@ mod act;
 mod decide;
 pub mod exec;
 pub mod hooks;
+mod known;
 mod observe;
 mod progress;
 mod protection;

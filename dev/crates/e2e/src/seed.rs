@@ -231,6 +231,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                     options: Default::default(),
                     default_user: None,
                     check: None,
+                    known: None,
                 })
                 .collect(),
         },

@@ -71,7 +71,7 @@ impl LockFiles {
     }
 
     pub(super) fn list(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
-        self.storage.list_locks()
+        self.storage.list_with_times(crate::restic::layout::LOCKS)
     }
 
     pub(super) fn exists(&self, id: &Id) -> RusticResult<bool> {

@@ -418,7 +418,7 @@ fn restic_backup_downloads_each_snapshot_and_index_file_once() {
     let server = serve_with_errors(fixture.repository().parent().unwrap(), Arc::new(record));
     let location = Location::S3(bucket(server, "repository", ""));
     let mut repository = Restic.open(&location, &password()).unwrap();
-    repository.list_before_backup(&oldest.source).unwrap();
+    repository.list_before_backup(&oldest.source, None).unwrap();
     let index_file = fs::read_dir(fixture.repository().join("index")).unwrap().next();
     let index_id = index_file.unwrap().unwrap().file_name().into_string().unwrap();
     fs::write(fixture.source().join("added"), "new data").unwrap();

@@ -351,3 +351,15 @@ async fn partial_snapshot_sets_condition_and_event() {
         1
     );
 }
+
+#[tokio::test]
+async fn job_receives_the_ids_of_the_earlier_backups_of_its_source() {
+    let fixture = Fixture::new(10);
+    for (name, earlier) in [("a", Value::Null), ("b", json!(["id-a"]))] {
+        fixture.run(name);
+        fixture.runs(name).await;
+        let job = work(&fixture.job_of(name).unwrap());
+        assert_eq!(job["operation"]["backup"]["items"][0]["known"]["ids"], earlier);
+        fixture.complete_backup(name).await;
+    }
+}
