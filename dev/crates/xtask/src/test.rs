@@ -85,7 +85,8 @@ impl Args {
             let last = if self.quick { Stage::Unit } else { Stage::E2e };
             return self.full || stage <= last;
         }
-        let has_tests = |stage: &Stage| ![Stage::Lint, Stage::Drills, Stage::Release].contains(stage);
+        let has_tests =
+            |stage: &Stage| ![Stage::Lint, Stage::Clippy, Stage::Drills, Stage::Release].contains(stage);
         self.only.contains(&stage) || (stage == Stage::Build && self.only.iter().any(has_tests))
     }
 
@@ -237,6 +238,7 @@ impl Context<'_> {
         if self.args.runs(Stage::Build) && self.runner.get().is_none() {
             return;
         }
+        self.run_stage(Stage::Lint, || stages::lint(self));
         let run_tests = |stage| self.run_stage(stage, || stages::tests(self, stage));
         self.run_stage(Stage::Unit, || stages::unit(self));
         std::thread::scope(|scope| {
@@ -251,7 +253,7 @@ impl Context<'_> {
                         "warning: cannot lower the priority of background stages: {error}"
                     ));
                 }
-                self.run_stage(Stage::Lint, || stages::lint(self));
+                self.run_stage(Stage::Clippy, || Ok(stages::clippy(self)));
                 run_tests(Stage::Model);
             });
             // The full tier compiles Kubernetes for its control planes.
@@ -353,9 +355,9 @@ mod tests {
     #[test]
     fn tier_or_only_selects_the_stages() {
         let mut args = Args::default();
-        assert_eq!(running(&args), "build lint unit model control-plane e2e");
+        assert_eq!(running(&args), "build lint clippy unit model control-plane e2e");
         args.quick = true;
-        assert_eq!(running(&args), "build lint unit");
+        assert_eq!(running(&args), "build lint clippy unit");
         args.only = vec![Stage::Backends];
         assert_eq!(running(&args), "build backends");
         args.only = vec![Stage::Lint];

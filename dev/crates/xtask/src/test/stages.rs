@@ -18,8 +18,10 @@ use crate::{cargo, checks, cluster, dist, sh};
 pub enum Stage {
     /// Compiles every binary and test.
     Build,
-    /// Formatting, clippy, dependency rules, documentation, generated files and licences.
+    /// Formatting, dependency rules, documentation, generated files and licences.
     Lint,
+    /// Clippy, which compiles everything again and therefore runs while the scenarios wait.
+    Clippy,
     /// Tests that need no cluster. The quick tier ends here.
     Unit,
     /// The model check, the crash sweep and the property tests.
@@ -95,10 +97,6 @@ pub fn lint(context: &Context) -> Result<Outcome> {
     all.run("generated", Need::Helm.unmet(context.args), || {
         devtools(context, &["generate", "--check"])
     });
-    all.cargo(
-        "clippy",
-        &["clippy", "--workspace", "--all-targets", "--", "--deny=warnings"],
-    );
 
     let missing = |tool| (!sh::available(tool) && !cluster::has_micromamba()).then_some("needs micromamba");
     all.run("site", missing("mdbook"), || devtools(context, &["docs"]));
@@ -114,6 +112,15 @@ pub fn lint(context: &Context) -> Result<Outcome> {
         sh::run("check the licences", command.current_dir(workspace)).map(drop)
     });
     Ok(all.outcome)
+}
+
+pub fn clippy(context: &Context) -> Outcome {
+    let mut all = Checks::new(context);
+    all.cargo(
+        "clippy",
+        &["clippy", "--workspace", "--all-targets", "--", "--deny=warnings"],
+    );
+    all.outcome
 }
 
 /// Runs the `unit` stage.
