@@ -109,25 +109,49 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(fs::write(page, text)?)
 }
 
+/// The path and the label of each entry of `contents.txt`. A section has the path `#`, and a label can be empty.
+fn navigation(contents: &str) -> impl Iterator<Item = (&str, &str)> {
+    contents
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("//"))
+        .map(|line| line.split_once(' ').unwrap_or((line, "")))
+}
+
+/// The text of `docs/README.md`: the site's navigation, without the pages that a checkout lacks.
+///
+/// # Errors
+/// If `contents.txt` or a page is unreadable, or a page has no title.
+pub fn index(workspace: &Path) -> Result<String> {
+    let contents = fs::read_to_string(workspace.join("docs/book/contents.txt"))?;
+    let mut index =
+        "# Documentation\n\n<!-- `cargo xtask generate` writes this page from book/contents.txt. -->\n\n"
+            .to_owned();
+    for (path, label) in navigation(&contents) {
+        let path = path.trim_end_matches('*').replace("index.md", "README.md");
+        let page = workspace.join(&path);
+        if path == "#" {
+            index.push_str(&format!("\n## {label}\n\n"));
+        } else if !matches!(path.as_str(), "docs/" | "docs/README.md") && page.exists() {
+            let link = path
+                .strip_prefix("docs/")
+                .map_or(format!("../{path}"), str::to_owned);
+            index.push_str(&format!("- [{}]({link})\n", label_or_title(label, &page)?));
+        }
+    }
+    Ok(index)
+}
+
 /// Converts `contents.txt` to mdBook's `SUMMARY.md`, and writes the index pages of directories.
 fn summary(source: &Path, contents: &str) -> Result<String> {
     let mut summary = "# Summary\n".to_owned();
     let is_listed = |page: &str| contents.lines().any(|line| line.split(' ').next() == Some(page));
-    for line in contents
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with("//"))
-    {
-        let (path, label) = line.split_once(' ').unwrap_or((line, ""));
+    for (path, label) in navigation(contents) {
         if path == "#" {
-            summary.push_str(&format!("\n{line}\n\n"));
+            summary.push_str(&format!("\n# {label}\n\n"));
             continue;
         }
         let Some(directory) = path.strip_suffix('*') else {
-            let label = if label.is_empty() {
-                title(&source.join(path))?
-            } else {
-                label.to_owned()
-            };
+            let label = label_or_title(label, &source.join(path))?;
             summary.push_str(&format!("- [{label}]({path})\n"));
             continue;
         };
@@ -151,6 +175,14 @@ fn summary(source: &Path, contents: &str) -> Result<String> {
         }
     }
     Ok(summary)
+}
+
+fn label_or_title(label: &str, page: &Path) -> Result<String> {
+    if label.is_empty() {
+        title(page)
+    } else {
+        Ok(label.to_owned())
+    }
 }
 
 fn title(page: &Path) -> Result<String> {

@@ -96,6 +96,10 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
     files.push(reasons::page());
     files.push(quota::page());
     files.push(monitoring::page(workspace)?);
+    files.push(Generated {
+        path: "docs/README.md".into(),
+        content: crate::docs::index(workspace)?,
+    });
     Ok(files)
 }
 

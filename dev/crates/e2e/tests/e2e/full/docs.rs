@@ -50,7 +50,7 @@ fn tutorial() -> Result<String> {
 }
 
 #[tokio::test]
-#[ignore = "slow, needs cluster"]
+#[ignore = "slow, needs cluster, kopia"]
 async fn tutorial_works_as_written() -> Result<()> {
     let lab = Lab::for_test().await?;
     remove_namespace(&lab, "holdfast-example").await?;
