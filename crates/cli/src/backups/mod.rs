@@ -5,6 +5,7 @@ pub mod browse;
 pub mod catalog;
 pub mod choice;
 pub mod deletions;
+pub mod history;
 pub mod policy_runs;
 pub mod progress;
 pub mod quota;

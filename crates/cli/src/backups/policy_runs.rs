@@ -1,10 +1,9 @@
-//! Chooses among Snapshots with the rule that the mover applies to a repository, [`holdfast_core::restore::choose`].
+//! Finds the Snapshots among which [`holdfast_core::restore::choose`] chooses a run of a policy.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy};
-use holdfast_core::restore::{Backup, Chosen};
-use jiff::Timestamp;
+use holdfast_core::restore::Backup;
 use kube::{Api, ResourceExt as _};
 
 use crate::backups::catalog::{catalog, imminent_request};
@@ -17,8 +16,10 @@ use crate::client::objects;
 /// The Snapshots that may be chosen without being named: no safety backups and no inconsistent ones. They must be of
 /// one namespace.
 pub fn candidates<'a>(all: impl IntoIterator<Item = &'a Snapshot>) -> Vec<Backup<'a, &'a Snapshot>> {
-    let usable = all.into_iter().filter(|s| snapshots::is_default_candidate(s));
-    let backups = usable.filter_map(|snapshot| {
+    let backups = all.into_iter().filter_map(|snapshot| {
+        let view = snapshots::view_of(snapshot)
+            .ok()
+            .filter(|view| view.is_usable())?;
         Some(Backup {
             item: snapshot,
             id: snapshot.metadata.name.as_deref()?,
@@ -26,7 +27,7 @@ pub fn candidates<'a>(all: impl IntoIterator<Item = &'a Snapshot>) -> Vec<Backup
             repository: snapshots::repository(snapshot),
             run: snapshots::run(snapshot),
             start: snapshots::started(snapshot)?,
-            size_bytes: snapshots::size(snapshot).and_then(|bytes| bytes.try_into().ok()),
+            policy_pvcs: view.provenance().and_then(|record| record.policy_pvcs),
         })
     });
     backups.collect()
@@ -101,33 +102,4 @@ pub async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
     };
     let repository = AnyObject::named(connection, &format!("{}/{}", key.kind(), key.name())).await;
     repository.is_ok_and(|repository| imminent_request(&catalog(&repository), clock::now()).is_some())
-}
-
-/// Applies [`check_shrinkage`], unless the user has chosen a time.
-pub fn check_chosen(chosen: &Chosen<'_, &Snapshot>, at: Option<Timestamp>) -> Result<()> {
-    match (chosen.larger, at) {
-        (Some(larger), None) => check_shrinkage(
-            chosen.backup.volume,
-            chosen.backup.size_bytes == Some(0),
-            larger.start,
-        ),
-        (Some(_), Some(_)) | (None, _) => Ok(()),
-    }
-}
-
-/// Warns that the newest backup may already show the loss that the user wants to undo. `larger` is the start of an
-/// earlier backup that is more than ten times as large.
-///
-/// # Errors
-/// If the newest backup is empty.
-pub fn check_shrinkage(pvc: &str, is_empty: bool, larger: Timestamp) -> Result<()> {
-    ensure!(
-        !is_empty,
-        "the newest backup of PVC {pvc} is empty, but the backup of {larger:.0} has data. Nothing was changed: add \
-         --at {larger:.0}, or use --at 0s for the empty backup"
-    );
-    crate::client::warn(&format!(
-        "the backup of PVC {pvc} of {larger:.0} is more than ten times as large. To restore it, use --at {larger:.0}."
-    ));
-    Ok(())
 }

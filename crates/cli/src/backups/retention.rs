@@ -54,15 +54,8 @@ pub fn preview<'a>(
         .filter(|view| view.policy() == key);
     let views: Vec<_> = views.map(Arc::new).collect();
     let by_uid: BTreeMap<_, _> = views.iter().map(|view| (view.uid(), view)).collect();
-    let sizes = policy
-        .status
-        .iter()
-        .flat_map(|status| &status.retention)
-        .flat_map(|status| &status.sizes);
-    let before_shrinking: BTreeSet<_> = sizes
-        .flat_map(|sizes| &sizes.exempt)
-        .map(|backup| &backup.id)
-        .collect();
+    let status = policy.status.iter().flat_map(|status| &status.retention);
+    let exempt: BTreeSet<_> = status.flat_map(|status| &status.exempt_backups).collect();
 
     let mut backups = counted(&views, now);
     backups.sort_by(|a, b| a.group.cmp(&b.group).then(b.ended_at.cmp(&a.ended_at)));
@@ -70,7 +63,7 @@ pub fn preview<'a>(
     let outcomes = backups.iter().map(|backup| {
         let view = by_uid[backup.uid.as_str()];
         let mut reasons = retained.why.remove(&backup.uid).unwrap_or_default();
-        if before_shrinking.contains(&backup.id) {
+        if exempt.contains(&backup.id) {
             reasons.insert(KeepReason::SourceShrank);
         }
         if is_recent_safety_backup(view, now) {

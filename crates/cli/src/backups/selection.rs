@@ -56,6 +56,8 @@ pub struct SelectedBackup {
     pub policy: Option<SnapshotPolicy>,
     /// The snapshot ID, if one snapshot was named and it has data.
     pub id: Option<String>,
+    /// The Snapshot that the command has picked, unless the user named a backup or no Snapshot matches.
+    pub proposed: Option<Box<Snapshot>>,
     /// The backup in words.
     pub description: String,
     /// Whether the backup was named and is the safety backup of a rollback.
@@ -65,6 +67,14 @@ pub struct SelectedBackup {
 }
 
 impl SelectedBackup {
+    /// Like [`Self::read`], for a Snapshot that the user has not named.
+    pub async fn propose(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
+        Ok(Self {
+            proposed: Some(Box::new(snapshot.clone())),
+            ..Self::read(connection, snapshot).await?
+        })
+    }
+
     /// Selects one Snapshot and looks up its policy.
     pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
@@ -84,6 +94,7 @@ impl SelectedBackup {
             selection: Selection::of_snapshot(snapshot),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
             id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
+            proposed: None,
             description: format!("Snapshot {}", snapshot.name_any()),
             is_safety_backup: snapshots::is_safety_backup(snapshot),
             is_incomplete: snapshots::is_incomplete(snapshot),
@@ -117,7 +128,7 @@ impl SelectedBackup {
 impl Selection {
     /// Selects this Snapshot, also after it has moved to the recycle bin.
     pub fn of_snapshot(snapshot: &Snapshot) -> Self {
-        Self::named(&format!("snapshot/{}", snapshot.name_any()))
+        Self::named(&snapshots::argument(snapshot))
     }
 
     /// Selects by name, without flags.
@@ -220,7 +231,11 @@ impl Selection {
                 printable(&several.join(", "))
             ),
         };
-        let choice = choice::choose(&all, self.at).pop().with_context(|| {
+        let choice = choice::choose(&all, self.at).pop();
+        if choice.is_none() {
+            self.suggest_undelete(connection, &[pvc]).await;
+        }
+        let choice = choice.with_context(|| {
             format!(
                 "PVC {pvc} has no backup{}, other than safety backups and inconsistent ones. To list its backups, run \
                  `{}`",
@@ -228,7 +243,7 @@ impl Selection {
                 Command::new("snapshots").namespace(&connection.namespace)
             )
         })?;
-        let mut source = SelectedBackup::read(connection, choice.snapshot).await?;
+        let mut source = SelectedBackup::propose(connection, choice.snapshot).await?;
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
         for remark in choice.remarks() {
             crate::client::warn(&printable(&format!("Using {}. {remark}", source.description)));
@@ -262,14 +277,45 @@ impl Selection {
             .map_or_else(|| policy.reported_pvcs(), |pvc| vec![pvc]);
         // A user who may not list Snapshots can still restore from the policy.
         let all = self.history(connection, policy).await.unwrap_or_default();
-        if let Some([chosen]) = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0).as_deref()
-            && let snapshot = chosen.backup.item
-            && (current.is_err() || policy_runs::former_repository(snapshot, policy).is_some())
-        {
-            policy_runs::check_chosen(chosen, self.at)?;
-            return SelectedBackup::read(connection, snapshot).await;
+        let run = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0);
+        let ([pvc], chosen) = (&pvcs[..], run.iter().flatten().next()) else {
+            return current;
+        };
+        let Some(snapshot) = chosen.map(|chosen| chosen.backup.item) else {
+            self.suggest_undelete(connection, &[pvc]).await;
+            return current;
+        };
+        match current {
+            Ok(source) if policy_runs::former_repository(snapshot, policy).is_none() => Ok(SelectedBackup {
+                proposed: Some(Box::new(snapshot.clone())),
+                ..source
+            }),
+            Ok(_) | Err(_) => SelectedBackup::propose(connection, snapshot).await,
         }
-        current
+    }
+
+    /// Warns if the recycle bin has a matching backup of one of the PVCs. Call this if no Snapshot matches.
+    pub async fn suggest_undelete(&self, connection: &Connection, pvcs: &[&str]) {
+        let entries = objects::list::<DeletedSnapshot>(connection, Some(&connection.namespace), None).await;
+        for pvc in pvcs {
+            let of_pvc = entries
+                .iter()
+                .flatten()
+                .filter(|entry| deletions::pvc_of(entry) == Some(*pvc) && !entry.spec.snapshot.safety_backup);
+            let dated =
+                of_pvc.filter_map(|entry| Some((entry.spec.snapshot.timing.start_time?, entry.name_any())));
+            if let Some((start, name)) = dated
+                .filter(|(start, _)| self.at.is_none_or(|at| *start <= at))
+                .max()
+            {
+                crate::client::warn(&format!(
+                    "the backup of PVC {pvc} of {start:.0} is in the recycle bin. To bring it back:\n    {}",
+                    Command::new("undelete")
+                        .arg(format!("deletedsnapshot/{name}"))
+                        .namespace(&connection.namespace)
+                ));
+            }
+        }
     }
 
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
@@ -318,6 +364,7 @@ impl Selection {
             selection: self.clone(),
             pvc: Some(pvc.to_owned()),
             id: None,
+            proposed: None,
             description,
             is_safety_backup: false,
             is_incomplete: false,
@@ -376,6 +423,7 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Selecte
         pvc: deletions::pvc_of(entry).map(str::to_owned),
         policy: policy.cloned(),
         id: Some(binned.id.clone()),
+        proposed: None,
         description: format!("the deleted Snapshot {}", binned.name),
         is_safety_backup: binned.safety_backup,
         is_incomplete: binned.stats.iter().any(|stats| stats.incomplete),
@@ -455,35 +503,19 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
 
 /// Replaces a source that the repository would be searched for by the Snapshot that the search would find, if this
 /// cluster took that backup. The operator then needs no Job to look it up.
-///
-/// # Errors
-/// As [`policy_runs::check_chosen`].
-pub async fn prefer_snapshot(
-    connection: &Connection,
-    selection: &Selection,
-    source: &mut SelectedBackup,
-) -> Result<()> {
-    let (Some(from), Some(policy), Some(pvc)) =
-        (&source.spec.source.from_policy, &source.policy, &source.pvc)
-    else {
-        return Ok(());
+pub async fn prefer_snapshot(connection: &Connection, source: &mut SelectedBackup) {
+    let (Some(from), Some(snapshot)) = (&source.spec.source.from_policy, &source.proposed) else {
+        return;
     };
-    let all = selection.history(connection, policy).await.unwrap_or_default();
-    let backups = policy_runs::candidates(&all);
-    let Some(chosen) = choose(&backups, &[pvc], selection.at, 0).and_then(|mut chosen| chosen.pop()) else {
-        return Ok(());
-    };
-    let snapshot = chosen.backup.item;
     let origin = snapshot.status.as_ref().and_then(|status| status.origin);
     // A run can start before the time, and this PVC's backup after it.
-    let is_in_time = selection.at.is_none_or(|at| chosen.backup.start <= at);
+    let is_in_time = from.as_of.is_none_or(|at| choice::started(snapshot) <= at);
     if !is_in_time || !matches!(origin, Some(Origin::Scheduled | Origin::Manual)) {
-        return Ok(());
+        return;
     }
     if policy_runs::awaits_scan(connection, snapshot).await {
-        return Ok(());
+        return;
     }
-    policy_runs::check_chosen(&chosen, selection.at)?;
     source.spec.source = RestoreSource {
         snapshot_ref: Some(SnapshotRef {
             name: snapshot.name_any(),
@@ -493,6 +525,23 @@ pub async fn prefer_snapshot(
     };
     source.spec.repository = None;
     source.selection = Selection::of_snapshot(snapshot);
+}
+
+/// Selects a named Snapshot through its policy and its time instead, if that finds the same backup.
+pub async fn prefer_policy(connection: &Connection, source: &mut SelectedBackup) -> Result<()> {
+    let (Some(named), Some(policy)) = (&source.spec.source.snapshot_ref, &source.policy) else {
+        return Ok(());
+    };
+    let snapshot: Snapshot = objects::get(connection, &named.name).await?;
+    if snapshots::is_default_candidate(&snapshot) {
+        let selection = Selection {
+            source: format!("policy/{}", policy.name_any()),
+            at: Some(parse_at(&format!("{:.0}", choice::started(&snapshot)))?),
+            pvc: source.pvc.clone(),
+            repository: snapshots::repository(&snapshot).map(str::to_owned),
+        };
+        source.spec = selection.of_policy(policy)?.spec;
+    }
     Ok(())
 }
 

@@ -7,15 +7,13 @@ use holdfast_api::health::PvcHealth;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::RecordedVolume;
 use holdfast_api::shared::{Identity, RepositoryRef};
-use holdfast_api::snapshot::{Discovered, SnapshotPhase};
-use holdfast_api::{Snapshot, conditions, names};
+use holdfast_api::snapshot::Discovered;
+use holdfast_api::{Snapshot, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-
-use crate::backups::runs::Run as _;
 
 /// The name of the Snapshot's policy.
 pub fn policy(snapshot: &Snapshot) -> Option<&str> {
@@ -93,15 +91,23 @@ pub fn started(snapshot: &Snapshot) -> Option<Timestamp> {
     recorded.or(snapshot.creation_timestamp().map(|time| time.0))
 }
 
-/// Whether the Snapshot has data that is neither missing, possibly inconsistent nor being deleted.
+/// The Snapshot as `snapshot/NAME`.
+pub fn argument(snapshot: &Snapshot) -> String {
+    format!("snapshot/{}", snapshot.name_any())
+}
+
+/// The Snapshot as `snapshot/NAME of TIME`.
+pub fn describe(snapshot: &Snapshot) -> String {
+    format!(
+        "{} of {:.0}",
+        argument(snapshot),
+        started(snapshot).unwrap_or_default()
+    )
+}
+
+/// See [`SnapshotView::is_restore_point`].
 pub fn is_restore_point(snapshot: &Snapshot) -> bool {
-    snapshot
-        .status
-        .as_ref()
-        .is_some_and(|status| status.snapshot.is_some() && status.phase != Some(SnapshotPhase::Failed))
-        && !is_inconsistent(snapshot)
-        && snapshot.metadata.deletion_timestamp.is_none()
-        && !conditions::is_true(snapshot.conditions(), conditions::VANISHED)
+    view_of(snapshot).is_ok_and(|view| view.is_restore_point())
 }
 
 /// Whether the backup was taken before a rollback, of data that the user wanted to discard.
@@ -121,16 +127,14 @@ pub fn is_incomplete(snapshot: &Snapshot) -> bool {
     stats.is_some_and(|stats| stats.incomplete)
 }
 
-/// Whether a pod restarted between the backup's hooks.
+/// See [`SnapshotView::is_inconsistent`].
 pub fn is_inconsistent(snapshot: &Snapshot) -> bool {
-    let hooks = snapshot.status.as_ref().and_then(|status| status.hooks.as_ref());
-    hooks.is_some_and(|hooks| hooks.restarted_pod.is_some())
-        || discovered(snapshot).is_some_and(|recorded| recorded.inconsistent)
+    view_of(snapshot).is_ok_and(|view| view.is_inconsistent())
 }
 
-/// Whether a command may choose the backup when the user has not named it.
+/// See [`SnapshotView::is_usable`].
 pub fn is_default_candidate(snapshot: &Snapshot) -> bool {
-    is_restore_point(snapshot) && !is_safety_backup(snapshot)
+    view_of(snapshot).is_ok_and(|view| view.is_usable())
 }
 
 /// Converts a Snapshot to the operator's cached representation.
@@ -140,17 +144,16 @@ pub fn view_of(snapshot: &Snapshot) -> Result<SnapshotView> {
         .context("cannot decode a Snapshot; check that the plugin and the operator have the same version")
 }
 
-/// Evaluates a PVC with the operator's rules, as if it had no policy. `backups` are the PVC's Snapshots, `existing` is
-/// `None` for a missing PVC, and `published` is the operator's last result.
+/// Evaluates a PVC with the operator's rules, as if it had no policy. `backups` are the PVC's Snapshots, and `existing` is
+/// `None` for a missing PVC.
 pub fn health<'a>(
     key: &ObjectKey,
     existing: Option<&PersistentVolumeClaim>,
     backups: impl IntoIterator<Item = &'a Snapshot>,
-    published: Option<&PvcHealth>,
     now: Timestamp,
 ) -> PvcHealth {
     let views: Vec<_> = backups.into_iter().flat_map(view_of).map(Arc::new).collect();
-    holdfast_cache::health::of_pvc(key, existing, &views, published, now)
+    holdfast_cache::health::of_pvc(key, existing, &views, now)
 }
 
 /// Whether the backup is of this PVC and in this repository. `None` matches any.

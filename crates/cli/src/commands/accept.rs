@@ -176,7 +176,7 @@ impl Observed {
 
     /// Whether the PVC could be deleted now without causing an error.
     fn allows_deletion(&self) -> bool {
-        snapshots::health(&self.key, None, self.backups(), None, clock::now())
+        snapshots::health(&self.key, None, self.backups(), clock::now())
             .problem(Reason::PvcMissing)
             .is_none_or(|problem| problem.severity == ProblemSeverity::Warning)
     }

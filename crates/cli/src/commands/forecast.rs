@@ -133,9 +133,8 @@ mod tests {
     fn preview_names_the_rule_or_exemption_that_keeps_each_snapshot() {
         let mut policy = policy();
         policy.spec.retention = serde_json::from_value(json!({ "keepLatest": 1, "keepDaily": 2 })).unwrap();
-        let exempt = json!({ "id": "id-s27", "endedAt": "2025-12-27T02:00:00Z", "bytes": 1 });
-        let sizes = json!([{ "source": "", "recent": [], "exempt": [exempt] }]);
-        policy.status = serde_json::from_value(json!({ "retention": { "sizes": sizes } })).unwrap();
+        policy.status =
+            serde_json::from_value(json!({ "retention": { "exemptBackups": ["id-s27"] } })).unwrap();
         let snapshots: Vec<_> = (24..=31)
             .map(|day| {
                 snapshot(&format!("s{day}"), |s| {

@@ -218,9 +218,8 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
     let connection = console.within(Some(params.namespace()?.context("choose a namespace first")?));
     let name = params.object("source")?;
     let source = Selection::named(name).resolve(&connection).await?;
-    let started = console
-        .data(params)
-        .await?
+    let data = console.data(params).await?;
+    let started = data
         .backups()
         .into_iter()
         .find(|one| one.source == name)
@@ -249,7 +248,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
             "policy": policy.map(|policy| policy.name_any()),
             "has_several_pvcs": policy.is_some_and(|policy| policy.reported_pvcs().len() > 1),
             "is_safety_backup": source.is_safety_backup, "excluded": restore_check::excluded_rules(&source),
-            "contents": snapshot.as_ref().map(runs::message),
+            "loss": data.loss_before(name), "contents": snapshot.as_ref().map(runs::message),
         }),
     ))
 }

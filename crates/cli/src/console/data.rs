@@ -6,11 +6,14 @@ use std::rc::Rc;
 use anyhow::Result;
 use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
+use serde_json::{Value, json};
 
 use super::Console;
 use super::http::Params;
 use crate::backups::deletions::Listing;
+use crate::backups::history::PvcHistory;
 use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::objects::Scope;
@@ -33,6 +36,7 @@ pub struct Data {
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
     pub restores: Vec<Restore>,
+    pub pvcs: Vec<PersistentVolumeClaim>,
     /// The URL of each repository, by `kind/namespace/name`.
     pub locations: BTreeMap<String, String>,
     /// The requested size of each PVC, by `namespace/name`.
@@ -102,6 +106,7 @@ impl Data {
         Self {
             locations,
             restores,
+            pvcs: inventory.pvcs.clone(),
             namespace: namespace.map(str::to_owned),
             listing,
             capacities,
@@ -127,6 +132,23 @@ pub struct Readable {
 }
 
 impl Data {
+    /// The history of a PVC. The data must be of one namespace.
+    pub fn history<'a>(&'a self, pvc: &'a str) -> PvcHistory<'a> {
+        PvcHistory::new(pvc, &self.listing.snapshots, &self.pvcs, &self.policies)
+    }
+
+    /// The argument of the template macro `earlier_data`, if the backup `snapshot/NAME` lacks earlier data.
+    pub fn loss_before(&self, source: &str) -> Option<Value> {
+        let backup = self
+            .listing
+            .snapshots
+            .iter()
+            .find(|backup| snapshots::argument(backup) == source)?;
+        let history = self.history(snapshots::pvc(backup)?);
+        let earlier = history.lost_before(backup).first()?.snapshot;
+        Some(json!({ "note": history.note(backup), "source": snapshots::argument(earlier) }))
+    }
+
     /// The backups that have data, newest first.
     pub fn backups(&self) -> Vec<Readable> {
         let live = self.listing.snapshots.iter().filter_map(|snapshot| {

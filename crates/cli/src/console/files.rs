@@ -99,8 +99,9 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     let Opened {
         mut client,
         backup,
-        heading,
+        mut heading,
     } = open(console, params).await?;
+    heading["loss"] = json!(console.data(params).await?.loss_before(params.object("source")?));
     let path = format!("/{}", params.path());
     let pattern = params
         .get("q")

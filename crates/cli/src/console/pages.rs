@@ -287,6 +287,13 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
                 .collect::<Vec<_>>(),
         )
     };
+    let newest = good
+        .iter()
+        .copied()
+        .find(|backup| snapshots::is_default_candidate(backup));
+    let newest = pvc
+        .and_then(|pvc| data.history(pvc).replacement(newest?, None))
+        .or(newest);
     let problems = findings_of(data, namespace, name, pvc);
     let details = policy.map(|policy| {
         let schedules = data
@@ -362,7 +369,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
             "problems": first_problems(&problems),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
-            "newest": good.iter().find(|s| snapshots::is_default_candidate(s)).map(|s| s.name_any()),
+            "newest": newest.map(|backup| backup.name_any()),
             "backups": paged(&own, params, |snapshot| backup_row(snapshot)),
         }),
     ))

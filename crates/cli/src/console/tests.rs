@@ -272,6 +272,21 @@ async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_that_lacks_earlier_data_links_to_that_data() {
+    let browser = Browser::new(false).await;
+    browser.env.apply(json!(discovered("wiki", 1, |_| {})));
+    browser.env.apply(json!(discovered(
+        "wiki",
+        2,
+        |s| s["status"]["stats"]["sizeBytes"] = json!(0)
+    )));
+    for (name, has_link) in [("wiki-1", false), ("wiki-2", true)] {
+        let page = browser.get(&format!("restore?ns=a&source=snapshot/{name}")).await;
+        assert_eq!(page.contains("Browse the earlier data"), has_link, "{page}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn approval_covers_only_what_the_page_showed() {
     let browser = Browser::new(false).await;
     let page = "approve?ns=a&source=repository/main";

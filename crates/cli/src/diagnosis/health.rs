@@ -297,7 +297,7 @@ fn unpublished(index: &Index<'_>, published: &[Volume<'_>], now: Timestamp) -> V
             namespace: pvc.namespace.clone()?,
             name: pvc.name.clone(),
         };
-        let mut health = snapshots::health(&key, existing.get(&pvc).copied(), backups, None, now);
+        let mut health = snapshots::health(&key, existing.get(&pvc).copied(), backups, now);
         // This evaluation cannot tell a running Restore from a failed one. A Restore that exists reports for itself.
         let exists = |name: &String| {
             index

@@ -61,7 +61,7 @@ impl NamespaceObjects {
     pub fn was_restored(&self, name: &str) -> bool {
         self.pvc(name).is_some_and(|pvc| {
             let state = PvcState::of(pvc);
-            (state.volume.restored.is_some() || workload::created_by_restore(pvc).is_some())
+            (state.volume.provenance.restored.is_some() || workload::created_by_restore(pvc).is_some())
                 && !state.needs_no_backups
         })
     }

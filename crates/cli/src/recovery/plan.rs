@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
-use holdfast_api::{Restore, Snapshot};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::reasons::Reason;
@@ -13,7 +13,8 @@ use kube::ResourceExt as _;
 
 use super::namespace::NamespaceObjects;
 use super::protection::{self, LostPolicy};
-use crate::backups::choice::{self, Choice, Doubt};
+use crate::backups::choice::{self, Choice};
+use crate::backups::history::{Candidate, Candidates, PvcHistory};
 use crate::backups::runs::Run as _;
 use crate::backups::snapshots;
 
@@ -52,6 +53,96 @@ impl Action<'_> {
 pub struct Step<'a> {
     pub choice: Choice<'a>,
     pub action: Action<'a>,
+    history: PvcHistory<'a>,
+    /// Whether the user has chosen between the earlier and the newer data.
+    is_chosen: bool,
+}
+
+impl<'a> Step<'a> {
+    /// Applies the PVC's history to the backup of the newest run, and to the `action` for a PVC without a loss.
+    fn new(
+        objects: &'a NamespaceObjects,
+        mut choice: Choice<'a>,
+        action: Action<'a>,
+        at: Option<Timestamp>,
+    ) -> Self {
+        let history = PvcHistory::new(choice.pvc, &objects.snapshots, &objects.pvcs, &objects.policies);
+        if let Some(earlier) = history.replacement(choice.snapshot, at) {
+            choice.replace(earlier);
+        }
+        let mut step = Self {
+            choice,
+            action,
+            history,
+            is_chosen: false,
+        };
+        if let (Action::Keep | Action::AskToOverwrite, Some(pvc)) = (action, objects.pvc(step.choice.pvc)) {
+            let state = PvcState::of(pvc);
+            let is_accepted =
+                state.needs_no_backups || (step.history.is_of_other_volume && state.has_acceptance());
+            if !is_accepted {
+                step.offer_lost_data(&state);
+            }
+        }
+        step
+    }
+
+    /// Proposes to overwrite the existing PVC if it lacks data. A backup of the data that it has is no candidate.
+    fn offer_lost_data(&mut self, pvc: &PvcState) {
+        if self.history.is_of_other_volume {
+            if pvc.volume.lacks_backup(
+                self.choice.started,
+                choice::cluster(self.choice.snapshot).is_some(),
+            ) {
+                self.action = Action::AskToOverwrite;
+            }
+        } else if let Some(lost) = self.history.losses().pop() {
+            self.action = Action::AskToOverwrite;
+            if choice::started(lost.snapshot) < self.choice.started {
+                self.choice.replace(lost.snapshot);
+            }
+        }
+    }
+
+    /// Lets a PVC that the user has named get its data back although the loss was accepted. A repeated command overwrites
+    /// nothing that was written after the restore.
+    pub fn request_overwrite(&mut self, objects: &NamespaceObjects) {
+        let (Action::Keep, Some(pvc)) = (self.action, objects.pvc(self.choice.pvc)) else {
+            return;
+        };
+        let state = PvcState::of(pvc);
+        self.history.reopen_accepted_losses(&state);
+        match (state.volume.provenance.restored, self.history.losses().pop()) {
+            (Some(_), None) => return,
+            (Some(restored), Some(lost)) if restored.at > choice::started(lost.snapshot) => {}
+            (Some(_), Some(_)) | (None, _) => self.offer_lost_data(&state),
+        }
+        if self.action == Action::Keep {
+            self.action = Action::Blocked(
+                "It has lost no data since it was created or restored, so --overwrite-pvc does not apply. To return it to \
+                 an earlier backup, use the rollback command.",
+            );
+        }
+    }
+
+    /// Takes the PVC's backup from the candidate that the user has chosen.
+    pub fn decide(&mut self, candidate: &Candidate<'a>) {
+        if let Some(backup) = candidate.get(self.choice.pvc) {
+            self.choice.replace(backup);
+            self.is_chosen = true;
+        }
+        if self.action == Action::AskToRestore && self.choice.doubts.is_empty() {
+            self.action = Action::Restore;
+        }
+    }
+
+    /// What the user should know about the backup, as sentences.
+    pub fn remarks(&self) -> Vec<String> {
+        let mut remarks = self.choice.remarks();
+        remarks.extend(self.history.note(self.choice.snapshot));
+        remarks.extend(self.history.comparison());
+        remarks
+    }
 }
 
 /// The recovery of one namespace.
@@ -92,31 +183,52 @@ impl<'a> Plan<'a> {
         for (name, backups) in by_pvc {
             let pvc = objects.pvc(name);
             let key = ObjectKey::new(&objects.namespace, name);
-            let health = snapshots::health(&key, pvc, backups.iter().copied(), published(objects, name), now);
-            let mut action = action(objects, &health);
+            let health = snapshots::health(&key, pvc, backups.iter().copied(), now);
+            let action = action(objects, &health);
             match choices.remove(name) {
-                Some(newest) => {
-                    let choice = last_good(objects, newest, &backups, &health);
-                    if action == Action::Keep
-                        && health.last_good_backup.is_none()
-                        && let Some(state) = pvc.map(PvcState::of)
-                        && !state.has_acceptance()
-                        && state
-                            .volume
-                            .lacks_backup(choice.started, choice::cluster(choice.snapshot).is_some())
-                    {
-                        action = Action::AskToOverwrite;
-                    }
-                    if action == Action::Restore && !choice.doubts.is_empty() {
-                        action = Action::AskToRestore;
-                    }
-                    plan.steps.push(Step { choice, action });
-                }
+                Some(choice) => plan.steps.push(Step::new(objects, choice, action, at)),
                 None if action == Action::Keep => plan.other_present += 1,
                 None => plan.without_choice.extend((!health.retired).then_some(name)),
             }
         }
+        let undecided = plan.candidates();
+        for step in plan
+            .steps
+            .iter_mut()
+            .filter(|step| step.action == Action::Restore)
+        {
+            if !step.choice.doubts.is_empty()
+                || undecided
+                    .iter()
+                    .any(|candidates| candidates.covers(step.choice.pvc))
+            {
+                step.action = Action::AskToRestore;
+            }
+        }
         plan
+    }
+
+    /// The choices that the user has yet to make. The PVCs of a policy share one, so that they return to the same run.
+    pub fn candidates(&self) -> Vec<Candidates<'a>> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for Step {
+            choice,
+            action,
+            history,
+            is_chosen,
+        } in &self.steps
+        {
+            if !is_chosen && (action.creates() || action.overwrites()) {
+                // A PVC in doubt may no longer belong to the application.
+                let separate = (!choice.doubts.is_empty()).then_some(choice.pvc);
+                let key = (choice::owner(choice.snapshot), action.creates(), separate);
+                groups.entry(key).or_default().push((history, choice.snapshot));
+            }
+        }
+        groups
+            .values()
+            .filter_map(|proposed| Candidates::find(proposed))
+            .collect()
     }
 
     pub fn name(&self) -> &'a str {
@@ -208,17 +320,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// The health that a policy publishes for the PVC. Of several entries, the one with the newest good backup.
-fn published<'a>(objects: &'a NamespaceObjects, pvc: &str) -> Option<&'a PvcHealth> {
-    let policies = objects.policies.iter();
-    policies
-        .filter_map(|policy| policy.status.as_ref()?.health.as_ref())
-        .flat_map(|health| &health.pvcs)
-        .filter(|entry| entry.pvc == pvc)
-        .max_by_key(|entry| entry.last_good_backup.as_ref().map(|backup| backup.start_time))
-}
-
-/// The action for a PVC whose backup is not in doubt.
+/// The action for a PVC that has no open loss, and whose backup is not in doubt.
 fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
     let running = objects.restores.iter().find(|restore| {
         restore.spec.target.pvc.iter().any(|new| new.name == health.pvc)
@@ -226,19 +328,13 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
             && restore.outcome().is_none()
             && restore.metadata.deletion_timestamp.is_none()
     });
-    let lacks_data = [
-        Reason::PvcRecreated,
-        Reason::SourceShrank,
-        Reason::RestoreIncomplete,
-    ]
-    .iter()
-    .any(|own| health.problem(*own).is_some());
+    let is_half_restored = health.problem(Reason::RestoreIncomplete).is_some();
     match (running, objects.pvc(&health.pvc)) {
         (Some(restore), _) => Action::Wait(restore),
         (None, None) if health.retired => Action::Skip("A user has accepted the loss."),
         (None, None) => Action::Restore,
         (None, Some(pvc)) if let Some(reason) = obstacle(pvc) => Action::Blocked(reason),
-        (None, Some(_)) if lacks_data => Action::AskToOverwrite,
+        (None, Some(_)) if is_half_restored => Action::AskToOverwrite,
         (None, Some(_)) => Action::Keep,
     }
 }
@@ -258,48 +354,4 @@ fn obstacle(pvc: &PersistentVolumeClaim) -> Option<&'static str> {
         }
         Some(_) | None => None,
     }
-}
-
-/// Replaces a backup that was taken after a loss with the last good one. `backups` are all those of the PVC.
-fn last_good<'a>(
-    objects: &'a NamespaceObjects,
-    mut newest: Choice<'a>,
-    backups: &[&'a Snapshot],
-    health: &PvcHealth,
-) -> Choice<'a> {
-    // A drop in size that a user has accepted raises no doubt again.
-    if health
-        .last_good_backup
-        .as_ref()
-        .is_some_and(|good| good.start_time == newest.started && good.size_bytes > Some(0))
-    {
-        newest.doubts.retain(|doubt| !matches!(doubt, Doubt::Shrank(_)));
-    }
-    let as_of = |time| {
-        choice::choose(&objects.snapshots, Some(time))
-            .into_iter()
-            .find(|own| own.pvc == newest.pvc)
-    };
-    let good = health
-        .last_good_backup
-        .as_ref()
-        .filter(|good| good.start_time < newest.started);
-    let Some(mut good) = good.and_then(|good| as_of(good.start_time)) else {
-        return newest;
-    };
-    // The user may have deleted the data on purpose, and the acceptance may be lost with the cluster. That is ruled out
-    // only for the backups of a re-created PVC, and for those that a rollback has followed.
-    let created = objects.pvc(newest.pvc).and_then(|pvc| pvc.creation_timestamp());
-    let original = backups.iter().filter(|own| {
-        created
-            .as_ref()
-            .is_none_or(|at| snapshots::started(own) < Some(at.0))
-    });
-    let last = original.max_by_key(|own| snapshots::started(own));
-    if let Some(last) = last.filter(|own| snapshots::is_default_candidate(own))
-        && snapshots::started(last) > health.last_good_backup.as_ref().map(|own| own.start_time)
-    {
-        good.doubts.push(Doubt::NewerShrank(last));
-    }
-    good
 }

@@ -1,6 +1,7 @@
 //! The output, prompts and progress displays that several commands share.
 
 pub mod backup;
+pub mod choose;
 pub mod findings;
 pub mod help;
 pub mod interrupt;

@@ -50,16 +50,34 @@ pub fn is_possible() -> bool {
 /// Asks a yes-or-no question and returns the answer. Fails with [`Code::NotConfirmed`] if the input
 /// ends.
 pub fn ask(question: &str) -> Result<bool> {
+    let answer = ask_until(&format!("{question} Type yes or no: "), |answer| {
+        is_yes(answer).then_some(())
+    })?;
+    Ok(answer.is_some())
+}
+
+/// Asks for a number from 1 to `count`, and returns its index, or `None` for the answer no. Fails as [`ask`] does.
+pub fn choose(question: &str, count: usize) -> Result<Option<usize>> {
+    let numbers: Vec<_> = (1..=count).map(|number| number.to_string()).collect();
+    ask_until(
+        &format!("{question} Type {} or no: ", numbers.join(", ")),
+        |answer| numbers.iter().position(|number| number == answer),
+    )
+}
+
+/// Repeats the prompt until `parse` accepts the answer, or the answer is no.
+fn ask_until<T>(prompt: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>> {
     loop {
-        let answer = read_answer(&format!("{question} Type yes or no: "))?;
+        let answer = read_answer(prompt)?;
         if answer.is_empty() {
             return Err(failure(
                 Code::NotConfirmed,
                 "no answer: nothing was changed".to_owned(),
             ));
         }
-        if is_yes(&answer) || answer.trim().eq_ignore_ascii_case("no") {
-            return Ok(is_yes(&answer));
+        let parsed = parse(answer.trim());
+        if parsed.is_some() || answer.trim().eq_ignore_ascii_case("no") {
+            return Ok(parsed);
         }
     }
 }

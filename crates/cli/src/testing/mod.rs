@@ -4,7 +4,9 @@
 
 #[macro_use]
 pub mod terminal;
+mod history;
 mod properties;
+mod provenance;
 mod published_health;
 mod restores;
 mod sessions;

@@ -1,6 +1,8 @@
 //! Runs random histories of one PVC through the real reconcilers and commands. After each event, `status`, `doctor` and
 //! the gauge must report exactly the errors of a model that knows what happened to the data.
 
+mod losses;
+
 use std::collections::BTreeSet;
 
 use holdfast_api::names;
@@ -230,16 +232,12 @@ fn rollback(env: &TestEnv, version: u32) -> String {
     )
 }
 
-/// Recovers the missing PVC. If the command doubts the newest backup, the user follows its plan.
+/// Recovers the missing PVC. If the command offers several backups, the user takes the first.
 async fn recover(env: &TestEnv) {
     const RECOVER: &str = "restore --all -A --yes --original-gone";
     let output = env.run(RECOVER).await;
     if output.code != 0 {
-        let planned = output
-            .text
-            .lines()
-            .find(|line| line.ends_with("# the backup in the plan"));
-        env.ok(planned.expect("the recovery offers a backup")).await;
+        env.ok(&output.command("restore snapshot/")).await;
         env.ok(RECOVER).await;
     }
 }
@@ -433,14 +431,17 @@ fn namespace_without_a_policy_is_missed_although_the_operator_restarts() {
     );
 }
 
-fn check_histories(cases: u32) {
-    let config = ProptestConfig {
+fn config(cases: u32) -> ProptestConfig {
+    ProptestConfig {
         cases,
         max_shrink_iters: 40,
         failure_persistence: None,
         ..ProptestConfig::default()
-    };
-    proptest!(config, |(history in histories())| check(&history));
+    }
+}
+
+fn check_histories(cases: u32) {
+    proptest!(config(cases), |(history in histories())| check(&history));
 }
 
 #[test]

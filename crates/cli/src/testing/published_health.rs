@@ -1,6 +1,6 @@
 //! Tests of the health that the operator publishes. They read statuses and the gauge, and use commands only to act.
 
-use holdfast_api::health::{MissingNamespace, PvcHealth};
+use holdfast_api::health::{GoodBackup, MissingNamespace, PvcHealth};
 use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass;
 use serde_json::{Value, json};
@@ -58,12 +58,11 @@ async fn problems(env: &TestEnv) -> String {
     described.collect::<Vec<_>>().join(", ")
 }
 
-fn last_good(env: &TestEnv) -> String {
+fn last_good(env: &TestEnv) -> GoodBackup {
     published::<PvcHealth>(env, "pvcs")
         .remove(0)
         .last_good_backup
         .unwrap()
-        .snapshot
 }
 
 /// Accepts the first problem, as the design describes.
@@ -76,7 +75,7 @@ fn accept(env: &TestEnv) {
                 .accept_with
                 .unwrap();
             let object = if env.get(DATA).is_null() {
-                format!("snapshots/{}", last_good(env))
+                format!("snapshots/{}", last_good(env).snapshot)
             } else {
                 DATA.to_owned()
             };
@@ -248,7 +247,7 @@ async fn scale_in_is_no_loss_unless_it_stops_the_stateful_set() {
 #[tokio::test(start_paused = true)]
 async fn recreated_pvc_needs_a_restore_but_not_the_restore_object() {
     let env = TestEnv::protected().await;
-    let good = last_good(&env);
+    let good = last_good(&env).snapshot;
     uninstall(&env).await;
     install(&env).await;
     env.put("snapshotpolicies/wiki", json!({ "spec": { "retention": null } }));
@@ -263,7 +262,7 @@ async fn recreated_pvc_needs_a_restore_but_not_the_restore_object() {
     install(&env).await;
     env.ok("backup wiki").await;
     assert_eq!(
-        (problems(&env).await.as_str(), &last_good(&env)),
+        (problems(&env).await.as_str(), &last_good(&env).snapshot),
         ("data PvcRecreated", &good)
     );
     env.ok(&format!("rollback snapshot/{good} --yes")).await;
@@ -273,35 +272,9 @@ async fn recreated_pvc_needs_a_restore_but_not_the_restore_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backup_records_a_loss_that_is_not_published_yet() {
-    let env = TestEnv::protected().await;
-    let good = last_good(&env);
-    uninstall(&env).await;
-    reject_statuses(&env, |status| status["health"].is_object());
-    install(&env).await;
-    env.put(
-        "snapshots/early",
-        json!({ "spec": { "policyRef": { "name": "wiki" } } }),
-    );
-    env.settle().await;
-    assert_eq!(env.get("snapshots/early")["status"]["phase"], "Succeeded");
-    uninstall(&env).await;
-    reject_statuses(&env, |_| false);
-    env.advance("1h").await;
-    assert_eq!(last_good(&env), good);
-}
-
-#[tokio::test(start_paused = true)]
 async fn partly_applied_scan_does_not_make_an_empty_backup_good() {
     let env = shared(&["shop"]).await;
-    let good_size = || {
-        published::<PvcHealth>(&env, "pvcs")
-            .remove(0)
-            .last_good_backup
-            .unwrap()
-            .size_bytes
-    };
-    let full = good_size();
+    let full = last_good(&env).size_bytes;
     env.set_files("data", &[]);
     env.ok("backup wiki").await;
     delete(&env, &["namespaces/shop"]).await;
@@ -309,10 +282,14 @@ async fn partly_applied_scan_does_not_make_an_empty_backup_good() {
     reject_statuses(&env, |status| status["stats"]["sizeBytes"].as_u64() > Some(0));
     env.add_namespace("shop");
     env.advance("2m").await;
-    assert_eq!(good_size(), Some(0), "only the empty backup is listed");
+    assert_eq!(
+        last_good(&env).size_bytes,
+        Some(0),
+        "only the empty backup is listed"
+    );
     reject_statuses(&env, |_| false);
     env.advance("1h").await;
-    assert_eq!(good_size(), full);
+    assert_eq!(last_good(&env).size_bytes, full);
 }
 
 #[tokio::test(start_paused = true)]
@@ -334,7 +311,7 @@ async fn half_restored_pvc_is_an_error_during_retries_and_without_its_restore() 
     let env = TestEnv::protected().await;
     delete(&env, &["deployments/wiki"]).await;
     let restore = json!({ "spec": {
-        "source": { "snapshotRef": { "name": last_good(&env) } },
+        "source": { "snapshotRef": { "name": last_good(&env).snapshot } },
         "target": { "pvcRef": { "name": "data" } },
         "options": { "enableFileDeletion": true },
     } });

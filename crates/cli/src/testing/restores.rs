@@ -4,6 +4,7 @@ use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass;
 use serde_json::json;
 
+use crate::testing::history::{NEWER, offered};
 use crate::testing::{Fault, Op, TestEnv};
 
 fn allow_root(env: &TestEnv, value: Option<&str>) {
@@ -58,7 +59,7 @@ async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
         ("--to copy", "manual", None, "snapshotRef"),
         ("--to copy", "adopted", None, "fromPolicy"),
         ("--to copy --at 2025-01-01", "manual", None, "fromPolicy"),
-        ("--path a", "manual", None, "fromPolicy"),
+        ("--path a", "manual", None, "snapshotRef"),
         // Until the scan, a retained backup may lack its Snapshot.
         ("--to copy", "manual", Some(due), "fromPolicy"),
     ] {
@@ -85,9 +86,9 @@ async fn empty_newest_backup_is_restored_only_on_request() {
     env.ok("backup wiki").await;
     for line in ["rollback wiki --yes", "restore wiki --to copy"] {
         env.take_steps();
-        env.run(line).await.assert_has("add --at 2026-01-01T12:00:");
+        let output = env.run(line).await;
         assert_eq!(env.take_steps(), "");
-        env.ok(&format!("{line} --at 0s")).await;
+        env.ok(offered(&output, NEWER)[0]).await;
     }
 }
 
@@ -191,6 +192,24 @@ async fn restore_into_another_namespace_needs_the_repository_there() {
     );
     env.ok(line).await;
     assert_eq!(env.files("test/copy"), env.files("data"));
+
+    let first = env.names("snapshots").remove(0);
+    env.set_files("data", &[("v2", 1 << 30)]);
+    env.ok("backup wiki").await;
+    env.ok(&format!("restore snapshot/{first} --to test/first")).await;
+    assert_eq!(env.files("test/first"), env.files("test/copy"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn time_that_only_a_deleted_backup_matches_names_undelete() {
+    let env = TestEnv::protected().await;
+    let line = format!("rollback wiki --at {} --yes", env.now());
+    env.advance("1h").await;
+    env.ok("backup wiki").await;
+    env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
+    env.settle().await;
+    env.ok(&env.run(&line).await.command("undelete")).await;
+    env.ok(&line).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Chooses the backup from which each PVC of a namespace is recovered, using only the Snapshots, because the policies
+//! Chooses the identity and the run from which each PVC of a namespace is recovered, using only the Snapshots, because the policies
 //! may be lost (`docs/design/plugin.md#recovery`). Performs no I/O.
 
 #[cfg(test)]
@@ -11,8 +11,8 @@ use holdfast_api::Snapshot;
 use holdfast_core::command::Command;
 use holdfast_core::restore::{self, PolicyRun, group_into_runs};
 use jiff::{SignedDuration, Timestamp};
-use kube::ResourceExt as _;
 
+use crate::backups::snapshots::describe;
 use crate::backups::{policy_runs, snapshots};
 
 /// A PVC's backups have ended if they lag the namespace's by this much, and by two of their own intervals.
@@ -35,7 +35,13 @@ pub struct Choice<'a> {
     pub doubts: Vec<Doubt<'a>>,
 }
 
-impl Choice<'_> {
+impl<'a> Choice<'a> {
+    /// Takes another backup of the PVC.
+    pub fn replace(&mut self, snapshot: &'a Snapshot) {
+        self.snapshot = snapshot;
+        self.started = started(snapshot);
+    }
+
     /// The doubts, and how the choice departs from the policy's newest run, as sentences.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks: Vec<_> = self.doubts.iter().map(Doubt::to_string).collect();
@@ -55,39 +61,36 @@ impl Choice<'_> {
     /// a new, indented line. A PVC that `exists` is rolled back.
     pub fn commands(&self, namespace: &str, exists: bool) -> String {
         let others = self.doubts.iter().filter_map(|doubt| match doubt {
-            Doubt::Shrank(larger) => Some((*larger, "the earlier, larger backup")),
-            Doubt::NewerShrank(newer) => Some((*newer, "the newer backup, which may lack data")),
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
             Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
         });
-        let mut all: Vec<_> = others.collect();
-        // Users paste the first command, so it must not restore an emptied volume.
-        let larger = self
-            .doubts
-            .iter()
-            .filter(|doubt| matches!(doubt, Doubt::Shrank(_)));
-        all.insert(larger.count(), (self.snapshot, "the backup in the plan"));
-        all.into_iter()
-            .map(|(snapshot, label)| {
-                let name = format!("snapshot/{}", snapshot.name_any());
-                let restore = if exists {
-                    Command::new("rollback").arg(name)
-                } else {
-                    Command::new("restore").arg(name)
-                };
-                format!("\n    {}", restore.namespace(namespace).comment(label))
-            })
-            .collect()
+        let mut text = String::new();
+        for (snapshot, label) in [(self.snapshot, "the backup in the plan")]
+            .into_iter()
+            .chain(others)
+        {
+            for command in restore_commands(&[snapshot], namespace, exists) {
+                text += &format!("\n    {}", command.comment(label));
+            }
+        }
+        text
     }
+}
+
+/// The commands that restore the PVCs of these backups. PVCs that `exist` are rolled back together.
+pub fn restore_commands(backups: &[&Snapshot], namespace: &str, exist: bool) -> Vec<Command> {
+    let names = backups.iter().copied().map(snapshots::argument);
+    if exist {
+        return vec![Command::new("rollback").args(names).namespace(namespace)];
+    }
+    names
+        .map(|name| Command::new("restore").arg(name).namespace(namespace))
+        .collect()
 }
 
 /// A reason for which the user may want another backup, or none.
 #[derive(Debug)]
 pub enum Doubt<'a> {
-    /// This earlier backup is much larger.
-    Shrank(&'a Snapshot),
-    /// This later backup was passed over, because it shows a loss.
-    NewerShrank(&'a Snapshot),
     /// A user has accepted that the PVC is gone.
     Retired,
     /// The backups of other PVCs continued until this time.
@@ -101,16 +104,6 @@ pub enum Doubt<'a> {
 impl fmt::Display for Doubt<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Shrank(larger) => write!(
-                f,
-                "The volume may have been emptied: {} is more than ten times as large.",
-                describe(larger)
-            ),
-            Self::NewerShrank(newer) => write!(
-                f,
-                "The newer {} is much smaller or is of a re-created PVC, so the volume may have lost data.",
-                describe(newer)
-            ),
             Self::Retired => f.write_str("The PVC was retired: a user has accepted that it is gone."),
             Self::Ended(others) => write!(
                 f,
@@ -134,11 +127,6 @@ impl fmt::Display for Doubt<'_> {
     }
 }
 
-/// The Snapshot as `snapshot/NAME of TIME`.
-pub fn describe(snapshot: &Snapshot) -> String {
-    format!("snapshot/{} of {:.0}", snapshot.name_any(), started(snapshot))
-}
-
 /// Chooses a backup for each PVC that had one at `at`, sorted by PVC. The choice does not depend on which PVCs exist,
 /// so a recovery that is repeated continues with the same runs.
 pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
@@ -147,11 +135,11 @@ pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
     for (pvc, backup) in runs.iter().flat_map(|run| &run.backups) {
         by_pvc.entry(pvc).or_default().push(backup.item);
     }
-    let mut policies = BTreeMap::<_, Vec<History<'_>>>::new();
-    for history in by_pvc.iter().filter_map(|(pvc, found)| History::new(pvc, found)) {
-        policies.entry(owner(history.newest)).or_default().push(history);
+    let mut policies = BTreeMap::<_, Vec<Series<'_>>>::new();
+    for series in by_pvc.iter().filter_map(|(pvc, found)| Series::new(pvc, found)) {
+        policies.entry(owner(series.newest)).or_default().push(series);
     }
-    let newest = policies.values().flatten().map(|history| history.newest);
+    let newest = policies.values().flatten().map(|series| series.newest);
     let Some(last) = newest.max_by_key(|s| (has_own_hostname(s), started(s))) else {
         return Vec::new();
     };
@@ -161,41 +149,41 @@ pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
 }
 
 /// Chooses one run for the PVCs of a policy. `last` is the namespace's newest backup.
-fn of_policy<'a>(pvcs: &[History<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
-    let backups = policy_runs::candidates(pvcs.iter().flat_map(|history| history.backups.iter().copied()));
+fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
+    let backups = policy_runs::candidates(pvcs.iter().flat_map(|series| series.backups.iter().copied()));
     let runs = group_into_runs(&backups, None);
     // A retired PVC must not take the others back to its last run.
     let current = pvcs
         .iter()
-        .filter(|history| !history.has_ended(&runs, started(last)));
-    let current: Vec<&str> = current.map(|history| history.pvc).collect();
+        .filter(|series| !series.has_ended(&runs, started(last)));
+    let current: Vec<&str> = current.map(|series| series.pvc).collect();
     let common = restore::choose(&backups, &current, None, 0);
-    let choices = pvcs.iter().filter_map(|history| {
-        let is_current = current.contains(&history.pvc);
+    let choices = pvcs.iter().filter_map(|series| {
         let in_run = common
             .iter()
             .flatten()
-            .find(|chosen| chosen.backup.volume == history.pvc);
+            .find(|chosen| chosen.backup.volume == series.pvc);
+        // A whole run lacks the PVCs that the policy no longer had.
+        let is_current = current.contains(&series.pvc) && (in_run.is_some() || common.is_none());
         let chosen = match in_run {
             Some(chosen) => *chosen,
-            None => restore::choose(&backups, &[history.pvc], None, 0)?.pop()?,
+            None => restore::choose(&backups, &[series.pvc], None, 0)?.pop()?,
         };
         let snapshot = chosen.backup.item;
         let is_foreign = has_own_hostname(last) && !has_own_hostname(snapshot);
         let doubts = [
-            chosen.larger.map(|larger| Doubt::Shrank(larger.item)),
             match snapshots::is_retired(snapshot) {
                 true => Some(Doubt::Retired),
                 false => (!is_current).then(|| Doubt::Ended(started(last))),
             },
-            history.other_identity.map(Doubt::OtherIdentity),
+            series.other_identity.map(Doubt::OtherIdentity),
             is_foreign.then(|| Doubt::OtherHostname(owner(snapshot).1)),
         ];
         Some(Choice {
-            pvc: history.pvc,
+            pvc: series.pvc,
             snapshot,
             started: started(snapshot),
-            previous: history.previous(),
+            previous: series.previous(),
             newer: chosen.newer.map(|newer| newer.item),
             lacks_common_run: is_current && common.is_none(),
             doubts: doubts.into_iter().flatten().collect(),
@@ -205,7 +193,7 @@ fn of_policy<'a>(pvcs: &[History<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
 }
 
 /// The backups of one PVC under one identity.
-struct History<'a> {
+struct Series<'a> {
     pvc: &'a str,
     newest: &'a Snapshot,
     /// Newest first.
@@ -214,14 +202,14 @@ struct History<'a> {
     other_identity: Option<&'a Snapshot>,
 }
 
-impl<'a> History<'a> {
+impl<'a> Series<'a> {
     /// Prefers the identity of an existing policy, then one of this namespace, then the newest. `all` is newest first.
     fn new(pvc: &'a str, all: &[&'a Snapshot]) -> Option<Self> {
         let all = all.iter().copied();
         let newest = all
             .clone()
             .min_by_key(|s| (snapshots::policy(s).is_none(), !has_own_hostname(s)))?;
-        // As for a Restore, another cluster's backups are this volume's history only if they precede this cluster's.
+        // Two lost clusters can have written at the same time. Both are foreign here, so only their IDs tell them apart.
         let is_same_cluster = |s: &&Snapshot| cluster(s) == cluster(newest);
         let first = all.clone().filter(is_same_cluster).map(started).min()?;
         let (backups, others): (Vec<_>, Vec<_>) =
@@ -264,10 +252,9 @@ pub fn owner(snapshot: &Snapshot) -> (&str, &str) {
     snapshots::identity(snapshot).map_or(("", ""), |identity| (&identity.username, &identity.hostname))
 }
 
-/// Whether the backup has a policy here, or the hostname `NAMESPACE` or `NAMESPACE.CLUSTER`.
+/// See [`holdfast_cache::views::SnapshotView::is_of_own_namespace`].
 pub fn has_own_hostname(snapshot: &Snapshot) -> bool {
-    snapshots::policy(snapshot).is_some()
-        || owner(snapshot).1.split('.').next() == snapshot.metadata.namespace.as_deref()
+    snapshots::view_of(snapshot).is_ok_and(|view| view.is_of_own_namespace())
 }
 
 /// The ID of the cluster that took the backup, unless that is this cluster.

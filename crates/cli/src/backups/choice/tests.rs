@@ -1,6 +1,7 @@
 //! Tests which backups a recovery chooses, and when it asks.
 
 use holdfast_api::names;
+use kube::ResourceExt as _;
 use serde_json::json;
 
 use super::*;
@@ -28,8 +29,6 @@ fn chosen(all: &[Snapshot], at: Option<&str>) -> Vec<String> {
         .map(|choice| {
             let doubts = choice.doubts.iter().map(|doubt| match doubt {
                 Doubt::Retired => " retired".to_owned(),
-                Doubt::Shrank(larger) => format!(" smaller than {}", larger.name_any()),
-                Doubt::NewerShrank(newer) => format!(" larger than {}", newer.name_any()),
                 Doubt::Ended(_) => " ended".to_owned(),
                 Doubt::OtherIdentity(other) => format!(" or {}", other.name_any()),
                 Doubt::OtherHostname(_) => " foreign".to_owned(),
@@ -88,15 +87,6 @@ fn retired_pvc_is_in_doubt_and_holds_back_no_other() {
         chosen(&all, None),
         ["db0-20", "db1-18 ended", "old-2 ended", "weekly-14"]
     );
-}
-
-#[test]
-fn emptied_volume_is_in_doubt() {
-    let mut all = backups("db", &[1]);
-    all.push(discovered("db", 2, |s| {
-        s["status"]["stats"]["sizeBytes"] = json!(10)
-    }));
-    assert_eq!(chosen(&all, None), ["db-2 smaller than db-1"]);
 }
 
 #[test]

@@ -27,6 +27,7 @@ use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::objects;
 use crate::client::text::printable;
+use crate::terminal::choose::{self, Access};
 use crate::terminal::output::{Output, print};
 use crate::terminal::style::bytes;
 use crate::terminal::submit;
@@ -130,7 +131,14 @@ struct Opened {
 
 impl Opened {
     async fn new(connection: &Connection, args: &Common) -> Result<Self> {
-        let source = args.backup.resolve(connection).await?;
+        let mut source = args.backup.resolve(connection).await?;
+        choose::review(
+            connection,
+            std::slice::from_mut(&mut source),
+            args.backup.at,
+            Access::Read,
+        )
+        .await?;
         let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
         bar.enable_steady_tick(Duration::from_millis(120));

@@ -118,20 +118,23 @@ impl ExistingPvc<'_> {
         if args.yes || args.flags.dry_run.is_some() {
             return Ok(());
         }
-        let request = restore_check::dry_run_of(connection, manifest);
-        for check in restore_check::run(connection, vec![request], args.flags.deadline()).await? {
-            if let Some(refusal) = restore_check::refusal(&check, &name) {
-                bail!("{refusal}\nNothing was changed.");
-            }
-            for sentence in restore_check::differences(&check, source) {
-                tell!("  {sentence}");
-            }
-            // A backup that is taken during the prompt must not replace the one that was checked.
-            if let Some(from) = &mut manifest.spec.source.from_policy {
-                from.as_of = check
-                    .status
-                    .and_then(|status| status.resolved?.start_time)
-                    .or(from.as_of);
+        // The answer about single files needs no Job, unless files that the backup lacks are deleted.
+        if args.path.is_empty() || mode == WriteMode::DeleteExtra {
+            let request = restore_check::dry_run_of(connection, manifest);
+            for check in restore_check::run(connection, vec![request], args.flags.deadline()).await? {
+                if let Some(refusal) = restore_check::refusal(&check, &name) {
+                    bail!("{refusal}\nNothing was changed.");
+                }
+                for sentence in restore_check::differences(&check, source) {
+                    tell!("  {sentence}");
+                }
+                // A backup that is taken during the prompt must not replace the one that was checked.
+                if let Some(from) = &mut manifest.spec.source.from_policy {
+                    from.as_of = check
+                        .status
+                        .and_then(|status| status.resolved?.start_time)
+                        .or(from.as_of);
+                }
             }
         }
         prompt::confirm(&format!("Write to PVC {name}?"), false)

@@ -8,7 +8,7 @@ mod existing;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::restore::{self, NewPvc};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
-use holdfast_api::{Repository, Restore, RestoreSpec, SnapshotPolicy};
+use holdfast_api::{Repository, Restore, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -16,12 +16,13 @@ use kube::ResourceExt as _;
 
 use self::existing::{ExistingPvc, WriteMode};
 use crate::backups::restore_user::RestoreUser;
-use crate::backups::runs;
-use crate::backups::selection::{SelectedBackup, Selection, prefer_snapshot};
+use crate::backups::selection::{SelectedBackup, Selection, prefer_policy, prefer_snapshot};
+use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::recovery::protection::Setting;
 use crate::recovery::storage::StorageFlags;
+use crate::terminal::choose::{self, Access};
 use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::submit::{self, Deleted, Flags};
 use crate::terminal::{interrupt, restore_check};
@@ -99,6 +100,23 @@ pub struct Args {
     flags: Flags,
 }
 
+impl Args {
+    /// The command that writes these backups to the same target in the same way.
+    fn with_backups(&self, backups: &[&Snapshot]) -> Command {
+        let command = Command::new("restore")
+            .args(backups.iter().copied().map(snapshots::argument))
+            .options("--to", &self.to)
+            .options("--path", &self.path)
+            .flag_if("--overwrite", self.overwrite)
+            .flag_if("--skip-existing", self.skip_existing)
+            .flag_if("--delete-extra", self.delete_extra)
+            .options("--size", &self.size)
+            .options("--storage-class", &self.storage.storage_class)
+            .flag_if("--yes", self.yes);
+        self.user.add_to(command)
+    }
+}
+
 fn optional_with_all(source: clap::Arg) -> clap::Arg {
     source
         .required(false)
@@ -174,13 +192,30 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 /// it stays valid after retention has pruned the Snapshot.
 async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedBackup> {
     let mut source = args.backup.resolve(connection).await?;
+    let command = &|backups: &[&Snapshot]| args.with_backups(backups).namespace(&connection.namespace);
+    let access = match args.flags.dry_run {
+        Some(_) => Access::Read,
+        None => Access::Write {
+            yes: args.yes,
+            command,
+        },
+    };
+    choose::review(
+        connection,
+        std::slice::from_mut(&mut source),
+        args.backup.at,
+        access,
+    )
+    .await?;
     restore_check::warn_if_incomplete(&source);
     let namespace = args.to.as_ref().and_then(|to| Some(to.split_once('/')?.0));
     // Another namespace reaches the backups in a Repository only through the policy.
     let needs_policy = namespace.is_some_and(|namespace| namespace != connection.namespace)
         && namespaced_repository(&source.spec, source.policy.as_ref()).is_some();
-    if args.path.is_empty() && args.flags.dry_run.is_none() && !needs_policy {
-        prefer_snapshot(connection, &args.backup, &mut source).await?;
+    if needs_policy {
+        prefer_policy(connection, &mut source).await?;
+    } else if args.flags.dry_run.is_none() {
+        prefer_snapshot(connection, &mut source).await;
     }
     Ok(source)
 }

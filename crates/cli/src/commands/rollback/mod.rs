@@ -76,7 +76,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         yes: args.yes,
         deadline: args.timeout.and_then(submit::deadline),
     };
-    let volumes = select::volumes(connection, &args.backup, &args.others).await?;
+    let volumes = select::volumes(connection, args).await?;
     let planned = plan(connection, &options, volumes).await?;
     if args.backup.at.is_none() {
         planned.check_newest_backup(&args.backup.source)?;

@@ -14,9 +14,9 @@ use kube::{Api, ResourceExt as _};
 
 use super::Options;
 use super::select::Volume;
-use crate::backups::policy_runs;
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
+use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
@@ -120,8 +120,13 @@ impl VolumePlan {
             container.run_as_group = user.gid;
         }
         let resolved = status.resolved.context("the Restore selected no backup")?;
-        if let Some(larger) = resolved.larger_snapshot_time {
-            policy_runs::check_shrinkage(pvc, resolved.size_bytes == Some(0), larger)?;
+        // The repository can show a loss before a scan has created its Snapshots.
+        if let (Some(earlier), Some(_)) = (resolved.earlier_data_time, &source.spec.source.from_policy) {
+            let message = format!(
+                "the selected backup of PVC {pvc} lacks data that the backup of {earlier:.0} has. Nothing was changed: add \
+                 --at {earlier:.0} for the earlier data, or name a Snapshot for the newer data"
+            );
+            return Err(failure(Code::NotConfirmed, message));
         }
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
         let source = &mut self.volume.source;

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use super::Args;
 use crate::backups::policy_runs;
 use crate::backups::runs::Run as _;
 use crate::backups::selection::{SelectedBackup, Selection, prefer_snapshot};
@@ -19,6 +20,7 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{arguments, objects};
+use crate::terminal::choose::{Access, review};
 use crate::terminal::transcript;
 
 /// An existing PVC and the backup that it returns to.
@@ -34,16 +36,38 @@ pub struct Volume {
 /// all PVCs of its rollback.
 ///
 /// # Errors
-/// If no run of the policy covers its PVCs, or if a PVC is missing or being deleted.
-pub async fn volumes(
-    connection: &Connection,
-    selection: &Selection,
-    others: &[String],
-) -> Result<Vec<Volume>> {
+/// If no run of the policy covers its PVCs, a PVC is missing or being deleted, or the user does not choose
+/// between its earlier and its newer data.
+pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>> {
+    let Args {
+        backup: selection,
+        others,
+        ..
+    } = args;
     let mut sources = backups(connection, selection).await?;
     for name in others {
         sources.extend(backups(connection, &Selection::named(name)).await?);
     }
+    let named = sources.iter().filter(|source| source.proposed.is_none());
+    let named: Vec<_> = named.map(|source| source.selection.source.clone()).collect();
+    let command = &|backups: &[&Snapshot]| {
+        let command = Command::new("rollback")
+            .args(backups.iter().copied().map(snapshots::argument))
+            .args(&named)
+            .flag_if("--no-safety-backup", args.no_safety_backup)
+            .flag_if("--yes", args.yes);
+        args.user.add_to(command).namespace(&connection.namespace)
+    };
+    review(
+        connection,
+        &mut sources,
+        selection.at,
+        Access::Write {
+            yes: args.yes,
+            command,
+        },
+    )
+    .await?;
     ensure!(
         others.is_empty()
             || sources
@@ -103,11 +127,11 @@ async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<S
         return of_one_run(connection, &policy, selection).await;
     }
     let mut source = selection.resolve(connection).await?;
-    prefer_snapshot(connection, selection, &mut source).await?;
+    prefer_snapshot(connection, &mut source).await;
     with_other_safety_backups(connection, source).await
 }
 
-/// The backups of the newest run that has all current PVCs of the policy or, without such a run, all that existed then.
+/// The backups of the newest run that has each current PVC that the policy had then.
 async fn of_one_run(
     connection: &Connection,
     policy: &SnapshotPolicy,
@@ -117,9 +141,14 @@ async fn of_one_run(
     let pvcs = policy.reported_pvcs();
     let all = selection.history(connection, policy).await?;
     let mut backups = policy_runs::candidates(&all);
-    backups.retain(|backup| snapshots::policy(backup.item).is_some() && pvcs.contains(&backup.volume));
+    backups.retain(|backup| snapshots::policy(backup.item).is_some());
     let by = selection.at.map(|at| format!(" by {at:.0}")).unwrap_or_default();
-    let runs = group_into_runs(&backups, selection.at);
+    let mut current = backups.clone();
+    current.retain(|backup| pvcs.contains(&backup.volume));
+    let runs = group_into_runs(&current, selection.at);
+    if runs.is_empty() {
+        selection.suggest_undelete(connection, &pvcs).await;
+    }
     let newest = runs.first().with_context(|| {
         format!("no run of SnapshotPolicy {name}{by} has a backup of its PVCs. Nothing was changed")
     })?;
@@ -136,24 +165,7 @@ async fn of_one_run(
             )
             .namespace(&connection.namespace)
     );
-    let mut run = choose(&backups, &pvcs, selection.at, 0);
-    if run.is_none() {
-        // A StatefulSet may have gained replicas since. The confirmation names their PVCs.
-        let claims =
-            objects::list::<PersistentVolumeClaim>(connection, Some(&connection.namespace), None).await?;
-        let is_new = |claim: &&PersistentVolumeClaim| {
-            claim
-                .creation_timestamp()
-                .is_some_and(|time| time.0 > newest.start)
-        };
-        let mut existed = pvcs.clone();
-        existed.retain(|pvc| {
-            newest.backups.contains_key(pvc)
-                || claims.iter().filter(is_new).all(|claim| claim.name_any() != *pvc)
-        });
-        run = choose(&backups, &existed, selection.at, 0);
-    }
-    let Some(run) = run else {
+    let Some(run) = choose(&backups, &pvcs, selection.at, 0) else {
         bail!(
             "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. {use_newest}",
             pvcs.join(", ")
@@ -165,9 +177,8 @@ async fn of_one_run(
     let mut sources = Vec::new();
     for chosen in &run {
         let snapshot = chosen.backup.item;
-        policy_runs::check_chosen(chosen, selection.at)?;
         warn_about_member(chosen.backup.volume, snapshot, selection.at);
-        sources.push(SelectedBackup::read(connection, snapshot).await?);
+        sources.push(SelectedBackup::propose(connection, snapshot).await?);
     }
     Ok(sources)
 }

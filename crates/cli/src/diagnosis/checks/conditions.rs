@@ -5,11 +5,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_api::health::LastRestore;
 use holdfast_api::repository::Mode;
 use holdfast_api::restore::RestorePhase;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, conditions as c};
+use holdfast_cache::health::PvcState;
 use holdfast_core::health::MAX_WAIT;
 use holdfast_core::reasons::{self, Reason, Remedy};
 use jiff::{SignedDuration, Timestamp};
@@ -159,7 +159,12 @@ impl<'a> Relevance<'a> {
         }
         // A PVC records the restore of a whole backup. A restore of some paths leaves only its Restore.
         let pvcs = index.inventory.pvcs.iter();
-        let whole = pvcs.filter_map(|pvc| Some((ObjectName::of(pvc), LastRestore::of(&pvc.metadata)?.time)));
+        let whole = pvcs.filter_map(|pvc| {
+            Some((
+                ObjectName::of(pvc),
+                PvcState::of(pvc).volume.provenance.restored?.at,
+            ))
+        });
         let completed = index.inventory.objects.iter().filter_map(|object| {
             if object.restore_phase()? != RestorePhase::Completed || object.get::<Restore>()?.spec.dry_run {
                 return None;

@@ -78,6 +78,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     match health::kind(problem) {
         Some(kind @ (Kind::Missing | Kind::Recreated | Kind::Shrunk)) => finding
             .explain(last_good(volume))
+            .with(compare(index, volume, problem))
             .with([bring_back(volume, kind)])
             .with(accept(volume, kind)),
         Some(Kind::HalfRestored) => match run {
@@ -144,6 +145,33 @@ fn last_good(volume: &Volume<'_>) -> Option<String> {
         backup.start_time,
         size.unwrap_or_default()
     ))
+}
+
+/// The commands that show whether the PVC has lost anything, if Holdfast cannot know.
+fn compare(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Vec<Step> {
+    let (Some(Reason::LineageUnknown), Some(good)) =
+        (health::cause(problem), &volume.health.last_good_backup)
+    else {
+        return Vec::new();
+    };
+    let earlier = ObjectName::new::<Snapshot>(Some(&volume.health.namespace), &good.snapshot);
+    // `diff` compares the backups of one policy.
+    if volume.policy.is_none() || index.get(&earlier).and_then(AnyObject::policy_name).is_none() {
+        return vec![Step::new(
+            Command::new("ls").object(&earlier),
+            "lists the earlier files, to compare with the PVC",
+        )];
+    }
+    vec![
+        Step::new(
+            Command::new("backup").object(&volume.pvc()),
+            "backs up the current files",
+        ),
+        Step::new(
+            Command::new("diff").object(&earlier),
+            "shows whether earlier files are missing",
+        ),
+    ]
 }
 
 /// The command that gives the PVC its data back. A rollback can be undone, because it takes a safety backup.

@@ -79,6 +79,7 @@ fn every_error_has_a_remedy_whose_first_command_deletes_no_data() {
             Reason::RestoreTestOverdue,
             Reason::SourceShrank,
             Reason::PvcRecreated,
+            Reason::LineageUnknown,
             Reason::PvcMissing,
             Reason::NamespaceMissing,
             Reason::DataMissing,

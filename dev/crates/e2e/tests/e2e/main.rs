@@ -12,6 +12,7 @@ mod csi;
 mod deletion;
 mod full;
 mod gitops;
+mod history;
 mod maintenance;
 mod manifests;
 mod pins;

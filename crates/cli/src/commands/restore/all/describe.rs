@@ -14,7 +14,13 @@ use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan, Step};
 use crate::recovery::protection;
 use crate::recovery::storage::{self, Storage};
+use crate::terminal::namespaces;
 use crate::terminal::output::{cell, table};
+
+/// Describes a PVC that a recovery can overwrite.
+pub const LACKS_DATA: &str = "The PVC was re-created, emptied or only partly restored. It lacks its earlier data, but may hold newer data.";
+pub const OVERWRITE_EFFECT: &str = "Overwriting stops the application, takes a safety backup, and DELETES the files that \
+    are not in the backup, including those that the policy excluded.";
 
 /// The most PVCs that get a line each.
 const MAX_ROWS: usize = 30;
@@ -87,7 +93,8 @@ pub struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    pub fn new(plan: &Plan<'a>, Step { choice, action }: &Step<'a>, storage: &Storage) -> Self {
+    pub fn new(plan: &Plan<'a>, step: &Step<'a>, storage: &Storage) -> Self {
+        let Step { choice, action, .. } = step;
         let mut row = Self {
             namespace: plan.name(),
             pvc: choice.pvc,
@@ -109,14 +116,14 @@ impl<'a> Row<'a> {
             row.snapshot = Some(choice.snapshot.name_any());
             row.started = Some(choice.started);
             row.bytes = snapshots::size(choice.snapshot);
-            row.remarks = choice.remarks();
+            row.remarks = step.remarks();
         }
         if action.creates() {
             let recorded = snapshots::volume(choice.snapshot);
             row.new = storage.predict(recorded, row.bytes);
             row.differences = storage.differences(recorded, &row.new);
         } else if action.overwrites() {
-            row.remarks.push(super::overwrite::STATE.to_owned());
+            row.remarks.push(LACKS_DATA.to_owned());
         }
         row
     }
@@ -299,4 +306,13 @@ fn policies(plans: &[&Plan<'_>], storage: &Storage, layout: Layout) -> String {
         )
     };
     layout.paragraphs(groups.into_iter().map(paragraph))
+}
+
+/// Explains `--allow-root`. No printed command adds that flag, because a forged backup can ask for root.
+pub fn how_to_allow_root() -> String {
+    format!(
+        "{} Anyone who has the repository's keys can make a backup ask for root. If you expect the request, repeat \
+         the command with --allow-root NAMESPACE.",
+        namespaces::ROOT_CONSEQUENCES
+    )
 }

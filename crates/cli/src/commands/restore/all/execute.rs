@@ -7,22 +7,25 @@ use anyhow::{Context as _, Result, bail};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use holdfast_api::Restore;
-use holdfast_core::command::Command;
+use holdfast_core::command::quote;
 use kube::ResourceExt as _;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::context::Recovery;
 use super::protect::{self, Report};
+use super::read::PARALLEL_NAMESPACES;
+use super::takeover::{self, Takeover};
 use super::tally::Subject;
 use super::wait::Waiter;
-use super::{PARALLEL_NAMESPACES, Recovery, describe, overwrite, restores};
+use super::{overwrite, restores};
 use crate::backups::choice::Choice;
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::runs::{self, Run as _};
-use crate::client::objects;
-use crate::client::text::printable;
+use crate::client::any_object::AnyObject;
+use crate::client::{MANAGER, objects};
 use crate::recovery::plan::{Action, Plan, Step};
-use crate::terminal::{interrupt, output, progress, restore_check};
+use crate::terminal::{interrupt, output, progress, restore_check, transcript};
 
 /// How many applications are rolled back at once. Each is stopped meanwhile, and its Jobs may exceed the repository's limits.
 const PARALLEL_ROLLBACKS: usize = 3;
@@ -48,7 +51,6 @@ fn is_active(action: Action<'_>) -> bool {
 /// Restores and protects the PVCs, and adds each to the recovery's tally.
 pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Report> {
     let flags = &recovery.args.flags;
-    count_left_out(recovery, plans);
     let total = plans.iter().map(|plan| plan.choices(is_active).len()).sum();
     let execution = Execution {
         recovery,
@@ -79,45 +81,56 @@ pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Report> 
     Ok(execution.report.take())
 }
 
-fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
-    let tally = &recovery.tally;
-    let how_to_overwrite = overwrite::remedy(recovery, plans);
-    for plan in plans {
-        let namespace = plan.name();
-        for Step { choice, action } in &plan.steps {
-            let subject = Subject::Pvc(namespace, choice.pvc);
-            match *action {
-                Action::Skip(reason) => tally.skip(subject, reason),
-                Action::Blocked(reason) => tally.fail(subject, reason),
-                Action::AskToOverwrite if choice.doubts.is_empty() => tally.fail(subject, &how_to_overwrite),
-                Action::AskToRestore | Action::AskToOverwrite => {
-                    let remarks = printable(&choice.remarks().join(" "));
-                    let commands = choice.commands(namespace, action.overwrites());
-                    tally.fail(
-                        subject,
-                        format!("It needs your decision. {remarks} To restore it:{commands}"),
-                    );
-                }
-                Action::Keep | Action::Restore | Action::Overwrite | Action::Wait(_) => {}
-            }
-        }
-        for pvc in &plan.without_choice {
-            tally.fail(Subject::Pvc(namespace, pvc), describe::no_choice(namespace));
-        }
-        if !plan.other_paths.is_empty() {
-            let reason = format!(
-                "The backups of {} name no PVC. To restore one:\n    {}",
-                printable(&recovery.layout.names(&plan.other_paths)),
-                Command::new("restore snapshot/NAME --to PVC").namespace(namespace)
-            );
-            // Next to the backups of PVCs, they are the history from before a migration, or of another machine.
-            if plan.steps.is_empty() {
-                tally.fail(Subject::Namespace(namespace, 0), reason);
-            } else {
-                tally.skip(Subject::Namespace(namespace, 0), reason);
-            }
-        }
+/// Applies the confirmed changes, and prints the commands for the others. Then waits until the new policies have adopted
+/// their backups, so that the next command shows the final state.
+pub async fn take_over(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Report) -> Result<()> {
+    let Recovery {
+        connection,
+        args,
+        consent,
+        backups,
+        ..
+    } = recovery;
+    if !consent.is_original_gone && report.is_waiting() {
+        return Ok(());
     }
+    for Takeover {
+        repository,
+        patch,
+        effect,
+        follows_from_answer,
+    } in takeover::plan(recovery, plans)
+    {
+        if consent.is_original_gone && follows_from_answer {
+            let namespace = repository.namespace();
+            match repository
+                .kind
+                .patch(connection, namespace.as_deref(), &repository.name_any(), &patch)
+                .await
+            {
+                Ok(_) => {
+                    recovery.say(&format!("This cluster will now {effect}."))?;
+                    continue;
+                }
+                // For example, the user is no approver.
+                Err(error) => transcript::warn(&format!("{error:#}")),
+            }
+        }
+        recovery.say(&format!(
+            "\nIf the original is permanently gone, let this cluster {effect}:\n    kubectl patch {} --type=merge -p {} \
+             --field-manager={MANAGER}",
+            repository.object_name(),
+            quote(&patch.to_string())
+        ))?;
+    }
+    let is_used = |repository: &AnyObject| !takeover::restored_from(repository, plans).is_empty();
+    if report.has_written()
+        && args.flags.wait
+        && let Err(error) = backups.scan(connection, args, is_used).await
+    {
+        transcript::warn(&format!("{error:#}"));
+    }
+    Ok(())
 }
 
 impl Execution<'_> {
@@ -151,10 +164,13 @@ impl Execution<'_> {
             rollbacks.concat(),
         );
         let mut ready: Vec<_> = created.into_iter().flatten().chain(overwritten).collect();
+        // A PVC that got its newer data needs backups, although the loss of its earlier data is still open.
+        let existing = plan.choices(|action| matches!(action, Action::Keep | Action::AskToOverwrite));
         ready.extend(
-            plan.choices(|action| action == Action::Keep)
+            existing
                 .iter()
-                .map(|choice| choice.pvc),
+                .map(|choice| choice.pvc)
+                .filter(|pvc| plan.objects.was_restored(pvc)),
         );
 
         let _permit = self.requests.acquire().await;

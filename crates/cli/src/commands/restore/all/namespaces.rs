@@ -7,70 +7,22 @@ use holdfast_api::catalog::UnplacedNamespace;
 use holdfast_api::{health, names};
 use holdfast_core::command::Command;
 use holdfast_core::units;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 
+use super::context::Recovery;
 use super::describe::{self, Row};
+use super::questions;
 use super::read::{self, Backups};
 use super::tally::Subject;
-use super::{Recovery, questions};
 use crate::backups::catalog::catalog;
 use crate::backups::choice;
 use crate::client::connect::Connection;
 use crate::client::{MANAGER, objects};
-use crate::terminal::{namespaces, prompt};
+use crate::terminal::prompt;
 
 const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
-
-/// Whether the namespace is recovered. With `-A`, a system namespace or one that may have been retired needs a question.
-/// Otherwise, its `pvcs` are counted as left out. `ended_at` is set if its backups ended long before the others.
-pub fn includes(
-    recovery: &mut Recovery<'_>,
-    name: &str,
-    pvcs: usize,
-    ended_at: Option<Timestamp>,
-) -> Result<bool> {
-    let flags = &recovery.args.namespaces;
-    if !flags.all_namespaces || recovery.consent.namespaces.contains(name) {
-        return Ok(true);
-    }
-    let (doubt, mut answer) = if namespaces::is_system(name) && flags.system_namespaces != Some(true) {
-        ("It is a system namespace.".to_owned(), flags.system_namespaces)
-    } else if recovery.backups.is_fallback(name) {
-        (
-            "It also shows the backups of missing namespaces.".to_owned(),
-            None,
-        )
-    } else if let Some(own) = ended_at {
-        (
-            format!("It may have been retired, because its backups ended at {own:.0}."),
-            None,
-        )
-    } else {
-        return Ok(true);
-    };
-    if answer.is_none() && recovery.can_ask() {
-        answer = Some(prompt::ask(&format!(
-            "Namespace {name}: {doubt} Restore it anyway?"
-        ))?);
-    }
-    let subject = Subject::Namespace(name, pvcs);
-    match answer {
-        Some(true) => drop(recovery.consent.namespaces.insert(name.to_owned())),
-        Some(false) => recovery
-            .tally
-            .skip(subject, format!("{doubt} You chose to leave it out.")),
-        None => {
-            let command = recovery.repeat(Some(name), recovery.args.original_gone);
-            recovery
-                .tally
-                .fail(subject, format!("{doubt} To restore it:\n    {command}"));
-        }
-    }
-    Ok(answer == Some(true))
-}
 
 /// Creates the missing namespaces after a confirmation, and reads the backups again. A dry run only describes them.
 pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
@@ -154,7 +106,7 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
             let reason = "The repository's spec.allowedNamespaces excludes it. Add it there, or create it with the \
                           labels that the selector requires.";
             recovery.tally.fail(subject(&own), reason);
-        } else if includes(recovery, &own.name, own.pvc_count as usize, ended_at)? {
+        } else if questions::includes(recovery, &own.name, own.pvc_count as usize, ended_at)? {
             chosen.push(own);
         }
     }
@@ -167,12 +119,12 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
     for own in chosen.extract_if(.., |own| undecided.contains(&own.name)) {
         let reason = format!(
             "The backups ask for root. {} To restore without root, create the namespace first.",
-            questions::how_to_allow_root()
+            describe::how_to_allow_root()
         );
         recovery.tally.fail(subject(&own), reason);
     }
     let question = format!(
-        "Create {}, and then show the whole plan?",
+        "Create {}, and then show the plan?",
         units::count(chosen.len(), "namespace")
     );
     prompt::confirm(&question, recovery.args.yes || chosen.is_empty())?;
@@ -201,8 +153,8 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
     }
     let mut details: Vec<_> = backups.shared().flat_map(|own| catalog(own).unplaced).collect();
     details.retain(|pvc| missing.iter().any(|own| own.name == pvc.namespace));
-    // With --yes, the whole plan follows at once.
-    if details.len() == pvcs && (!args.yes || args.flags.dry_run.is_some()) {
+    // A dry run cannot show the plan, which needs the namespaces.
+    if details.len() == pvcs && args.flags.dry_run.is_some() {
         let rows: Vec<_> = details
             .iter()
             .map(|pvc| Row::of_unplaced(pvc, &recovery.storage))

@@ -1,129 +1,23 @@
 //! Recovers the PVCs that exist without their data, as when an application was deployed before the recovery. Such a PVC
 //! may hold newer data, so it is rolled back with a safety backup, and only if the user has named it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
-use super::Recovery;
-use super::questions::DECLINED;
+use super::context::Recovery;
 use super::tally::Subject;
-use crate::backups::choice::{self, Choice};
+use crate::backups::choice::Choice;
 use crate::backups::selection::SelectedBackup;
 use crate::client::connect::Connection;
-use crate::client::text::printable;
 use crate::commands::rollback;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection;
 use crate::rollbacks::workload::{self, Workload};
-use crate::terminal::prompt;
-
-/// Describes a PVC that a recovery can overwrite.
-pub const STATE: &str = "The PVC was re-created, emptied or only partly restored. It lacks its earlier data, but may hold newer data.";
-const EFFECT: &str = "Overwriting stops the application, takes a safety backup, and DELETES the files that are not in \
-    the backup, including those that the policy excluded.";
-
-/// Confirms the PVCs that `--overwrite-pvc` names. Fails if a name is unknown.
-pub fn apply_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
-    let mut unused: BTreeSet<_> = recovery.args.overwrite_pvc.iter().collect();
-    for plan in plans {
-        let namespace = plan.name();
-        for step in &mut plan.steps {
-            let pvc = step.choice.pvc;
-            let is_named = unused.remove(&format!("{namespace}/{pvc}"))
-                || unused.remove(&recovery.layout.title(namespace, pvc));
-            // The safety backup writes to the repository. The flag does not settle which backup is right.
-            if is_named
-                && step.action == Action::AskToOverwrite
-                && recovery.consent.is_original_gone
-                && step.choice.doubts.is_empty()
-            {
-                step.action = Action::Overwrite;
-            }
-        }
-    }
-    ensure!(
-        unused.is_empty(),
-        "--overwrite-pvc names {}, which this recovery does not cover. No PVC was changed. With -A, write NAMESPACE/PVC",
-        recovery.layout.names(unused)
-    );
-    Ok(())
-}
-
-/// Decides which PVCs are overwritten. The PVCs of one policy share a question, which names each of them.
-pub fn ask(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
-    apply_flag(recovery, plans)?;
-    if !recovery.consent.is_original_gone || !recovery.can_ask() {
-        return Ok(());
-    }
-    for plan in plans {
-        let namespace = plan.name();
-        let mut open = BTreeMap::<_, Vec<_>>::new();
-        for step in plan
-            .steps
-            .iter_mut()
-            .filter(|step| step.action == Action::AskToOverwrite)
-        {
-            open.entry(choice::owner(step.choice.snapshot))
-                .or_default()
-                .push(step);
-        }
-        for steps in open.into_values() {
-            recovery.say(&format!("\n{EFFECT}"))?;
-            let mut titles = Vec::new();
-            for choice in steps.iter().map(|step| &step.choice) {
-                let title = recovery.layout.title(namespace, choice.pvc);
-                let remarks = printable(&choice.remarks().join(" "));
-                recovery.say(&format!(
-                    "  PVC {title} gets the backup of {:.0}. {remarks}",
-                    choice.started
-                ))?;
-                titles.push(title);
-            }
-            let is_confirmed = prompt::ask(&format!("Overwrite PVC {}?", titles.join(", ")))?;
-            for step in steps {
-                step.action = if is_confirmed { Action::Overwrite } else { DECLINED };
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The ways to decide about all PVCs that lack an answer and whose backups are not in doubt.
-pub fn remedy(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> String {
-    let mut pvcs = Vec::new();
-    for plan in plans {
-        let open = plan
-            .choices(|action| action == Action::AskToOverwrite)
-            .into_iter();
-        pvcs.extend(
-            open.filter(|own| own.doubts.is_empty())
-                .map(|own| (plan.name(), own.pvc)),
-        );
-    }
-    let titles: Vec<_> = pvcs
-        .iter()
-        .map(|(namespace, pvc)| recovery.layout.title(namespace, pvc))
-        .collect();
-    let (namespace, pvc) = match pvcs[..] {
-        [only] => only,
-        [(first, _), ..] if pvcs.iter().all(|(namespace, _)| *namespace == first) => (first, "NAME"),
-        _ => ("NAMESPACE", "NAME"),
-    };
-    format!(
-        "{STATE} {EFFECT} To overwrite, if the original is permanently gone:\n    {}\nTo keep the current data instead:\n    {}",
-        recovery
-            .repeat(None, true)
-            .option("--overwrite-pvc", titles.join(",")),
-        Command::new("accept")
-            .arg(format!("pvc/{pvc}"))
-            .namespace(namespace)
-    )
-}
 
 /// Groups the PVCs to overwrite so that each workload stops once, and never starts with a mix of old and new volumes.
 pub async fn applications<'p, 'a>(connection: &Connection, plan: &'p Plan<'a>) -> Vec<Vec<&'p Choice<'a>>> {

@@ -10,11 +10,11 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use kube::ResourceExt as _;
 
-use super::Recovery;
-use super::questions::how_to_allow_root;
+use super::context::Recovery;
+use super::describe::how_to_allow_root;
 use super::tally::Subject;
 use crate::backups::choice::{self, Choice};
-use crate::backups::runs;
+use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
@@ -111,6 +111,15 @@ pub async fn run(
             && !current.is_protected(choice.pvc)
             && policies.iter().all(|lost| !lost.backups.contains_key(choice.pvc))
     });
+    // Holdfast records both the volume and the settings, but a scan has limited room for settings.
+    let is_omitted = |choice: &&Choice<'_>| {
+        snapshots::discovered(choice.snapshot).is_some_and(|recorded| recorded.volume.is_some())
+            && protection::record_of(choice, &plan.objects.snapshots).is_none()
+    };
+    if recovery.consent.is_original_gone && others.iter().any(is_omitted) {
+        let reason = "The scan lacks the settings of a policy, so restored PVCs get no backups. Run the protect commands above.";
+        recovery.tally.fail(Subject::Namespace(namespace, 0), reason);
+    }
     report
         .borrow_mut()
         .unrecorded

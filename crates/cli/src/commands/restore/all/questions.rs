@@ -4,63 +4,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_core::units;
+use jiff::Timestamp;
 
-use super::{Recovery, overwrite, restores, takeover};
-use crate::backups::choice;
+use super::context::Recovery;
+use super::describe::{OVERWRITE_EFFECT, how_to_allow_root};
+use super::takeover;
+use super::tally::Subject;
+use crate::backups::{choice, snapshots};
 use crate::client::text::printable;
-use crate::commands::restore::Args;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection::Setting;
 use crate::recovery::review::FORGERY_WARNING;
-use crate::terminal::{namespaces, prompt};
+use crate::terminal::{choose, namespaces, prompt};
 
 /// The action for a PVC about which the user has answered no.
-pub const DECLINED: Action<'_> = Action::Skip("You chose to leave it out.");
-
-/// What the user has confirmed.
-#[derive(Debug, Default)]
-pub struct Consent {
-    pub is_original_gone: bool,
-    /// The namespaces that need no further question to be recovered.
-    pub namespaces: BTreeSet<String>,
-    /// The namespaces whose Jobs may run as root.
-    pub root: BTreeSet<String>,
-    without_root: BTreeSet<String>,
-    /// By namespace and policy, without [`Setting::Root`].
-    settings: BTreeMap<(String, String), BTreeSet<Setting>>,
-}
-
-impl Consent {
-    /// What the flags confirm.
-    pub fn new(args: &Args) -> Self {
-        Self {
-            is_original_gone: args.original_gone,
-            root: args.namespaces.allow_root.iter().cloned().collect(),
-            ..Self::default()
-        }
-    }
-
-    /// The confirmed settings of a policy.
-    pub fn settings_of(&self, namespace: &str, policy: &str) -> BTreeSet<Setting> {
-        let root = self.root.contains(namespace).then_some(Setting::Root);
-        let own = self.settings.get(&(namespace.to_owned(), policy.to_owned()));
-        own.into_iter().flatten().copied().chain(root).collect()
-    }
-}
+const DECLINED: Action<'_> = Action::Skip("You chose to leave it out.");
 
 /// Asks all questions about the plans, and records the answers in them and in the recovery's [`Consent`].
-pub async fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result<()> {
+pub fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result<()> {
     let last = recovery.backups.last_plausible(recovery.args);
     for plan in std::mem::take(plans) {
         recovery.tally.present.update(|count| count + plan.present());
-        if !plan.has_work()
-            || super::namespaces::includes(recovery, plan.name(), plan.absent(), plan.ended_at(last))?
-        {
+        if !plan.has_work() || includes(recovery, plan.name(), plan.absent(), plan.ended_at(last))? {
             plans.push(plan);
         }
     }
+    choose_candidates(recovery, plans)?;
     resolve_doubts(recovery, plans)?;
     let writes = |plan: &Plan<'_>| plan.lacks_protection() || !plan.choices(Action::overwrites).is_empty();
     if !recovery.consent.is_original_gone && recovery.can_ask() && plans.iter().any(writes) {
@@ -71,13 +42,58 @@ pub async fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> 
         recovery.consent.is_original_gone =
             prompt::ask("Is the original namespace or cluster permanently gone?")?;
     }
-    overwrite::ask(recovery, plans)?;
+    ask_to_overwrite(recovery, plans)?;
     ask_about_root(recovery, plans)?;
     confirm_settings(recovery, plans)?;
-    if !recovery.args.yes {
-        restores::check(recovery, plans).await?;
-    }
     confirm_plan(recovery, plans)
+}
+
+/// Whether the namespace is recovered. With `-A`, a system namespace or one that may have been retired needs a question.
+/// Otherwise, its `pvcs` are counted as left out. `ended_at` is set if its backups ended long before the others.
+pub fn includes(
+    recovery: &mut Recovery<'_>,
+    name: &str,
+    pvcs: usize,
+    ended_at: Option<Timestamp>,
+) -> Result<bool> {
+    let flags = &recovery.args.namespaces;
+    if !flags.all_namespaces || recovery.consent.namespaces.contains(name) {
+        return Ok(true);
+    }
+    let (doubt, mut answer) = if namespaces::is_system(name) && flags.system_namespaces != Some(true) {
+        ("It is a system namespace.".to_owned(), flags.system_namespaces)
+    } else if recovery.backups.is_fallback(name) {
+        (
+            "It also shows the backups of missing namespaces.".to_owned(),
+            None,
+        )
+    } else if let Some(time) = ended_at {
+        (
+            format!("It may have been retired, because its backups ended at {time:.0}."),
+            None,
+        )
+    } else {
+        return Ok(true);
+    };
+    if answer.is_none() && recovery.can_ask() {
+        answer = Some(prompt::ask(&format!(
+            "Namespace {name}: {doubt} Restore it anyway?"
+        ))?);
+    }
+    let subject = Subject::Namespace(name, pvcs);
+    match answer {
+        Some(true) => drop(recovery.consent.namespaces.insert(name.to_owned())),
+        Some(false) => recovery
+            .tally
+            .skip(subject, format!("{doubt} You chose to leave it out.")),
+        None => {
+            let command = recovery.repeat(Some(name), recovery.args.original_gone);
+            recovery
+                .tally
+                .fail(subject, format!("{doubt} To restore it:\n    {command}"));
+        }
+    }
+    Ok(answer == Some(true))
 }
 
 fn ask_about_root(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
@@ -121,13 +137,103 @@ pub fn allow_root<'a>(
     Ok(answer.undecided)
 }
 
-/// Explains `--allow-root`. No printed command adds that flag, because a forged backup can ask for root.
-pub fn how_to_allow_root() -> String {
-    format!(
-        "{} Anyone who has the repository's keys can make a backup ask for root. If you expect the request, repeat \
-         the command with --allow-root NAMESPACE.",
-        namespaces::ROOT_CONSEQUENCES
-    )
+/// Asks which data each application with an open loss gets.
+fn choose_candidates(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
+    if !recovery.can_ask() {
+        return Ok(());
+    }
+    for plan in plans {
+        for candidates in plan.candidates() {
+            if recovery.layout.has_namespaces {
+                recovery.say(&format!("\nNamespace {}:", plan.name()))?;
+            }
+            let answer = choose::ask(&candidates)?;
+            for step in plan
+                .steps
+                .iter_mut()
+                .filter(|step| candidates.covers(step.choice.pvc))
+            {
+                match answer {
+                    Some(candidate) => step.decide(candidate),
+                    None => step.action = DECLINED,
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Confirms the PVCs that `--overwrite-pvc` names. Fails if a name is unknown.
+pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
+    let mut unused: BTreeSet<_> = recovery.args.overwrite_pvc.iter().collect();
+    for plan in plans {
+        let namespace = plan.name();
+        for step in &mut plan.steps {
+            if let Some(name) = recovery.overwrite_flag(namespace, step.choice.pvc) {
+                unused.remove(name);
+                step.request_overwrite(plan.objects);
+            }
+        }
+        let candidates = plan.candidates();
+        for step in &mut plan.steps {
+            let pvc = step.choice.pvc;
+            // The safety backup writes to the repository. The flag does not say which backup is right.
+            if step.action == Action::AskToOverwrite
+                && recovery.overwrite_flag(namespace, pvc).is_some()
+                && recovery.consent.is_original_gone
+                && step.choice.doubts.is_empty()
+                && !candidates.iter().any(|candidates| candidates.covers(pvc))
+            {
+                step.action = Action::Overwrite;
+            }
+        }
+    }
+    ensure!(
+        unused.is_empty(),
+        "--overwrite-pvc names {}, which this recovery does not cover. No PVC was changed. With -A, write NAMESPACE/PVC",
+        recovery.layout.names(unused)
+    );
+    Ok(())
+}
+
+/// Asks which PVCs are overwritten. The PVCs of one policy share a question, which names each of them.
+fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
+    apply_overwrite_flag(recovery, plans)?;
+    if !recovery.consent.is_original_gone || !recovery.can_ask() {
+        return Ok(());
+    }
+    for plan in plans {
+        let namespace = plan.name();
+        let mut open = BTreeMap::<_, Vec<_>>::new();
+        for step in plan
+            .steps
+            .iter_mut()
+            .filter(|step| step.action == Action::AskToOverwrite)
+        {
+            open.entry(choice::owner(step.choice.snapshot))
+                .or_default()
+                .push(step);
+        }
+        for steps in open.into_values() {
+            recovery.say(&format!("\n{OVERWRITE_EFFECT}"))?;
+            let mut titles = Vec::new();
+            for step in &steps {
+                let choice = &step.choice;
+                let title = recovery.layout.title(namespace, choice.pvc);
+                let remarks = printable(&step.remarks().join(" "));
+                recovery.say(&format!(
+                    "  PVC {title} gets the backup of {:.0}. {remarks}",
+                    choice.started
+                ))?;
+                titles.push(title);
+            }
+            let is_confirmed = prompt::ask(&format!("Overwrite PVC {}?", titles.join(", ")))?;
+            for step in steps {
+                step.action = if is_confirmed { Action::Overwrite } else { DECLINED };
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Asks about each missing PVC whose backup is in doubt.
@@ -150,7 +256,7 @@ fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()>
             ))?;
             if prompt::ask(&format!(
                 "Restore PVC {pvc} from {}?",
-                choice::describe(step.choice.snapshot)
+                snapshots::describe(step.choice.snapshot)
             ))? {
                 step.action = Action::Restore;
             } else {

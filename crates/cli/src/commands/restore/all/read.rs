@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_api::catalog::{UnplacedNamespace, UnplacedOmitted};
+use holdfast_api::catalog::{ForeignSnapshots, UnplacedNamespace, UnplacedOmitted};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
 use holdfast_core::units;
@@ -24,6 +24,8 @@ use crate::commands::restore::Args;
 use crate::recovery::elsewhere;
 use crate::terminal::scan;
 
+/// How many namespaces send requests to the API server at once.
+pub const PARALLEL_NAMESPACES: usize = 8;
 /// The age at which a scan is repeated, because the original may have taken backups since.
 const MAX_SCAN_AGE: SignedDuration = SignedDuration::from_mins(5);
 
@@ -224,7 +226,41 @@ impl Backups {
                 repository.object_name()
             ))
         });
-        paragraphs.collect::<Vec<_>>().join("\n")
+        let ignored = self.repositories.iter().filter_map(|repository| {
+            let cluster = cluster_name(repository)?;
+            let mode = repository.repository_spec()?.catalog.as_ref()?.foreign_snapshots?;
+            (mode == ForeignSnapshots::Ignore).then(|| format!(
+                "Repository {} has spec.catalog.foreignSnapshots: Ignore, so any backups of a cluster with another \
+                 name than {cluster} are left out.",
+                repository.name_any()
+            ))
+        });
+        paragraphs.chain(ignored).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Whether each named cluster in the repository wrote while this cluster, or the one that it replaces, had no name.
+    fn ran_beside_named_clusters(&self, repository: &AnyObject) -> bool {
+        let backups = self
+            .snapshots
+            .values()
+            .flatten()
+            .filter(|backup| is_in(backup, repository));
+        let starts: Vec<_> = backups.filter_map(snapshots::started).collect();
+        let overlaps = |named: &UnplacedNamespace| {
+            let interval = named.previous_start_time.unwrap_or(named.start_time)..named.start_time;
+            repository
+                .creation_timestamp()
+                .is_some_and(|created| created.0 < named.start_time)
+                || starts.iter().any(|start| interval.contains(start))
+        };
+        let namespaces = catalog(repository).unplaced_namespaces;
+        pvcs_by_suffix(repository, self.scope.as_deref())
+            .keys()
+            .all(|suffix| {
+                namespaces
+                    .iter()
+                    .any(|named| named.name.ends_with(&format!(".{suffix}")) && overlaps(named))
+            })
     }
 
     /// Reports the repositories that may have backups of PVCs which the command has not seen.
@@ -239,7 +275,7 @@ impl Backups {
         // A cluster that has its own name shares the repository on purpose. One without may have lost its name.
         for repository in self.shared().filter(|own| cluster_name(own).is_none()) {
             let pvcs: usize = pvcs_by_suffix(repository, self.scope.as_deref()).values().sum();
-            if pvcs > 0 {
+            if pvcs > 0 && !self.ran_beside_named_clusters(repository) {
                 let reason = "It has backups of a named cluster, and this cluster has no name. Set \
                               spec.identityDefaults.cluster to the same name to restore them, or to another name if \
                               that cluster still runs.";
@@ -289,10 +325,7 @@ impl Backups {
                     None => scan::request(connection, repository, deadline).await.map(drop),
                 }
             });
-        scans
-            .buffer_unordered(super::PARALLEL_NAMESPACES)
-            .try_collect()
-            .await
+        scans.buffer_unordered(PARALLEL_NAMESPACES).try_collect().await
     }
 
     async fn explain_absence(&self, connection: &Connection, args: &Args) -> String {

@@ -1,16 +1,13 @@
-//! Checks and creates the Restores of the missing PVCs.
+//! Creates the Restores of the missing PVCs.
 //!
 //! Two commands that run at once give a PVC's Restore the same name, so the second waits for that of the first.
 
-use std::cell::Cell;
-
 use anyhow::Result;
-use futures::future::join_all;
 use holdfast_api::Restore;
 use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
 
-use super::Recovery;
+use super::context::Recovery;
 use crate::backups::choice::Choice;
 use crate::backups::selection::SelectedBackup;
 use crate::backups::{runs, snapshots};
@@ -18,59 +15,8 @@ use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::commands::restore::Args;
 use crate::recovery::plan::{Action, Plan};
+use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
-use crate::terminal::{progress, restore_check};
-
-/// The most PVCs that are checked before the last question. The user waits for a Job for each, and every Restore repeats
-/// the check.
-const MAX_CHECKS: usize = 16;
-
-/// Runs each Restore as a dry run, and prints why it would be refused or how its files would differ from the originals.
-pub async fn check(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
-    let mut wanted = Vec::new();
-    // A check would still run without the root access that the user has just allowed.
-    for plan in plans
-        .iter()
-        .filter(|plan| plan.objects.allows_root || !recovery.consent.root.contains(plan.name()))
-    {
-        wanted.extend(
-            plan.choices(|action| action == Action::Restore)
-                .into_iter()
-                .map(|choice| (plan.name(), choice)),
-        );
-    }
-    if wanted.len() > MAX_CHECKS {
-        return Ok(());
-    }
-    let done = &Cell::new(0);
-    let checks = wanted.iter().map(|(namespace, choice)| async move {
-        let title = recovery.layout.title(namespace, choice.pvc);
-        let connection = recovery.connection.in_namespace(namespace);
-        if let Err(error) = Box::pin(check_one(&connection, recovery.args, choice, &title)).await {
-            transcript::warn(&format!("cannot check PVC {title}: {error:#}"));
-        }
-        done.update(|count| count + 1);
-    });
-    progress::overall(
-        "Checking",
-        wanted.len(),
-        || (done.get(), String::new()),
-        join_all(checks),
-    )
-    .await
-    .map(drop)
-}
-
-async fn check_one(connection: &Connection, args: &Args, choice: &Choice<'_>, title: &str) -> Result<()> {
-    let request = restore_check::dry_run_of(connection, &manifest(connection, args, choice).await?);
-    for check in restore_check::run(connection, vec![request], args.flags.deadline()).await? {
-        match restore_check::refusal(&check, title) {
-            Some(refusal) => transcript::warn(&refusal),
-            None => warn_about_differences(&check, title),
-        }
-    }
-    Ok(())
-}
 
 /// The output of `--dry-run`, after the plan.
 pub async fn preview(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<String> {

@@ -1,34 +1,29 @@
-//! Lets this cluster manage the backups of the cluster that it replaces (`docs/design/retention.md#other-clusters`).
+//! Plans how this cluster takes over the backups of the cluster that it replaces (`docs/design/retention.md#other-clusters`).
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
 use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::repository::Engine;
 use holdfast_api::{RepositorySpec, Snapshot, names};
-use holdfast_core::command::quote;
 use kube::ResourceExt as _;
 
-use super::Recovery;
-use super::protect::Report;
+use super::context::Recovery;
 use super::read::is_in;
 use crate::backups::{choice, snapshots};
-use crate::client::MANAGER;
 use crate::client::any_object::AnyObject;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
 use crate::recovery::plan::Plan;
 use crate::recovery::protection::count_pruned;
-use crate::terminal::transcript;
 
 /// A change of a repository that is right only once the original is gone.
-struct Takeover<'a> {
-    repository: &'a AnyObject,
-    patch: MergePatch,
+pub struct Takeover<'a> {
+    pub repository: &'a AnyObject,
+    pub patch: MergePatch,
     /// Completes the sentence "This cluster can ...".
-    effect: String,
+    pub effect: String,
     /// Whether the answer that the original is gone is enough.
-    follows_from_answer: bool,
+    pub follows_from_answer: bool,
 }
 
 /// What the answer that the original is gone changes in the repositories, as sentences that each start with a space.
@@ -42,59 +37,8 @@ pub fn describe(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> String {
     effects.into_iter().collect()
 }
 
-/// Applies the confirmed changes, and prints the commands for the others. Then waits until the new policies have adopted
-/// their backups, so that the next command shows the final state.
-pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Report) -> Result<()> {
-    let Recovery {
-        connection,
-        args,
-        consent,
-        backups,
-        ..
-    } = recovery;
-    if !consent.is_original_gone && report.is_waiting() {
-        return Ok(());
-    }
-    for Takeover {
-        repository,
-        patch,
-        effect,
-        follows_from_answer,
-    } in plan(recovery, plans)
-    {
-        if consent.is_original_gone && follows_from_answer {
-            let namespace = repository.namespace();
-            match repository
-                .kind
-                .patch(connection, namespace.as_deref(), &repository.name_any(), &patch)
-                .await
-            {
-                Ok(_) => {
-                    recovery.say(&format!("This cluster will now {effect}."))?;
-                    continue;
-                }
-                // For example, the user is no approver.
-                Err(error) => transcript::warn(&format!("{error:#}")),
-            }
-        }
-        recovery.say(&format!(
-            "\nIf the original is permanently gone, let this cluster {effect}:\n    kubectl patch {} --type=merge -p {} \
-             --field-manager={MANAGER}",
-            repository.object_name(),
-            quote(&patch.to_string())
-        ))?;
-    }
-    let is_used = |repository: &AnyObject| !restored_from(repository, plans).is_empty();
-    if report.has_written()
-        && args.flags.wait
-        && let Err(error) = backups.scan(connection, args, is_used).await
-    {
-        transcript::warn(&format!("{error:#}"));
-    }
-    Ok(())
-}
-
-fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<'a>> {
+/// The changes that the repositories of the restored PVCs need.
+pub fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<'a>> {
     let mut takeovers = Vec::new();
     for repository in &recovery.backups.repositories {
         let name = repository.name_any();
@@ -145,7 +89,7 @@ fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<'a>>
 }
 
 /// The chosen backups of the restored PVCs that are in the repository.
-fn restored_from<'a>(repository: &AnyObject, plans: &[Plan<'a>]) -> Vec<&'a Snapshot> {
+pub fn restored_from<'a>(repository: &AnyObject, plans: &[Plan<'a>]) -> Vec<&'a Snapshot> {
     let namespace = repository.namespace();
     let users = plans
         .iter()

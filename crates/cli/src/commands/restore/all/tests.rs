@@ -309,11 +309,39 @@ async fn backups_with_the_suffix_of_another_cluster_are_reported() {
     env.advance("10s").await;
     env.ok(line).await.assert_has("The backups of 1 PVC");
     assert!(env.get("namespaces/blog").is_null());
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "catalog": { "foreignSnapshots": "Ignore" } } }),
+    );
+    env.advance("10m").await;
+    env.ok(line).await.assert_has("foreignSnapshots: Ignore");
+    env.advance("10m").await;
 
     env.put("clusterrepositories/nas", named("west"));
     env.advance("10s").await;
     env.ok(line).await;
     assert_eq!(files(&env, "blog/data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unnamed_cluster_recovers_beside_a_named_one_that_still_runs() {
+    let env = shared(&["blog", "shop"], &["data"]).await;
+    env.edit_backups(|backup| {
+        if backup.source.hostname == "blog" {
+            backup.source.hostname = "blog.west".into();
+        }
+    });
+    let env = rebuild(&env, "--cluster").await;
+    let now = env.now();
+    env.edit_backups(|backup| {
+        if backup.source.hostname == "blog.west" {
+            backup.start = now;
+        }
+    });
+    env.advance("10m").await;
+    env.ok("restore --all -A --yes")
+        .await
+        .assert_has("The backups of 1 PVC");
 }
 
 #[tokio::test(start_paused = true)]
@@ -463,14 +491,14 @@ async fn retain_and_suspension_come_back_and_restic_is_maintained_again() {
     old.init("--engine restic").await;
     old.add_application("shop", "wiki", &["data"]).await;
     old.ok("protect deployment/wiki").await;
-    let spec = json!({ "defaultDeletionPolicy": "Retain", "mover": { "nodeSelector": { "a": "b" } } });
+    let spec = json!({ "defaultDeletionPolicy": "Retain", "credentialProjection": { "enabled": false }, "mover": { "nodeSelector": { "a": "b" } } });
     old.put("snapshotpolicies/wiki", json!({ "spec": spec }));
     old.ok("suspend schedule/wiki").await;
     old.ok("backup wiki").await;
     let env = rebuild(&old, "--engine restic").await;
     env.ok("restore --all --yes")
         .await
-        .assert_has("set these again: mover.nodeSelector");
+        .assert_has("set these again: credentialProjection, mover.nodeSelector");
     assert!(env.names("maintenances").is_empty());
     let output = env.ok(RECOVER).await;
     assert_eq!(
@@ -491,6 +519,7 @@ async fn last_good_backup_is_proposed_and_needs_no_question_after_a_rollback() {
         old.ok("backup wiki").await;
         if is_rolled_back {
             old.ok(&format!("rollback snapshot/{good} --yes")).await;
+            old.ok("backup wiki").await;
         }
         let env = rebuild(&old, "").await;
         let output = env.run(RECOVER).await;
@@ -500,9 +529,9 @@ async fn last_good_backup_is_proposed_and_needs_no_question_after_a_rollback() {
             let first = output.command("restore snapshot/");
             env.ok(&first.replacen("restore ", "restore --to copy ", 1)).await;
             assert_eq!(files(&env, "copy"), "v1");
-            env.answer("restore --all", &["yes"; 3])
+            env.answer("restore --all", &["1", "yes", "yes"])
                 .await
-                .assert_has("is much smaller");
+                .assert_has("much smaller");
         }
         assert_eq!(files(&env, "data"), "v1");
     }
@@ -636,8 +665,7 @@ async fn backup_of_an_unrestored_pvc_is_passed_over_without_recorded_settings() 
     let env = rebuild(&old, "").await;
     let refused = env.run(RECOVER).await;
     assert_ne!(refused.code, 0, "{refused}");
-    env.answer("restore --all", &["yes"; 2])
-        .await
-        .assert_has("no recorded settings");
+    let output = env.answer("restore --all --original-gone", &["1", "yes"]).await;
+    assert_eq!(output.assert_has("no recorded settings").code, 5);
     assert_eq!(files(&env, "data"), "v1");
 }

@@ -11,7 +11,7 @@ use kube::ResourceExt as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Recovery;
+use super::context::Recovery;
 use crate::backups::runs::{self, Run as _};
 use crate::client::objects;
 use crate::terminal::restore_check::{self, BlockedTime};

@@ -145,12 +145,7 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
         "PVC index, pages: No backup can be chosen",
     )
     .await?;
-    user.expect(
-        "restore --all --user 4321",
-        4,
-        "PVC pages: Owners change: user 4321",
-    )
-    .await?;
+    user.expect("restore --all", 4, "rerun with --yes").await?;
     assert_eq!(kubectl(&scenario, "get pvc -o name").await?, "");
 
     let protect = "restore --all --yes --original-gone";

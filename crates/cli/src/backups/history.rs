@@ -1,0 +1,275 @@
+//! Asks [`holdfast_core::history`] about the backups that a command would take, and describes the candidates between which
+//! a user must choose (`docs/design/plugin.md#choosing-a-backup`). Performs no I/O.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_cache::health::PvcState;
+use holdfast_core::command::Command;
+use holdfast_core::history::{Backup, Choice, Facts, History, LossKind};
+use holdfast_core::units;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::backups::snapshots::{self, argument, describe, started};
+use crate::client::clock;
+
+/// The history of one PVC, with the Snapshots that it names.
+#[derive(Debug)]
+pub struct PvcHistory<'a> {
+    pub pvc: &'a str,
+    pub history: History,
+    by_name: BTreeMap<String, &'a Snapshot>,
+    /// The PVC exists, and the backups are those of another namespace, or of a cluster that still ran after its creation.
+    pub is_of_other_volume: bool,
+}
+
+/// The last backup of data that a PVC has lost.
+#[derive(Debug, Clone, Copy)]
+pub struct Lost<'a> {
+    pub kind: LossKind,
+    pub snapshot: &'a Snapshot,
+}
+
+impl<'a> PvcHistory<'a> {
+    /// Evaluates the PVC named `pvc`. `all`, `pvcs` and `policies` are the objects of its namespace.
+    pub fn new(
+        pvc: &'a str,
+        all: &'a [Snapshot],
+        pvcs: &[PersistentVolumeClaim],
+        policies: &[SnapshotPolicy],
+    ) -> Self {
+        let backups = all
+            .iter()
+            .filter(|snapshot| snapshots::pvc(snapshot) == Some(pvc));
+        let views: Vec<_> = backups
+            .clone()
+            .flat_map(snapshots::view_of)
+            .map(Arc::new)
+            .collect();
+        let evaluate = |existing| holdfast_cache::history::of_pvc(existing, &views, policies, clock::now());
+        let existing = pvcs.iter().find(|existing| existing.name_any() == pvc);
+        let history = evaluate(existing);
+        let is_of_other_volume = existing.is_some() && history.last_good().is_none();
+        Self {
+            pvc,
+            history: if is_of_other_volume {
+                evaluate(None)
+            } else {
+                history
+            },
+            by_name: backups.map(|snapshot| (snapshot.name_any(), snapshot)).collect(),
+            is_of_other_volume,
+        }
+    }
+
+    /// Evaluates the existing PVC again, as if nobody had accepted a loss.
+    pub fn reopen_accepted_losses(&mut self, pvc: &PvcState) {
+        let mut backups = self.history.backups().to_vec();
+        for record in backups.iter_mut().flat_map(|backup| &mut backup.provenance) {
+            record.accepted_before = None;
+        }
+        let facts = Facts {
+            volume: Some(pvc.volume.clone()),
+            backups,
+            ..Facts::default()
+        };
+        self.history = History::new(facts, clock::now());
+    }
+
+    fn snapshot(&self, backup: &Backup) -> Option<&'a Snapshot> {
+        self.by_name.get(&backup.name).copied()
+    }
+
+    /// The open losses, oldest first.
+    pub fn losses(&self) -> Vec<Lost<'a>> {
+        let losses = self.history.losses().iter();
+        losses
+            .filter_map(|loss| {
+                Some(Lost {
+                    kind: loss.kind,
+                    snapshot: self.snapshot(&loss.backup)?,
+                })
+            })
+            .collect()
+    }
+
+    /// The open losses whose data `backup` lacks, oldest first.
+    pub fn lost_before(&self, backup: &Snapshot) -> Vec<Lost<'a>> {
+        match self.history.choose(started(backup), true) {
+            Choice::Two { .. } => self
+                .losses()
+                .into_iter()
+                .filter(|lost| started(lost.snapshot) < started(backup))
+                .collect(),
+            Choice::One(_) | Choice::None | Choice::ListIncomplete(_) => Vec::new(),
+        }
+    }
+
+    /// The backup to take instead of `newest`, if a user has given up its data and has chosen no time.
+    pub fn replacement(&self, newest: &Snapshot, at: Option<Timestamp>) -> Option<&'a Snapshot> {
+        let candidates = self.history.candidates();
+        let given_up = &self.history.backups()[candidates.len()..];
+        if at.is_some() || given_up.iter().all(|backup| backup.name != newest.name_any()) {
+            return None;
+        }
+        self.snapshot(candidates.last()?)
+    }
+
+    /// A sentence for a command that reads `backup`, if it lacks earlier data.
+    pub fn note(&self, backup: &Snapshot) -> Option<String> {
+        let losses = self.lost_before(backup);
+        let earlier: Vec<_> = losses.iter().map(|lost| describe(lost.snapshot)).collect();
+        Some(format!(
+            "{} That data is in {}.",
+            self.explain(*losses.first()?),
+            earlier.join(" and ")
+        ))
+    }
+
+    fn explain(&self, lost: Lost<'_>) -> String {
+        let pvc = self.pvc;
+        match lost.kind {
+            LossKind::Recreated => {
+                format!("PVC {pvc} was re-created, so its newer backups lack the earlier data.")
+            }
+            LossKind::Uncertain => {
+                format!("PVC {pvc} was re-created, so its newer backups may lack the earlier data.")
+            }
+            LossKind::Shrunk => {
+                format!("The newer backups of PVC {pvc} are much smaller, so they lack earlier data.")
+            }
+        }
+    }
+
+    /// The advice to compare before a rollback, if Holdfast cannot know whether the PVC has lost anything.
+    pub fn comparison(&self) -> Option<String> {
+        let earlier = self
+            .losses()
+            .into_iter()
+            .find(|lost| lost.kind == LossKind::Uncertain)?
+            .snapshot;
+        let newest = self.snapshot(self.history.newest()?)?;
+        // A browse session serves the backups of one identity.
+        let command = if started(newest) > started(earlier)
+            && snapshots::identity(newest) == snapshots::identity(earlier)
+        {
+            Command::new("diff").args([earlier, newest].map(argument))
+        } else {
+            Command::new("ls").arg(argument(earlier))
+        };
+        Some(format!(
+            "The data may be intact, so first compare the files: `{}`.",
+            command.namespace(earlier.namespace()?)
+        ))
+    }
+
+    /// The PVC's backup that goes with `other`, which may be of another PVC: that of the same run, or else the next of
+    /// its own candidates, of which `newest` is the last.
+    fn counterpart(&self, other: &Snapshot, newest: &'a Snapshot) -> &'a Snapshot {
+        let run = |snapshot| Some((snapshots::run(snapshot)?, snapshots::repository(snapshot)));
+        let mut all = self
+            .history
+            .backups()
+            .iter()
+            .filter_map(|backup| self.snapshot(backup));
+        let in_run = all.rfind(|backup| run(other).is_some() && run(backup) == run(other));
+        let mut earlier = self.lost_before(newest).into_iter().map(|lost| lost.snapshot);
+        in_run
+            .or_else(|| earlier.find(|backup| started(backup) >= started(other)))
+            .unwrap_or(newest)
+    }
+}
+
+/// One backup of each PVC that is restored together with the others, by the name of the PVC.
+pub type Candidate<'a> = BTreeMap<&'a str, &'a Snapshot>;
+
+/// The data that some PVCs can get while a loss is open.
+pub struct Candidates<'a> {
+    /// What was lost, in lines of text.
+    pub explanation: String,
+    /// At least two, oldest first.
+    pub all: Vec<Candidate<'a>>,
+}
+
+impl<'a> Candidates<'a> {
+    /// `proposed` has the backup that a command would take of each PVC. Returns `None` if none lacks earlier data.
+    pub fn find(proposed: &[(&PvcHistory<'a>, &'a Snapshot)]) -> Option<Self> {
+        let (mut lines, mut earlier) = (Vec::new(), Vec::new());
+        for (history, newest) in proposed {
+            let losses = history.lost_before(newest);
+            if let Some(first) = losses.first() {
+                lines.push(history.explain(*first));
+                lines.extend(history.comparison());
+            }
+            earlier.extend(losses.iter().map(|lost| lost.snapshot));
+        }
+        earlier.sort_by_key(|snapshot| started(snapshot));
+        let with = |lost| {
+            proposed
+                .iter()
+                .map(|(history, newest)| (history.pvc, history.counterpart(lost, newest)))
+                .collect()
+        };
+        let mut all: Vec<Candidate<'a>> = earlier.into_iter().map(with).collect();
+        all.push(
+            proposed
+                .iter()
+                .map(|(history, newest)| (history.pvc, *newest))
+                .collect(),
+        );
+        all.dedup();
+        (all.len() > 1).then(|| Self {
+            explanation: lines.join("\n"),
+            all,
+        })
+    }
+
+    /// Whether the answer decides about this PVC.
+    pub fn covers(&self, pvc: &str) -> bool {
+        self.all.iter().any(|candidate| candidate.contains_key(pvc))
+    }
+
+    /// Each candidate with its name.
+    pub fn labelled(&self) -> impl Iterator<Item = (&'static str, &Candidate<'a>)> {
+        let labels = std::iter::repeat_n("the earlier data", self.all.len() - 1).chain(["the newer data"]);
+        labels.zip(&self.all)
+    }
+
+    /// The explanation, and the `commands` that restore each candidate. The earlier data comes first, because users paste
+    /// the first command.
+    pub fn offer(&self, commands: impl Fn(&[&Snapshot]) -> Vec<Command>) -> String {
+        let mut text = format!("{}\nChoose the data to restore:", self.explanation);
+        for (label, candidate) in self.labelled() {
+            let backups: Vec<_> = candidate.values().copied().collect();
+            for command in commands(&backups) {
+                text += &format!(
+                    "\n    {}",
+                    command.comment(format!("{label}, {}", summary(&backups)))
+                );
+            }
+        }
+        text
+    }
+}
+
+/// The total size and the first start of some backups, as in `2 GiB of 2026-03-01T12:00:00Z`.
+pub fn summary(backups: &[&Snapshot]) -> String {
+    let bytes = backups
+        .iter()
+        .copied()
+        .filter_map(snapshots::size)
+        .reduce(i64::saturating_add);
+    let start = backups
+        .iter()
+        .copied()
+        .filter_map(started)
+        .min()
+        .unwrap_or_default();
+    format!(
+        "{} of {start:.0}",
+        bytes.map_or_else(|| "backup".to_owned(), units::bytes)
+    )
+}

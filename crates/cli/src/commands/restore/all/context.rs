@@ -1,0 +1,138 @@
+//! Holds what the stages of a recovery share: the flags, the backups, the user's answers and the results.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use futures::{StreamExt as _, stream};
+use holdfast_core::command::Command;
+
+use super::describe::Layout;
+use super::read::{Backups, PARALLEL_NAMESPACES};
+use super::tally::{Subject, Tally};
+use crate::backups::snapshots;
+use crate::client::connect::Connection;
+use crate::commands::restore::Args;
+use crate::recovery::namespace::NamespaceObjects;
+use crate::recovery::protection::Setting;
+use crate::recovery::storage::Storage;
+
+/// The state that the stages of one command share.
+pub struct Recovery<'a> {
+    pub connection: &'a Connection,
+    pub args: &'a Args,
+    pub layout: Layout,
+    pub backups: Backups,
+    pub storage: Storage,
+    pub consent: Consent,
+    pub tally: Tally,
+}
+
+impl Recovery<'_> {
+    /// Prints a paragraph, unless it is empty.
+    pub fn say(&self, text: &str) -> Result<()> {
+        match text.trim_end() {
+            "" => Ok(()),
+            text => self.args.flags.say(text),
+        }
+    }
+
+    pub fn can_ask(&self) -> bool {
+        self.args.flags.can_ask(self.args.yes)
+    }
+
+    /// The value of `--overwrite-pvc` that names the PVC.
+    pub fn overwrite_flag(&self, namespace: &str, pvc: &str) -> Option<&String> {
+        let titles = [format!("{namespace}/{pvc}"), self.layout.title(namespace, pvc)];
+        self.args.overwrite_pvc.iter().find(|name| titles.contains(name))
+    }
+
+    /// The command that continues this one in `namespace`, or else in the same scope. It chooses the same backups even if
+    /// newer ones appear. It has the user's flags, and none that a backup asks for.
+    pub fn repeat(&self, namespace: Option<&str>, is_original_gone: bool) -> Command {
+        let Args {
+            backup,
+            namespaces,
+            storage,
+            ..
+        } = self.args;
+        let scope = namespace.or((!namespaces.all_namespaces).then_some(&self.connection.namespace));
+        let system = if scope.is_none() {
+            namespaces.system_namespaces
+        } else {
+            None
+        };
+        let command = Command::new("restore --all")
+            .flag_if("--yes", self.args.yes)
+            .flag_if("--original-gone", is_original_gone)
+            .option("--at", format!("{:.0}", backup.at.unwrap_or(self.backups.newest)))
+            .options("--repository", &backup.repository)
+            .options("--storage-class", &storage.storage_class)
+            .flag_if("--keep-access-modes", storage.keep_access_modes)
+            .options("--allow-root", &namespaces.allow_root)
+            .flag_if("--confirm=pruning", !self.args.confirm.is_empty())
+            .flag_if("--system-namespaces", system == Some(true))
+            .flag_if("--system-namespaces=false", system == Some(false))
+            .scope(scope);
+        self.args.user.add_to(command)
+    }
+
+    /// Reads the namespaces that have Snapshots. With `-A`, one that cannot be read is left out.
+    pub async fn read_namespaces(&mut self) -> Result<Vec<NamespaceObjects>> {
+        let connection = self.connection;
+        let reads =
+            stream::iter(std::mem::take(&mut self.backups.snapshots)).map(|(name, backups)| async move {
+                let pvcs = backups
+                    .iter()
+                    .filter_map(snapshots::pvc)
+                    .collect::<BTreeSet<_>>()
+                    .len();
+                (
+                    NamespaceObjects::read(&connection.in_namespace(&name), backups).await,
+                    name,
+                    pvcs,
+                )
+            });
+        let mut all = Vec::new();
+        for (result, name, pvcs) in reads.buffered(PARALLEL_NAMESPACES).collect::<Vec<_>>().await {
+            match result {
+                Err(error) if self.args.namespaces.all_namespaces && self.args.flags.dry_run.is_none() => {
+                    self.tally
+                        .fail(Subject::Namespace(&name, pvcs), format!("{error:#}"));
+                }
+                result => all.push(result?),
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// What the user has confirmed.
+#[derive(Debug, Default)]
+pub struct Consent {
+    pub is_original_gone: bool,
+    /// The namespaces that need no further question to be recovered.
+    pub namespaces: BTreeSet<String>,
+    /// The namespaces whose Jobs may run as root.
+    pub root: BTreeSet<String>,
+    pub without_root: BTreeSet<String>,
+    /// By namespace and policy, without [`Setting::Root`].
+    pub settings: BTreeMap<(String, String), BTreeSet<Setting>>,
+}
+
+impl Consent {
+    /// What the flags confirm.
+    pub fn new(args: &Args) -> Self {
+        Self {
+            is_original_gone: args.original_gone,
+            root: args.namespaces.allow_root.iter().cloned().collect(),
+            ..Self::default()
+        }
+    }
+
+    /// The confirmed settings of a policy.
+    pub fn settings_of(&self, namespace: &str, policy: &str) -> BTreeSet<Setting> {
+        let root = self.root.contains(namespace).then_some(Setting::Root);
+        let confirmed = self.settings.get(&(namespace.to_owned(), policy.to_owned()));
+        confirmed.into_iter().flatten().copied().chain(root).collect()
+    }
+}
