@@ -98,7 +98,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [patch]
-  # Rebind a populated volume to its target PVC. Restricted by policies/volumes.yaml.
+  # Rebind a populated volume to its target PVC, and record a restored volume's provenance. Restricted by policies/volumes.yaml.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, patch]

@@ -113,8 +113,8 @@ pub struct BinnedSnapshot {
     pub timing: Timing,
     /// Size and file counts of the backup.
     pub stats: Option<Stats>,
-    /// The Snapshot's `status.unrestoredBackupTime`.
-    pub unrestored_backup_time: Option<Timestamp>,
+    /// The Snapshot's `status.provenance`.
+    pub provenance: Option<String>,
     /// The Snapshot's `spec.pin`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pin: bool,

@@ -98,7 +98,8 @@ pub struct CatalogStatus {
     pub without_namespace_count: Option<i64>,
     /// Namespaces with PVCs whose backups have no Snapshot objects for this repository, at most 2000. For a
     /// ClusterRepository, the namespace does not exist or is not allowed. For a Repository, it has the objects.
-    /// A name of the form `NAMESPACE.CLUSTER` stands for the backups of another named cluster.
+    /// A name of the form `NAMESPACE.CLUSTER` stands for the backups of a cluster whose
+    /// `identityDefaults.cluster` is CLUSTER.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unplaced_namespaces: Vec<UnplacedNamespace>,
     /// What does not fit in `unplacedNamespaces`. A later scan lists it, once the listed namespaces exist.
@@ -134,7 +135,8 @@ pub struct CatalogStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UnplacedNamespace {
-    /// Name of the namespace, or `NAMESPACE.CLUSTER` for the backups of another named cluster.
+    /// Name of the namespace, or `NAMESPACE.CLUSTER` for the backups of a cluster whose
+    /// `identityDefaults.cluster` is CLUSTER.
     pub name: String,
     /// Number of PVCs that have backups.
     pub pvc_count: u32,

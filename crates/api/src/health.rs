@@ -166,35 +166,6 @@ pub fn accepted_before(metadata: &ObjectMeta) -> Option<Timestamp> {
         .ok()
 }
 
-/// The last complete restore of a whole backup into a PVC. Its JSON is the value of [`names::LAST_RESTORE`].
-#[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct LastRestore {
-    /// UID of the PVC, so that a copy of its manifest does not count as restored.
-    pub pvc_uid: String,
-    /// End of the restore.
-    pub time: Timestamp,
-    /// Start of the backup. `None` if the Restore found no backup, and left its new volume empty.
-    pub backup_time: Option<Timestamp>,
-    /// Logical size of the backup in bytes.
-    pub size_bytes: Option<u64>,
-    /// When the PVC first received a backup from before its creation.
-    pub refilled_at: Option<Timestamp>,
-    /// This Restore or an earlier one left the new volume empty.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub created_empty: bool,
-}
-
-impl LastRestore {
-    /// Reads the record of this PVC.
-    #[must_use]
-    pub fn of(pvc: &ObjectMeta) -> Option<Self> {
-        let record: Self = serde_json::from_str(pvc.annotations.as_ref()?.get(names::LAST_RESTORE)?).ok()?;
-        (pvc.uid.as_ref() == Some(&record.pvc_uid)).then_some(record)
-    }
-}
-
 /// A restore that began to overwrite a whole PVC. Its JSON is the value of [`names::RESTORE_UNFINISHED`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -203,7 +174,9 @@ pub struct UnfinishedRestore {
     pub pvc_uid: String,
     /// Name of the Restore.
     pub restore: String,
-    /// When its first Job was created.
+    /// Name of its first Job that may have written.
+    pub job: String,
+    /// When that Job was created.
     pub time: Timestamp,
 }
 

@@ -31,6 +31,7 @@ mod new_pvc;
 pub mod one_time;
 pub mod policy;
 pub mod protection;
+pub mod provenance;
 pub mod reference;
 pub mod replication;
 pub mod repository;

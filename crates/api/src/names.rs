@@ -174,8 +174,8 @@ pub const STARTED_UID: &str = "kopiur.home-operations.com/started-uid";
 pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";
 /// Annotation on a PVC that a Restore created: the time at which it received its volume.
 pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
-/// Annotation on a PVC: the JSON of its [`crate::health::LastRestore`].
-pub const LAST_RESTORE: &str = "kopiur.home-operations.com/last-restore";
+/// Annotation on a PVC or PersistentVolume: where its data began (`docs/design/history.md#what-is-recorded`).
+pub const PROVENANCE: &str = "kopiur.home-operations.com/provenance";
 /// Annotation on a PVC: the JSON of its [`crate::health::UnfinishedRestore`], until a restore completes.
 pub const RESTORE_UNFINISHED: &str = "kopiur.home-operations.com/restore-unfinished";
 /// Annotation on a PVC or one of its Snapshots: the user accepts that the PVC lacks the data of the backups that started

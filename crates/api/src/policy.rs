@@ -511,18 +511,23 @@ pub struct RetentionStatus {
     /// Recent backup sizes of each source, from which retention detects that a source shrank.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sizes: Vec<SourceSizes>,
+    /// IDs of the backups that are kept because their PVC has lost their data. At most three for each PVC and repository.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exempt_backups: Vec<String>,
 }
 
-/// Recent backup sizes of one source in one repository.
+/// Recent backup sizes of one lineage of a source in one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSizes {
     /// The repository and the source path.
     pub source: String,
+    /// ID of the lineage.
+    pub lineage: String,
     /// The last ten backups, oldest first, including pruned ones.
     #[serde(default)]
     pub recent: Vec<BackupSize>,
-    /// The backups that retention keeps because a later one was much smaller, or is of a re-created PVC.
+    /// The backups that retention keeps because a later one was much smaller.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exempt: Vec<BackupSize>,
 }

@@ -88,8 +88,6 @@ pub struct RecordedProtection {
     pub hooks: Option<Hooks>,
     /// The restore test.
     pub test: Option<RecordedTest>,
-    /// The start of the PVC's last good backup, so that a recovery does not find a loss that was settled before it.
-    pub last_good_backup_time: Option<jiff::Timestamp>,
     /// Paths below `spec`, such as `mover.resources`, that the policy set and that are not recorded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrecorded: Vec<String>,

@@ -443,8 +443,11 @@ pub struct ResolvedRestore {
     pub owners: Vec<RecordedUser>,
     /// The settings of the PVC that was backed up, if the backup records them.
     pub volume: Option<RecordedVolume>,
-    /// Start time of an earlier backup that is more than ten times as large, if the newest backup was selected.
-    pub larger_snapshot_time: Option<Timestamp>,
+    /// The backup's PVC and lineage, in the format of a Snapshot's `status.provenance`. A whole restore passes the lineage on.
+    pub provenance: Option<String>,
+    /// Start time of an earlier backup whose data this one lacks, because the PVC was re-created or emptied in between.
+    /// Unset if the Restore names its backup.
+    pub earlier_data_time: Option<Timestamp>,
     /// Time the backup was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,

@@ -121,8 +121,9 @@ pub struct SnapshotStatus {
     pub source: Option<Box<crate::restore::RecordedSource>>,
     /// What the repository records about a discovered or adopted backup.
     pub discovered: Option<Discovered>,
-    /// Set if the PVC had been re-created and not restored: the start of the last good backup, whose data this one lacks.
-    pub unrestored_backup_time: Option<Timestamp>,
+    /// Which data the backup holds, as `key=value` pairs: the UIDs of the source PVC and its PersistentVolume, the lineage
+    /// (where the data began), and the data that was given up. Unset if another tool took the backup.
+    pub provenance: Option<String>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Size and file counts of the backup.
@@ -205,8 +206,6 @@ pub struct Discovered {
     pub volume: Option<Box<crate::restore::RecordedVolume>>,
     /// Settings of the policy that took the backup, as JSON. Only the newest backups of a source show them.
     pub protection: Option<String>,
-    /// Start of what was the PVC's last good backup when this backup began.
-    pub last_good_backup_time: Option<Timestamp>,
     /// A pod restarted between the hooks, so the backup is restored only by name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,

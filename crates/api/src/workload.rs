@@ -1,6 +1,5 @@
 //! Kubernetes' rules for workloads that both the operator and the plugin apply.
 
-use crate::health::LastRestore;
 use crate::names;
 use crate::restore::RecordedUser;
 use holdfast_core::restore::FileAccess;
@@ -142,19 +141,6 @@ pub fn was_provisioned_directly(pvc: &PersistentVolumeClaim) -> bool {
     volume
         .zip(pvc.metadata.uid.as_ref())
         .is_some_and(|(volume, uid)| volume.ends_with(&format!("-{uid}")))
-}
-
-/// Whether the PVC was empty when it was created.
-#[must_use]
-pub fn was_created_empty(pvc: &PersistentVolumeClaim) -> bool {
-    if populator(pvc).is_some() || created_by_restore(pvc).is_some() {
-        // Some provisioners ignore a populator, and a Restore that finds no backup can leave the volume empty.
-        was_provisioned_directly(pvc) || LastRestore::of(&pvc.metadata).is_some_and(|last| last.created_empty)
-    } else {
-        pvc.spec
-            .as_ref()
-            .is_none_or(|spec| spec.data_source_ref.is_none())
-    }
 }
 
 /// The UID of the Restore that created the PVC, according to its annotation.

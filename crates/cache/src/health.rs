@@ -3,15 +3,13 @@
 //! The operator adds what it knows about policies and Restores. The plugin calls [`of_pvc`] where it has no published
 //! result to present.
 
+use crate::history;
 use crate::keys::ObjectKey;
-use crate::retention;
 use crate::views::SnapshotView;
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::health::{LastRestore, PvcHealth, UnfinishedRestore, accepted_before};
-use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{names, workload};
-use holdfast_core::health::{Backup, Evidence, Facts, Previous, Restored, Volume, covering, evaluate};
-use holdfast_core::reasons::Reason;
+use holdfast_api::health::{PvcHealth, UnfinishedRestore, accepted_before};
+use holdfast_api::{names, provenance};
+use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -25,6 +23,8 @@ const MAX_SKEW: SignedDuration = SignedDuration::from_mins(10);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PvcState {
     pub uid: String,
+    /// The phase is Bound.
+    pub is_bound: bool,
     pub volume: Volume,
     /// The value of [`names::LOSS_ACCEPTED`].
     pub accepted_before: Option<Timestamp>,
@@ -38,21 +38,16 @@ impl PvcState {
     #[must_use]
     pub fn of(pvc: &PersistentVolumeClaim) -> Self {
         let has_label = |key| pvc.labels().get(key).is_some_and(|value| value == "true");
-        let restored = LastRestore::of(&pvc.metadata).and_then(|last| {
-            Some(Restored {
-                at: last.time,
-                backup_started_at: last.backup_time?,
-                bytes: last.size_bytes,
-                refilled_at: last.refilled_at,
-            })
-        });
         Self {
             uid: pvc.uid().unwrap_or_default(),
+            is_bound: pvc
+                .status
+                .as_ref()
+                .is_some_and(|status| status.phase.as_deref() == Some("Bound")),
             volume: Volume {
                 created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
-                created_empty: workload::was_created_empty(pvc),
                 size_varies: has_label(names::SIZE_VARIES_LABEL),
-                restored,
+                provenance: provenance::of(pvc, None),
             },
             accepted_before: accepted_before(&pvc.metadata),
             needs_no_backups: has_label(names::UNPROTECTED_LABEL),
@@ -74,14 +69,12 @@ pub fn of_pvc(
     key: &ObjectKey,
     pvc: Option<&PersistentVolumeClaim>,
     snapshots: &[Arc<SnapshotView>],
-    previous: Option<&PvcHealth>,
     now: Timestamp,
 ) -> PvcHealth {
     let state = pvc
         .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
         .map(PvcState::of);
     let mut facts = facts(state.as_ref(), snapshots, now);
-    recall(&mut facts, previous);
     accept_if_retired(&mut facts, state.as_ref());
     let health = evaluate(&facts, now);
     let good = health.last_good.as_ref().map(|backup| &backup.name);
@@ -100,9 +93,9 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
     // A backup from another namespace can be restored here, but says nothing about a PVC that has the same name.
     let relevant = snapshots
         .iter()
-        .filter(|view| pvc.is_none() || is_of_own_namespace(view));
+        .filter(|view| view.is_usable() && (pvc.is_none() || view.is_of_own_namespace()));
     let mut backups: Vec<_> = relevant
-        .filter_map(|view| Some((backup(view, now)?, view)))
+        .filter_map(|view| Some((history::backup(view, now)?, view)))
         .collect();
     backups.sort_by_key(|(backup, _)| backup.started_at);
     let newest = backups.iter().max_by_key(|(backup, _)| !backup.is_foreign);
@@ -122,9 +115,6 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
     Facts {
         volume: pvc.map(|pvc| pvc.volume.clone()),
         accepted_before: acceptance(pvc, snapshots, now),
-        known_good: newest.and_then(|(backup, view)| {
-            Some(view.discovered()?.last_good_backup_time?.min(backup.started_at))
-        }),
         // A Snapshot is discovered when its policy is gone, so this needs no stored time, which a tenant could not read.
         missing_since: newest
             .filter(|(_, view)| view.is_discovered())
@@ -142,10 +132,7 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
 /// Reduces a PVC's Snapshots, which are sorted by name, to the few from which [`facts`] gets the same acceptance and the
 /// same newest backups in each repository.
 #[must_use]
-pub fn newest_and_accepting(
-    snapshots: impl Iterator<Item = Arc<SnapshotView>>,
-    now: Timestamp,
-) -> Vec<Arc<SnapshotView>> {
+pub fn newest_and_accepting(snapshots: impl Iterator<Item = Arc<SnapshotView>>) -> Vec<Arc<SnapshotView>> {
     let mut kept: Vec<Arc<SnapshotView>> = Vec::new();
     let mut newest: BTreeMap<_, Arc<SnapshotView>> = BTreeMap::new();
     for view in snapshots {
@@ -153,8 +140,8 @@ pub fn newest_and_accepting(
             kept.push(view);
             continue;
         }
-        let is_foreign = backup(&view, now).map(|backup| backup.is_foreign);
-        let group = (view.recorded_repository(), is_foreign, is_of_own_namespace(&view));
+        let is_foreign = view.is_usable().then(|| view.is_foreign());
+        let group = (view.recorded_repository(), is_foreign, view.is_of_own_namespace());
         let entry = newest.entry(group).or_insert_with(|| Arc::clone(&view));
         if view.started_at() >= entry.started_at() {
             *entry = view;
@@ -163,25 +150,6 @@ pub fn newest_and_accepting(
     kept.extend(newest.into_values());
     kept.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     kept
-}
-
-/// Adds what only the `previous` published result still knows (see [`Facts::recall`]).
-pub fn recall(facts: &mut Facts, previous: Option<&PvcHealth>) {
-    let Some(entry) = previous else {
-        return;
-    };
-    let since = |reason| entry.problem(reason).map(|problem| problem.since);
-    let mut causes = entry
-        .problems
-        .iter()
-        .filter_map(|problem| problem.cause.as_deref());
-    let previous = Previous {
-        last_good: entry.last_good_backup.as_ref().map(|backup| backup.start_time),
-        missing_since: since(Reason::PvcMissing),
-        recreated_at: since(Reason::PvcRecreated),
-        follows_unrestored: causes.any(|cause| cause == Reason::PvcRecreated.as_str()),
-    };
-    facts.recall(&previous);
 }
 
 /// The latest acceptance on a PVC and its Snapshots.
@@ -211,47 +179,4 @@ pub fn accept_if_retired(facts: &mut Facts, pvc: Option<&PvcState>) -> bool {
         facts.accepted_before = facts.accepted_before.max(all);
     }
     is_retired
-}
-
-/// `None` for a safety backup, and for one that is unfinished, possibly inconsistent, gone or being deleted.
-fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
-    let discovered = view.discovered().cloned().unwrap_or_default();
-    if view.phase() == Some(SnapshotPhase::Failed)
-        || view.metadata.deletion_timestamp.is_some()
-        || view.is_safety_backup()
-        || view.is_vanished()
-        || view.restarted_pod().is_some()
-        || discovered.inconsistent
-    {
-        return None;
-    }
-    let stats = view.status.as_ref()?.stats.as_ref();
-    let username = view.source().map(|source| source.username).unwrap_or_default();
-    // Only Holdfast records the name of the PVC.
-    let is_ours =
-        discovered.other_cluster.is_none() && view.recorded_pvc().is_some() && is_of_own_namespace(view);
-    Some(Backup {
-        name: view.name_any(),
-        id: view.snapshot_id()?.to_owned(),
-        series: format!("{username}@{}", retention::group(view)?),
-        started_at: view.started_at(),
-        ended_at: retention::ended_at(view, now).unwrap_or(view.started_at()),
-        bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
-        is_foreign: view.policy().is_none() && !is_ours,
-        unrestored: view.status.as_ref()?.unrestored_backup_time,
-    })
-}
-
-/// A Repository, and a ClusterRepository's `fallbackNamespace`, also show the backups of other namespaces.
-fn is_of_own_namespace(view: &SnapshotView) -> bool {
-    let namespace = view.metadata.namespace.as_deref().unwrap_or_default();
-    // A ClusterRepository's `hostnameExpr` can put the namespace anywhere in the hostname.
-    let is_shared = view
-        .recorded_repository()
-        .is_some_and(|key| key.namespace().is_none());
-    view.policy().is_some()
-        || view.source().is_some_and(|source| {
-            source.hostname.split('.').next() == Some(namespace)
-                || (is_shared && source.hostname.contains(namespace))
-        })
 }

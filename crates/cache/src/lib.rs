@@ -10,6 +10,7 @@
 mod events;
 pub mod foreign_writes;
 pub mod health;
+pub mod history;
 pub mod keys;
 pub mod recycle_bin;
 pub mod retention;

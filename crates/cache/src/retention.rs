@@ -5,7 +5,8 @@ use crate::views::SnapshotView;
 use holdfast_api::policy::{BackupSize, Retention, SourceSizes};
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{conditions, names};
+use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_core::history::Sizes;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::shrink::{Backup, Exemption, SizeHistory};
 use holdfast_core::retention::{Completed, Keep, ended};
@@ -116,9 +117,19 @@ pub fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
         && ended_at(view, now).is_some_and(|at| now.duration_since(at) < SAFETY_BACKUP_RETENTION)
 }
 
-/// Converts an entry of `status.retention.sizes`.
+/// Converts the entries of the policy's `status.retention.sizes` for one [`group`].
 #[must_use]
-pub fn size_history(stored: &SourceSizes) -> SizeHistory {
+pub fn stored_sizes(policy: &SnapshotPolicy, group: &str) -> Sizes {
+    let retention = policy.status.iter().flat_map(|status| &status.retention);
+    let stored = retention
+        .flat_map(|retention| &retention.sizes)
+        .filter(|sizes| sizes.source == group);
+    stored
+        .map(|sizes| (sizes.lineage.clone(), size_history(sizes)))
+        .collect()
+}
+
+fn size_history(stored: &SourceSizes) -> SizeHistory {
     let backup = |size: &BackupSize| Backup {
         id: size.id.clone(),
         ended_at: size.ended_at,

@@ -73,9 +73,9 @@ pub struct SnapshotStatusView {
     /// What the repository records about a discovered or adopted snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discovered: Option<Box<DiscoveredView>>,
-    /// The start of the backup whose data this one lacks, because the PVC had been re-created.
+    /// Which data the backup holds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unrestored_backup_time: Option<jiff::Timestamp>,
+    pub provenance: Option<String>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Sizes and file counts.
@@ -113,7 +113,6 @@ pub struct SnapshotStatusView {
 #[serde(rename_all = "camelCase", default)]
 pub struct DiscoveredView {
     pub other_cluster: Option<String>,
-    pub last_good_backup_time: Option<jiff::Timestamp>,
     pub inconsistent: bool,
 }
 

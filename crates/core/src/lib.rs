@@ -11,6 +11,7 @@ pub mod command;
 pub mod deletion;
 pub mod hash;
 pub mod health;
+pub mod history;
 pub mod identity;
 pub mod jobs;
 pub mod periodic;

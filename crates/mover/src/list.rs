@@ -37,7 +37,7 @@ fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
     let mut total = 0;
     let fitting = candidates.into_iter().take_while(|(rank, size, _)| {
         total += size;
-        total <= chunks::SCAN_LIMIT / if *rank == 0 { 4 } else { 8 }
+        total <= chunks::SCAN_LIMIT / if *rank == 0 { 6 } else { 12 }
     });
     fitting.map(|(_, _, id)| id.clone()).collect()
 }

@@ -3,6 +3,7 @@
 use crate::access::is_system_directory;
 use crate::browse::tree;
 use crate::run::{Failed, failure, log};
+use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, other_names, search};
 use holdfast_engine::files::FileKind;
 use holdfast_engine::survey::Owners;
@@ -132,7 +133,11 @@ pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
             .filter(|name| FileAccess::parse(name).is_some()),
         omitted: omitted(info),
         owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
-        larger_snapshot_time: None,
+        provenance: metadata
+            .as_ref()
+            .and_then(provenance)
+            .map(|record| record.lineage_only().to_string()),
+        earlier_data_time: None,
         other_cluster: None,
     }
 }
@@ -142,9 +147,8 @@ pub(crate) fn resolve_in(
     cluster: &str,
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
-    let wants_newest = wanted.as_of.is_none() && wanted.offset == 0;
-    let describe = |info: &SnapshotInfo, larger: Option<Timestamp>| ResolvedSnapshot {
-        larger_snapshot_time: if wants_newest { larger } else { None },
+    let describe = |info: &SnapshotInfo, earlier: Option<Timestamp>| ResolvedSnapshot {
+        earlier_data_time: earlier,
         other_cluster: info.cluster.clone().filter(|c| c != cluster),
         ..describe(info)
     };
@@ -192,10 +196,10 @@ pub(crate) fn resolve_in(
         cluster: cluster.to_owned(),
     };
     Ok(report(match search(&candidates, &wanted) {
-        Choice::Found { snapshot, larger } => RestoreResult::Resolved {
+        Choice::Found { snapshot, earlier } => RestoreResult::Resolved {
             found: listing
                 .find(&snapshot.id)
-                .map(|info| Box::new(describe(info, larger))),
+                .map(|info| Box::new(describe(info, earlier))),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),
@@ -254,6 +258,10 @@ pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
     }
 }
 
+fn provenance(tag: &BackupMetadata) -> Option<Provenance> {
+    Provenance::parse(tag.provenance.as_ref()?)
+}
+
 /// `None` for the safety backup of a rollback, which holds the data that a user discarded.
 fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
     let metadata = BackupMetadata::from_tags(&info.tags);
@@ -267,6 +275,7 @@ fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
             path: info.source.path.clone(),
             start: info.start,
             size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
+            provenance: metadata.as_ref().and_then(provenance),
             pvc: metadata.and_then(|tag| tag.pvc),
             cluster: info.cluster.clone(),
         })

@@ -18,6 +18,7 @@ pub mod jobs;
 pub mod metrics;
 pub mod periodic;
 mod pins;
+mod provenance;
 pub mod purge;
 pub mod recycle_bin;
 pub mod repository;

@@ -4,7 +4,7 @@
 //! [`Assembly`] returns the listing only if every chunk arrived and the digest matches the Job's termination
 //! message. An identical duplicate chunk is harmless; a differing one invalidates the scan.
 
-use crate::metadata::{BackupMetadata, has_label_syntax, is_label_value};
+use crate::metadata::{BackupMetadata, PROVENANCE_LIMIT, has_label_syntax, is_label_value};
 use crate::work::SourceId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub const CHUNK_LIMIT: usize = 512 * 1024;
 
 /// Maximum bytes that the operator buffers per scan.
-pub const SCAN_LIMIT: usize = 64 * 1024 * 1024;
+pub const SCAN_LIMIT: usize = 96 * 1024 * 1024;
 
 /// One snapshot of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,8 +81,8 @@ pub struct ListedMetadata {
     /// The application restarted between the hooks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
-    /// See [`BackupMetadata::unrestored`].
-    pub unrestored: Option<Timestamp>,
+    /// See [`BackupMetadata::provenance`].
+    pub provenance: Option<String>,
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,
@@ -106,7 +106,7 @@ impl From<BackupMetadata> for ListedMetadata {
             safety: tag.safety,
             incomplete: tag.incomplete,
             inconsistent: tag.inconsistent,
-            unrestored: tag.unrestored,
+            provenance: tag.provenance.filter(|text| text.len() <= PROVENANCE_LIMIT),
             restore_needs_root: false,
             protection: None,
         }

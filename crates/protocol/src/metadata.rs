@@ -1,7 +1,7 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
 //! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume`, `run`, `safety`,
-//! `incomplete`, `inconsistent` and `unrestored`. Any client of the repository can write the tag, so its values are
+//! `incomplete`, `inconsistent` and `provenance`. Any client of the repository can write the tag, so its values are
 //! untrusted.
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,8 @@ pub const PROTECTION_TAG: &str = "kopiur-protection";
 const SCHEMA: u32 = 1;
 /// Maximum size of a [`SourceVolume`] in bytes of JSON, so that a Job's result fits in the pod's termination message.
 const VOLUME_LIMIT: usize = 1_300;
+/// Maximum length of [`BackupMetadata::provenance`] in a listing.
+pub(crate) const PROVENANCE_LIMIT: usize = 2_048;
 /// Maximum number of supplemental groups per user, so that a Job's result fits in the pod's termination message.
 pub const GROUPS_LIMIT: usize = 16;
 /// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
@@ -153,9 +155,8 @@ pub struct BackupMetadata {
     /// is known too late for this tag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
-    /// Set only if this backup is of a PVC that was re-created without a restore. The value is the start time of the
-    /// last backup that contains the earlier PVC's data.
-    pub unrestored: Option<jiff::Timestamp>,
+    /// Which data the backup holds (`docs/design/history.md#what-is-recorded`).
+    pub provenance: Option<String>,
 }
 
 impl BackupMetadata {
@@ -177,7 +178,7 @@ impl BackupMetadata {
             safety: false,
             incomplete: false,
             inconsistent: false,
-            unrestored: None,
+            provenance: None,
         }
     }
 

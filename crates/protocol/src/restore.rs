@@ -250,8 +250,10 @@ pub struct ResolvedSnapshot {
     pub owners: Vec<crate::metadata::BackupUser>,
     /// The settings of the source PVC, if recorded.
     pub volume: Option<Box<crate::metadata::SourceVolume>>,
-    /// If the newest snapshot was requested: the start of an earlier one that is more than ten times as large.
-    pub larger_snapshot_time: Option<Timestamp>,
+    /// The PVC and lineage of [`crate::metadata::BackupMetadata::provenance`], if recorded.
+    pub provenance: Option<String>,
+    /// Unless the query has an ID: the start of an earlier snapshot whose data this one lacks.
+    pub earlier_data_time: Option<Timestamp>,
     /// The cluster that took the snapshot, if it is not this cluster.
     pub other_cluster: Option<String>,
 }

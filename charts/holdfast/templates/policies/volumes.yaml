@@ -1,7 +1,8 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The operator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
 # policy limits the operator's patch permission to those volumes, within one namespace, and to reclaiming the volumes
-# that were provisioned for the temporary PVCs of backups, restore tests and abandoned restores.
+# that were provisioned for the temporary PVCs of backups, restore tests and abandoned restores. On any other volume, the
+# operator can change only the annotation `provenance`.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -34,6 +35,14 @@ spec:
         && object.spec.claimRef == oldObject.spec.claimRef && has(object.spec.claimRef.uid)
         && object.metadata.name.endsWith('-' + object.spec.claimRef.uid)
         && object.spec.persistentVolumeReclaimPolicy == 'Delete'
+    - name: onlyRecords
+      expression: >-
+        dyn(object).spec == dyn(oldObject).spec
+        && ['labels', 'finalizers', 'ownerReferences'].all(field,
+        dyn(object).metadata[?field].orValue(null) == dyn(oldObject).metadata[?field].orValue(null))
+        && [dyn(object), dyn(oldObject)].all(version, version.metadata.?annotations.orValue({}).all(key,
+        key == 'kopiur.home-operations.com/provenance'
+        || dyn(object).metadata.?annotations[?key] == dyn(oldObject).metadata.?annotations[?key]))
     - name: becomesTestCopy
       expression: >-
         variables.before.startsWith('holdfast-prime-') && has(oldObject.spec.claimRef.uid)
@@ -50,7 +59,7 @@ spec:
     {{- end }}
   validations:
     - expression: >-
-        variables.reclaimsCopy || (variables.within && variables.before.startsWith('holdfast-prime-'))
+        variables.reclaimsCopy || (variables.within && variables.before.startsWith('holdfast-prime-')) || variables.onlyRecords
         {{- if .Values.features.centralMovers.enabled }} || variables.handsOver{{ end }}
       reason: Forbidden
       message: the operator may change only volumes that it populated
@@ -98,10 +107,10 @@ spec:
       expression: >-
         request.resource.resource == 'persistentvolumeclaims' && dyn(oldObject).status.phase == 'Pending'
         && 'kopiur.home-operations.com/created-by-restore' in dyn(oldObject).metadata.?annotations.orValue({})
-    # On any other PVC, the operator only records restores and accepted losses.
+    # On any other PVC, the operator only records provenance, restores and accepted losses.
     - name: records
       expression: >-
-        ['last-restore', 'restore-unfinished', 'loss-accepted'].map(name, 'kopiur.home-operations.com/' + name)
+        ['provenance', 'restore-unfinished', 'loss-accepted'].map(name, 'kopiur.home-operations.com/' + name)
     - name: onlyRecords
       expression: >-
         ['labels', 'finalizers', 'ownerReferences'].all(field,

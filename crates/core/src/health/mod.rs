@@ -4,8 +4,10 @@
 
 mod loss;
 
+pub use crate::history::{Backup, Volume, covering};
+
+use crate::history::{self, History, Sizes};
 use crate::reasons::{Reason, Severity};
-use crate::retention::shrink::SizeHistory;
 use crate::schedule::Timetable;
 use crate::schedule::status::overdue_at;
 use jiff::{SignedDuration, Timestamp};
@@ -44,13 +46,9 @@ pub struct Facts {
     /// The backups that can be restored, oldest first, without safety backups.
     pub backups: Vec<Backup>,
     /// What retention has stored about the series of the newest backup.
-    pub sizes: SizeHistory,
+    pub sizes: Sizes,
     /// The PVC may lack the data of the backups that started before this time.
     pub accepted_before: Option<Timestamp>,
-    /// The start of the last good backup according to an earlier evaluation.
-    pub known_good: Option<Timestamp>,
-    /// The start of the last good backup of an earlier PVC with this name, which was re-created and never restored.
-    pub unrestored: Option<Timestamp>,
     /// When the PVC was first missed, if that is known.
     pub missing_since: Option<Timestamp>,
     /// A restore that has left the volume partly written, or that is being retried without progress.
@@ -61,99 +59,18 @@ pub struct Facts {
     pub protection: Option<Protection>,
 }
 
-/// What the previous evaluation of a PVC found.
-#[derive(Debug)]
-pub struct Previous {
-    /// The start of the last good backup.
-    pub last_good: Option<Timestamp>,
-    /// The beginning of [`Kind::Missing`].
-    pub missing_since: Option<Timestamp>,
-    /// The beginning of [`Kind::Recreated`], which is the creation of the PVC that was evaluated.
-    pub recreated_at: Option<Timestamp>,
-    /// The evaluation had [`Facts::unrestored`].
-    pub follows_unrestored: bool,
-}
-
 impl Facts {
-    /// Adds what the previous evaluation knew about a PVC that has since been deleted together with its annotations.
-    pub fn recall(&mut self, previous: &Previous) {
-        // A scan lists the newest backup first, so the previous evaluation may have seen no other. That backup's own
-        // record therefore takes precedence.
-        self.known_good = self.known_good.or(previous.last_good);
-        self.missing_since = self.missing_since.or(previous.missing_since);
-        let created_at = self.volume.as_ref().map(|volume| volume.created_at);
-        if previous.follows_unrestored || previous.recreated_at.is_some_and(|at| Some(at) != created_at) {
-            self.unrestored = previous.last_good;
-        }
-    }
-}
-
-/// A PVC that exists.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Volume {
-    /// The PVC's creation.
-    pub created_at: Timestamp,
-    /// Neither a Restore nor a data source filled the PVC when it was created.
-    pub created_empty: bool,
-    /// A user has accepted every drop in size.
-    pub size_varies: bool,
-    /// The last complete restore of a whole backup.
-    pub restored: Option<Restored>,
-}
-
-impl Volume {
-    /// Whether the volume's contents do not descend from a backup that is older than the PVC. Sizes prove nothing here,
-    /// because a new database is as large as a small one with data.
+    /// The PVC's history at `now`.
     #[must_use]
-    pub fn lacks_earlier_data(&self) -> bool {
-        let is_restored = self.restored.is_some_and(|restored| {
-            restored.backup_started_at < self.created_at
-                || restored
-                    .refilled_at
-                    .is_some_and(|at| at <= restored.backup_started_at)
-        });
-        self.created_empty && !is_restored
+    pub fn history(&self, now: Timestamp) -> History {
+        let facts = history::Facts {
+            volume: self.volume.clone(),
+            backups: self.backups.clone(),
+            sizes: self.sizes.clone(),
+            accepted_before: self.accepted_before,
+        };
+        History::new(facts, now)
     }
-
-    /// Whether a backup that started at `started_at` is of another volume, while this one was created empty and never
-    /// restored. A recovery asks this about the backups that [`evaluate`] ignores: those of another namespace, and of a
-    /// cluster that still ran when the PVC was created.
-    #[must_use]
-    pub fn lacks_backup(&self, started_at: Timestamp, is_of_other_cluster: bool) -> bool {
-        (is_of_other_cluster || started_at < self.created_at) && self.created_empty && self.restored.is_none()
-    }
-}
-
-/// A complete restore of a whole backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Restored {
-    /// The end of the restore.
-    pub at: Timestamp,
-    /// The start of the backup.
-    pub backup_started_at: Timestamp,
-    /// The backup's logical size.
-    pub bytes: Option<u64>,
-    /// When the PVC first received a backup from before its creation.
-    pub refilled_at: Option<Timestamp>,
-}
-
-/// A backup that can be restored.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Backup {
-    /// The name of the Snapshot.
-    pub name: String,
-    /// The ID in the repository.
-    pub id: String,
-    /// Only backups of one series have comparable sizes, because another policy may exclude other files.
-    pub series: String,
-    pub started_at: Timestamp,
-    pub ended_at: Timestamp,
-    /// The logical size.
-    pub bytes: Option<u64>,
-    /// Another cluster or tool took the backup, and no policy has adopted it.
-    pub is_foreign: bool,
-    /// The start of the last good backup, if the PVC had been re-created and not restored when this backup began.
-    pub unrestored: Option<Timestamp>,
 }
 
 /// How a policy backs up a PVC to one repository. Safety backups count nowhere.
@@ -232,6 +149,10 @@ impl Problem {
             (Kind::HalfRestored, _) => {
                 format!("A restore of PVC {pvc} has not finished, so files may be missing or partly written.")
             }
+            (Kind::Recreated, Some(Reason::LineageUnknown)) => format!(
+                "PVC {pvc} was re-created at {since:.0}, and Holdfast cannot tell whether it still has its data. Compare \
+                 its files with the last good backup before any rollback."
+            ),
             (Kind::Recreated, _) => format!("PVC {pvc} was re-created at {since:.0}, and was not restored."),
             (Kind::Shrunk, _) => format!("PVC {pvc} has lost nearly all its data."),
             (Kind::Held, _) => format!("Backups of PVC {pvc} were deleted, and the deletion is held."),
@@ -370,12 +291,6 @@ fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &P
 #[must_use]
 pub fn warning_at(since: Timestamp) -> Timestamp {
     after(since, MISSING_IS_ERROR_FOR)
-}
-
-/// The acceptance that covers a backup which started at `started_at`. The margin allows for the precision of listings.
-#[must_use]
-pub fn covering(started_at: Timestamp) -> Timestamp {
-    after(started_at, SignedDuration::from_secs(1))
 }
 
 /// Saturates, because any client of a repository can write its times.

@@ -1,7 +1,6 @@
-//! Chooses the backups from which one or more volumes are restored. The mover passes a repository listing, and the
-//! plugin passes Snapshots, so a Restore, `rollback` and `restore --all` follow one rule.
+//! Chooses the run of a policy from which several volumes are restored together (`docs/design/history.md#runs`).
+//! [`crate::history`] decides whether a backup of that run lacks earlier data.
 
-use crate::retention::shrink::{LOOKBACK, shrank};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -18,8 +17,8 @@ pub struct Backup<'a, T> {
     /// The run of the policy that took the backup. Without one, the backup is a run of its own.
     pub run: Option<&'a str>,
     pub start: Timestamp,
-    /// Logical size in bytes, if known.
-    pub size_bytes: Option<u64>,
+    /// The number of PVCs that the policy had, if the backup records it.
+    pub policy_pvcs: Option<usize>,
 }
 
 /// The backups that one run of a policy stored in one repository. Those that failed or were pruned are missing.
@@ -31,18 +30,32 @@ pub struct PolicyRun<'a, T> {
     pub backups: BTreeMap<&'a str, Backup<'a, T>>,
 }
 
+impl<T> PolicyRun<'_, T> {
+    /// Whether the run has a backup of each of `volumes` that the policy had at that time, and of at least one.
+    #[must_use]
+    pub fn covers(&self, volumes: &[&str]) -> bool {
+        let has_backup = |volume: &&str| self.backups.contains_key(*volume);
+        let expected = self
+            .backups
+            .values()
+            .filter_map(|backup| backup.policy_pvcs)
+            .max();
+        let is_whole = expected.is_some_and(|count| self.backups.len() >= count);
+        volumes.iter().all(has_backup) || (is_whole && volumes.iter().any(has_backup))
+    }
+}
+
 /// The backup that was chosen for one volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Chosen<'a, T> {
     pub backup: Backup<'a, T>,
-    /// An earlier backup that is more than ten times as large, which suggests that the volume had lost data.
-    pub larger: Option<Backup<'a, T>>,
     /// A backup from a later run that was passed over.
     pub newer: Option<Backup<'a, T>>,
 }
 
-/// Chooses the newest run that started by `as_of` and has a backup of each volume, after skipping `offset` such runs.
-/// Returns its backups in the order of `volumes`, or `None` if there is no such run.
+/// Chooses the newest run that started by `as_of` and [covers](PolicyRun::covers) the volumes, after skipping `offset` such
+/// runs. Returns its backups in the order of `volumes`, without those that the policy did not have then. `None` if there is
+/// no such run.
 #[must_use]
 pub fn choose<'a, T: Copy>(
     backups: &[Backup<'a, T>],
@@ -54,19 +67,15 @@ pub fn choose<'a, T: Copy>(
     let (index, run) = runs
         .iter()
         .enumerate()
-        .filter(|(_, run)| volumes.iter().all(|volume| run.backups.contains_key(volume)))
+        .filter(|(_, run)| run.covers(volumes))
         .nth(offset)?;
-    let chosen = volumes.iter().map(|&volume| {
-        let backup = run.backups[volume];
+    let chosen = volumes.iter().filter_map(|&volume| {
+        let backup = *run.backups.get(volume)?;
         let of_volume = |run: &PolicyRun<'a, T>| run.backups.get(volume).copied();
         // The same run can also be in another repository.
         let is_other_run = |other: &Backup<'a, T>| other.run.is_none() || other.run != backup.run;
-        let earlier = runs[index + 1..].iter().filter_map(of_volume);
-        Chosen {
-            backup,
-            larger: much_larger(&backup, earlier),
-            newer: runs[..index].iter().filter_map(of_volume).find(is_other_run),
-        }
+        let newer = runs[..index].iter().filter_map(of_volume).find(is_other_run);
+        Some(Chosen { backup, newer })
     });
     Some(chosen.collect())
 }
@@ -98,17 +107,4 @@ pub fn group_into_runs<'a, T: Copy>(
     runs.retain(|run| as_of.is_none_or(|as_of| run.start <= as_of));
     runs.reverse();
     runs
-}
-
-/// `earlier` is newest first. As in retention, a backup is compared with the ten before it
-/// (`docs/design/retention.md#sources-that-shrink`), and an empty one with all.
-fn much_larger<'a, T>(
-    backup: &Backup<'a, T>,
-    earlier: impl Iterator<Item = Backup<'a, T>>,
-) -> Option<Backup<'a, T>> {
-    let bytes = backup.size_bytes?;
-    earlier
-        .filter(|other| other.size_bytes.is_some())
-        .take(if bytes == 0 { usize::MAX } else { LOOKBACK })
-        .find(|other| other.size_bytes.is_some_and(|old| shrank(old, bytes)))
 }

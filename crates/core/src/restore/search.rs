@@ -1,7 +1,7 @@
-//! Finds the snapshots of one source in a repository listing, by username, hostname and path, and has [`choose`] select
-//! one of them.
+//! Finds the snapshots of one source in a repository listing, by username, hostname and path, and selects one of
+//! them for a Restore (`docs/design/history.md#choosing-a-backup`).
 
-use super::choose::{Backup, choose};
+use crate::history::{self, Backup, History, Provenance};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 
@@ -19,6 +19,8 @@ pub struct Candidate {
     pub size_bytes: Option<u64>,
     /// UID of the cluster that took it, if recorded.
     pub cluster: Option<String>,
+    /// The origin of its data, if recorded.
+    pub provenance: Option<Provenance>,
 }
 
 /// Selection criteria.
@@ -42,8 +44,8 @@ pub enum Choice<'a> {
     Found {
         /// The matching snapshot.
         snapshot: &'a Candidate,
-        /// The start of an earlier snapshot that is more than ten times as large.
-        larger: Option<Timestamp>,
+        /// The start of the last snapshot before an open loss, whose data this one lacks.
+        earlier: Option<Timestamp>,
     },
     /// No snapshot matches.
     Nothing {
@@ -57,8 +59,7 @@ pub enum Choice<'a> {
 }
 
 /// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
-/// newer. If this cluster has snapshots of the identity, other snapshots count only if they precede all of them.
-/// Earlier ones are the history before a rebuild or migration; later ones come from a different volume.
+/// newer. A Restore cannot ask, so it takes the newer of two candidates.
 #[must_use]
 pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
     let of_identity: Vec<&Candidate> = candidates
@@ -66,45 +67,43 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
         .filter(|c| c.username == wanted.username && c.hostname == wanted.hostname)
         .filter(|c| wanted.path.as_ref().is_none_or(|path| *path == c.path))
         .collect();
-    let is_local = |c: &&Candidate| c.cluster.as_deref() == Some(wanted.cluster.as_str());
-    let first_local = of_identity
+    let backups = of_identity
         .iter()
-        .copied()
-        .filter(is_local)
-        .map(|c| c.start)
-        .min();
-    let matching: Vec<&Candidate> = of_identity
+        .enumerate()
+        .map(|(position, candidate)| Backup {
+            // A listing has no Snapshots.
+            name: position.to_string(),
+            id: candidate.id.clone(),
+            series: candidate.path.clone(),
+            started_at: candidate.start,
+            ended_at: candidate.start,
+            bytes: candidate.size_bytes,
+            is_foreign: candidate.cluster.as_ref() != Some(&wanted.cluster),
+            provenance: candidate.provenance.clone(),
+        });
+    let history = History::of_listing(backups.collect());
+    let paths: BTreeSet<&str> = history
+        .backups()
         .iter()
-        .copied()
-        .filter(|c| is_local(c) || first_local.is_none_or(|first| c.start < first))
+        .map(|backup| backup.series.as_str())
         .collect();
-    let paths: BTreeSet<&str> = matching.iter().map(|c| c.path.as_str()).collect();
     if paths.len() > 1 {
         return Choice::Ambiguous(paths.into_iter().map(str::to_owned).collect());
     }
-    let oldest = matching.iter().map(|c| c.start).min();
-    let backups: Vec<_> = matching
-        .into_iter()
-        .map(|candidate| Backup {
-            item: candidate,
-            id: &candidate.id,
-            volume: &candidate.path,
-            repository: None,
-            run: None,
-            start: candidate.start,
-            size_bytes: candidate.size_bytes,
-        })
-        .collect();
-    let paths: Vec<&str> = paths.into_iter().collect();
-    let offset = usize::try_from(wanted.offset).unwrap_or(usize::MAX);
-    match choose(&backups, &paths, wanted.as_of, offset).and_then(|mut chosen| chosen.pop()) {
-        Some(chosen) => Choice::Found {
-            snapshot: chosen.backup.item,
-            larger: chosen.larger.map(|larger| larger.start),
-        },
-        None => Choice::Nothing {
+    let newest_first = history.backups().iter().rev();
+    let selected = newest_first
+        .filter(|backup| wanted.as_of.is_none_or(|time| backup.started_at <= time))
+        .nth(usize::try_from(wanted.offset).unwrap_or(usize::MAX));
+    let found = selected.and_then(|backup| of_identity.get(backup.name.parse::<usize>().ok()?).copied());
+    let Some(snapshot) = found else {
+        return Choice::Nothing {
             of_identity: of_identity.len(),
-            oldest,
-        },
-    }
+            oldest: history.backups().first().map(|backup| backup.started_at),
+        };
+    };
+    let earlier = match history.choose(Some(snapshot.start), true) {
+        history::Choice::Two { earlier, .. } => Some(earlier.backup.started_at),
+        history::Choice::One(_) | history::Choice::None | history::Choice::ListIncomplete(_) => None,
+    };
+    Choice::Found { snapshot, earlier }
 }

@@ -1,13 +1,13 @@
-//! Exempts a snapshot from retention when a later backup of the same source is less than a tenth of its size, or is
-//! of a re-created PVC, so that backups of an accidentally emptied volume cannot displace the last snapshot with data
-//! (`docs/design/retention.md#sources-that-shrink`).
+//! Exempts a snapshot from retention when a later backup of the same source is less than a tenth of its size,
+//! so that backups of an accidentally emptied volume cannot displace the last snapshot with data
+//! (`docs/design/history.md#retention`).
 
 use jiff::{SignedDuration, Timestamp};
 
 /// Number of earlier backups that a new backup is compared with.
-pub(crate) const LOOKBACK: usize = 10;
+const LOOKBACK: usize = 10;
 /// How long the source must be back to half its size before an exemption ends.
-const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
+pub(crate) const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Whether a backup of `new` bytes suggests that a source of `old` bytes lost its data.
 pub(crate) fn shrank(old: u64, new: u64) -> bool {
@@ -39,19 +39,18 @@ pub struct Exemption {
     pub recovered_at: Option<Timestamp>,
 }
 
-/// The stored state for one source in one repository.
+/// The stored state for one lineage of a source in one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// At most three: the largest, the most recent, and the last one before the PVC was re-created.
+    /// At most two: the largest and the most recent.
     pub exempt: Vec<Exemption>,
 }
 
 impl SizeHistory {
-    /// Processes the backups in `existing` that are new since the last call. `unrestored_since` is the creation time of
-    /// the source's PVC, if it was created empty and has not been restored.
-    pub fn update(&mut self, mut existing: Vec<Backup>, unrestored_since: Option<Timestamp>, now: Timestamp) {
+    /// Processes the backups in `existing` that are new since the last call.
+    pub fn update(&mut self, mut existing: Vec<Backup>, now: Timestamp) {
         existing.sort_by(|a, b| (a.ended_at, &a.id).cmp(&(b.ended_at, &b.id)));
         let exempt = self.exempt.iter_mut().map(|exemption| &mut exemption.backup);
         for known in self.recent.iter_mut().chain(exempt) {
@@ -68,35 +67,12 @@ impl SizeHistory {
         let oldest = self.recent.iter().map(|backup| backup.ended_at).min();
         for backup in &existing {
             if oldest < Some(backup.ended_at) && self.recent.iter().all(|known| known.id != backup.id) {
-                self.add(backup, &existing, unrestored_since);
+                self.add(backup, &existing);
             }
         }
         self.expire(now);
         if !existing.iter().any(|backup| self.is_exempt(&backup.id)) {
             self.exempt_returned(&existing);
-        }
-        if let Some(created) = unrestored_since {
-            self.exempt_earlier_pvc(&existing, created);
-        }
-    }
-
-    /// Exempts the last backup with data from before the PVC was `created`, once a later one can displace it. `existing`
-    /// is sorted, oldest first.
-    fn exempt_earlier_pvc(&mut self, existing: &[Backup], created: Timestamp) {
-        let (earlier, later) =
-            existing.split_at(existing.partition_point(|backup| backup.ended_at < created));
-        if let Some(last) = earlier.iter().rfind(|backup| backup.bytes > 0)
-            && !later.is_empty()
-            && !self.is_exempt(&last.id)
-            && !self.exempt_if_newer(last.clone(), existing)
-        {
-            // The new PVC has shrunk too, and its own backup stays exempt as well.
-            self.exempt
-                .retain(|e| existing.iter().any(|backup| backup.id == e.backup.id));
-            self.exempt.push(Exemption {
-                backup: last.clone(),
-                recovered_at: None,
-            });
         }
     }
 
@@ -145,11 +121,9 @@ impl SizeHistory {
 
     /// Records a new backup. It can start or reset the recovery of each exemption, and exempts the largest recent
     /// backup that is more than ten times its size. If that is of an earlier loss, it exempts the newest such backup.
-    fn add(&mut self, new: &Backup, existing: &[Backup], unrestored_since: Option<Timestamp>) {
+    fn add(&mut self, new: &Backup, existing: &[Backup]) {
         for Exemption { backup, recovered_at } in &mut self.exempt {
-            // Size proves nothing for a re-created PVC, because a new database is as large as a small one with data.
-            let is_recreated = recovered_at.is_none() && Some(backup.ended_at) < unrestored_since;
-            let recovered = !is_recreated && has_recovered(backup.bytes, new.bytes);
+            let recovered = has_recovered(backup.bytes, new.bytes);
             *recovered_at = recovered.then(|| recovered_at.unwrap_or(new.ended_at));
         }
         self.expire(new.ended_at);

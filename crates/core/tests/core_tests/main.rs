@@ -13,6 +13,7 @@ mod command;
 mod deletion;
 mod differential;
 mod health;
+mod history;
 mod identity;
 mod jobs;
 mod periodic;

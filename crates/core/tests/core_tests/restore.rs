@@ -17,6 +17,7 @@ fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candida
     Candidate {
         pvc: None,
         size_bytes: None,
+        provenance: None,
         id: id.into(),
         username: "p".into(),
         hostname: "n".into(),
@@ -78,36 +79,37 @@ fn offset_and_as_of_go_back_from_the_newest() {
 }
 
 #[test]
-fn volumes_get_one_run_and_a_shrunken_one_names_the_larger_backup() {
+fn volumes_get_one_run_that_has_every_pvc_of_its_time() {
     let backups = [
-        ("db-1", "db", "1", 10, 1000),
-        ("db-2", "db", "2", 20, 99),
-        ("web-2", "web", "2", 25, 5),
-        ("db-3", "db", "3", 30, 0),
+        ("db-1", "db", "1", 10, 1),
+        ("db-2", "db", "2", 20, 2),
+        ("web-2", "web", "2", 25, 2),
+        ("db-3", "db", "3", 30, 2),
     ]
-    .map(|(id, volume, run, start, bytes)| Backup {
+    .map(|(id, volume, run, start, policy_pvcs)| Backup {
         item: (),
         id,
         volume,
         repository: None,
         run: Some(run),
         start: at(start),
-        size_bytes: Some(bytes),
+        policy_pvcs: Some(policy_pvcs),
     });
     let chosen = |volumes: &[&str], as_of: Option<i64>| -> Vec<_> {
         let chosen = choose(&backups, volumes, as_of.map(at), 0).unwrap_or_default();
         chosen
             .iter()
-            .map(|one| (one.backup.id, one.larger.map(|b| b.id), one.newer.map(|b| b.id)))
+            .map(|chosen| (chosen.backup.id, chosen.newer.map(|newer| newer.id)))
             .collect()
     };
     assert_eq!(
         chosen(&["db", "web"], None),
-        [("db-2", Some("db-1"), Some("db-3")), ("web-2", None, None)]
+        [("db-2", Some("db-3")), ("web-2", None)]
     );
-    assert_eq!(chosen(&["db"], None), [("db-3", Some("db-2"), None)]);
-    assert_eq!(chosen(&["web"], Some(20)), [("web-2", None, None)]);
-    assert_eq!(chosen(&["db", "web"], Some(19)), []);
+    assert_eq!(chosen(&["db"], None), [("db-3", None)]);
+    assert_eq!(chosen(&["web"], Some(20)), [("web-2", None)]);
+    assert_eq!(chosen(&["db", "web"], Some(19)), [("db-1", None)]);
+    assert_eq!(chosen(&["web"], Some(19)), []);
 }
 
 #[test]
@@ -135,7 +137,7 @@ prop_compose! {
         id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
         cluster in option::of("here|there"),
     ) -> Candidate {
-        Candidate { id, username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, cluster }
+        Candidate { id, username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, provenance: None, cluster }
     }
 }
 

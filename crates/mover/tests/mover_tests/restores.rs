@@ -141,19 +141,12 @@ fn resolves_and_restores_from_read_only_repository() {
 fn newest_snapshot_of_an_emptied_volume_names_the_last_one_with_data() {
     let fixture = Fixture::new();
     let full = fixture.back_up(0..1).remove(0);
-    assert_eq!(fixture.found(0).unwrap().larger_snapshot_time, None);
+    assert_eq!(fixture.found(0).unwrap().earlier_data_time, None);
     fs::remove_dir_all(fixture.path("source")).unwrap();
     fixture.directory("source", 0o755);
     fixture.back_up(1..3);
-    assert_eq!(
-        fixture.found(0).unwrap().larger_snapshot_time,
-        Some(full.start_time)
-    );
-    assert_eq!(
-        fixture.found(1).unwrap().larger_snapshot_time,
-        None,
-        "an explicit choice"
-    );
+    assert_eq!(fixture.found(0).unwrap().earlier_data_time, Some(full.start_time));
+    assert_eq!(fixture.found(1).unwrap().earlier_data_time, Some(full.start_time));
 }
 
 #[test]

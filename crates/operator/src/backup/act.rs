@@ -2,7 +2,7 @@
 
 use super::decide::BackupStep;
 use super::observe::BackupInputs;
-use super::{hooks, progress, protection};
+use super::{hooks, progress, protection, provenance};
 use crate::cache::Dirty;
 use crate::cache::keys;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
@@ -31,7 +31,9 @@ use holdfast_protocol::metadata::PROTECTION_TAG;
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
+use holdfast_runtime::read;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::PropagationPolicy;
 use std::time::Duration;
 
@@ -132,6 +134,10 @@ pub async fn apply(
             };
         }
         BackupStep::Running(job) | BackupStep::Record(job) if backup::is_untrusted(ctx, view, &job.job) => {
+            backup::cleanup(ctx, view).await?;
+            next = delete_job(ctx, &job).await?;
+        }
+        BackupStep::Running(job) if provenance::is_outdated(ctx, view) => {
             backup::cleanup(ctx, view).await?;
             next = delete_job(ctx, &job).await?;
         }
@@ -304,6 +310,12 @@ async fn start(
             repository,
         ),
     };
+    let claims = ctx.api::<PersistentVolumeClaim>(&view.key().namespace);
+    let claim = read::find(&claims, inputs.source.pvc())
+        .await
+        .map_err(Error::from)?
+        .map(Box::new);
+    let provenance = Box::pin(provenance::record(ctx, view, claim.as_deref())).await?;
     let staged = inputs.source.staged(&Owner::of(view));
     let recorded = view.status.as_ref().map(|s| (s.resolved.as_ref(), &s.staged));
     let job = jobs::central::job_status(ctx, repository, &Owner::of(view), job_name(&view.key().name));
@@ -315,15 +327,18 @@ async fn start(
         cleanup_abandoned_start(ctx, view).await?;
         update(ctx, view, |status| {
             (status.resolved, status.staged) = (Some(resolved), staged);
+            status.provenance = provenance;
             set_running(status, view, inputs, job, now);
         })
         .await?;
         return Ok(Next::Settled);
     }
-    let (protection, unrestored) = protection::record(ctx, inputs, now).unzip();
-    let unrestored = unrestored.flatten();
-    if view.status.as_ref().and_then(|s| s.unrestored_backup_time) != unrestored {
-        update(ctx, view, |status| status.unrestored_backup_time = unrestored).await?;
+    if view
+        .status
+        .as_ref()
+        .is_some_and(|status| status.provenance != provenance)
+    {
+        update(ctx, view, |status| status.provenance = provenance).await?;
         return Ok(Next::Settled);
     }
     let workloads = &inputs.workloads;
@@ -336,9 +351,10 @@ async fn start(
     metadata.access = access.map(|access| access.as_str().to_owned());
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
-    metadata.unrestored = unrestored;
-    metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
-    let protection = protection.map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
+    metadata.provenance = provenance;
+    metadata.volume = claim.map(|claim| jobs::volumes::recorded::record(*claim));
+    let protection =
+        protection::record(&ctx.cache, inputs).map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
     let own_tags = std::iter::once(metadata.tag()).chain(protection);
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),

@@ -11,6 +11,7 @@ mod known;
 mod observe;
 mod progress;
 mod protection;
+mod provenance;
 mod quota;
 mod safety;
 mod split;

@@ -3,20 +3,17 @@
 use super::observe::BackupInputs;
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
-use crate::context::Context;
-use crate::health;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::protection::{
     Manager, RecordedProtection, RecordedSchedule, RecordedTest, SCHEDULES_LIMIT,
 };
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{SnapshotPolicy, names};
-use holdfast_core::reasons::Reason;
-use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 /// The settings that a recovery resets to their defaults, and therefore names.
-const UNRECORDED: [&str; 12] = [
+const UNRECORDED: [&str; 13] = [
+    "credentialProjection",
     "repositories",
     "volumeSnapshotClassName",
     "staging",
@@ -31,14 +28,8 @@ const UNRECORDED: [&str; 12] = [
     "mover.affinity",
 ];
 
-/// Returns the policy and schedule settings to store with a backup, and the value for the Snapshot's
-/// `status.unrestoredBackupTime`. Returns `None` if the SnapshotPolicy does not exist.
-pub fn record(
-    ctx: &Context,
-    inputs: &BackupInputs,
-    now: Timestamp,
-) -> Option<(RecordedProtection, Option<Timestamp>)> {
-    let cache = &*ctx.cache;
+/// Returns the policy and schedule settings to store with a backup. `None` if the SnapshotPolicy does not exist.
+pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection> {
     let key = ObjectKey::of(inputs.policy.as_ref());
     // The policy of the inputs is reduced to one source, which has lost its selector.
     let policy = &cache.policy(&key)?;
@@ -59,12 +50,9 @@ pub fn record(
             managed_by: Manager::of(&schedule.metadata),
         }
     });
-    // A backup that has waited for its PVC can start before the policy's status shows that the PVC was re-created.
-    let entry = health::of_pvc(ctx, policy, inputs.source.pvc(), &inputs.repository.key, now);
-    let entry = entry.as_ref();
     let fields = serde_json::json!(spec);
     let is_set = |path: &&str| !path.split('.').fold(&fields, |value, key| &value[key]).is_null();
-    let record = RecordedProtection {
+    Some(RecordedProtection {
         policy: key.name,
         managed_by: Manager::of(&policy.metadata),
         selector: selector.map(|selector| selector.label_selector.clone()),
@@ -77,13 +65,9 @@ pub fn record(
         user: user(spec.mover.as_ref(), &inputs.mover),
         hooks: spec.hooks.clone(),
         test: test(cache, policy),
-        last_good_backup_time: entry.and_then(|entry| Some(entry.last_good_backup.as_ref()?.start_time)),
         unrecorded: UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect(),
         truncated,
-    };
-    let is_recreated = entry.is_some_and(|entry| entry.problem(Reason::PvcRecreated).is_some());
-    let unrestored = record.last_good_backup_time.filter(|_| is_recreated);
-    Some((record, unrestored))
+    })
 }
 
 /// The user and groups of the configured security context. Sets `privilegedMode` if they are inherited from a pod that

@@ -6,7 +6,6 @@
 
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotStatusView};
-use holdfast_api::protection::RecordedProtection;
 use holdfast_api::shared::{DeletionPolicy, Identity, Origin};
 use holdfast_api::snapshot::{
     Discovered, DisplayValues, RecordedSnapshot, Resolved, ResolvedSource, Snapshot, SnapshotPhase,
@@ -14,6 +13,7 @@ use holdfast_api::snapshot::{
 };
 use holdfast_api::{conditions, names};
 use holdfast_core::catalog::discovered_name;
+use holdfast_core::history::Provenance;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
@@ -157,17 +157,12 @@ pub fn ready_patch(
         stalled: false,
     };
     ready.set(&mut status.conditions, reason, message, generation, now);
-    let record = listed
-        .metadata
-        .protection
-        .as_deref()
-        .and_then(RecordedProtection::decode);
-    status.unrestored_backup_time = listed.metadata.unrestored;
+    let provenance = listed.metadata.provenance.as_deref().and_then(Provenance::parse);
+    status.provenance = provenance.map(|record| record.to_string());
     let mut patch =
         holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     patch["observedGeneration"] = json!(generation);
     patch["discovered"] = json!(Discovered {
-        last_good_backup_time: record.and_then(|record| record.last_good_backup_time),
         other_cluster: None,
         volume: crate::jobs::volumes::recorded::listed(&listed.metadata),
         protection: listed.metadata.protection.clone(),

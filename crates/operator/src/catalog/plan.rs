@@ -14,6 +14,7 @@ use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_los
 use holdfast_api::repository::CatalogRetain;
 use holdfast_api::shared::Origin;
 use holdfast_api::{DeletedSnapshot, names};
+use holdfast_core::history::{Backup, History, Provenance};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
@@ -70,6 +71,9 @@ impl Limits {
         self,
         candidates: impl Iterator<Item = &'a ListedSnapshot>,
     ) -> HashSet<&'a str> {
+        if self == Self::default() {
+            return HashSet::new();
+        }
         let mut of: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
         for listed in candidates {
             of.entry(&listed.source).or_default().push(listed);
@@ -78,20 +82,36 @@ impl Limits {
         for mut same in of.into_values() {
             // Break ties by ID so that every scan gives the same result.
             same.sort_by(|a, b| (b.start_time, &a.snapshot_id).cmp(&(a.start_time, &b.snapshot_id)));
-            // Health and recovery know a PVC only by its Snapshots, so the limits must not hide all of them.
-            let newest_of_pvc = same.iter().position(|listed| {
-                listed.metadata.pvc.is_some() && !listed.metadata.safety && !listed.metadata.inconsistent
-            });
+            let essential = essential(&same);
             for (n, listed) in same.into_iter().enumerate() {
                 let one_too_many = self.per_identity.is_some_and(|limit| n >= limit);
                 let too_old = self.oldest.is_some_and(|oldest| listed.start_time < oldest);
-                if (one_too_many || too_old) && Some(n) != newest_of_pvc {
+                if (one_too_many || too_old) && !essential.contains(&listed.snapshot_id) {
                     excluded.insert(listed.snapshot_id.as_str());
                 }
             }
         }
         excluded
     }
+}
+
+/// The IDs of a PVC's newest backup and of those with lost data. Health and recovery know a PVC only by its Snapshots, so
+/// the limits must not hide these.
+fn essential(of_source: &[&ListedSnapshot]) -> Vec<String> {
+    let usable = of_source.iter().filter(|listed| {
+        listed.metadata.pvc.is_some() && !listed.metadata.safety && !listed.metadata.inconsistent
+    });
+    let backups = usable.map(|listed| Backup {
+        id: listed.snapshot_id.clone(),
+        started_at: listed.start_time,
+        ended_at: listed.start_time,
+        bytes: listed.size_bytes,
+        provenance: listed.metadata.provenance.as_deref().and_then(Provenance::parse),
+        ..Backup::default()
+    });
+    let history = History::of_listing(backups.collect());
+    let kept = history.exemptions().backups.into_iter().chain(history.newest());
+    kept.map(|backup| backup.id.clone()).collect()
 }
 
 /// The changes that a scan makes to Snapshot objects.

@@ -13,5 +13,5 @@ mod policy;
 mod protection;
 mod repository;
 
-pub use policy::{Evaluated, of_pvc, of_targets, reconcile as reconcile_policy};
+pub use policy::{Evaluated, of_targets, reconcile as reconcile_policy};
 pub use repository::{Tracker, reconcile as reconcile_repository};

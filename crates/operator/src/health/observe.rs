@@ -28,9 +28,9 @@ impl Pvc {
     }
 
     /// Keeps only [`health::newest_and_accepting`], which is enough to copy an acceptance but not to evaluate the PVC.
-    pub fn read_newest(cache: &Cache, key: ObjectKey, now: Timestamp) -> Self {
+    pub fn read_newest(cache: &Cache, key: ObjectKey) -> Self {
         let all = cache.iter_snapshots([Term::Pvc(&key.namespace, &key.name)].into());
-        let snapshots = health::newest_and_accepting(all, now);
+        let snapshots = health::newest_and_accepting(all);
         Self::new(cache, key, snapshots)
     }
 
@@ -93,7 +93,9 @@ impl Pvc {
         let mut facts = health::facts(self.state.as_deref(), &snapshots, now);
         facts.accepted_before = health::acceptance(self.state.as_deref(), &self.snapshots, now)
             .max(repository.and_then(|view| acceptance::stored(view, &self.key)));
-        health::recall(&mut facts, previous);
+        // A deletion leaves no time behind.
+        let missing = previous.and_then(|entry| entry.problem(Reason::PvcMissing));
+        facts.missing_since = facts.missing_since.or(missing.map(|problem| problem.since));
         for restore in cache.restores_into(&self.key) {
             if restore.filled_pvc() == Some(&self.key.name) && is_active(&restore) {
                 let created = restore.creation_timestamp().map_or(now, |time| time.0);

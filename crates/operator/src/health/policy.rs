@@ -3,15 +3,15 @@
 use super::observe::Pvc;
 use super::{acceptance, bounds, metrics, protection};
 use crate::cache::health::accept_if_retired;
-use crate::cache::keys::{self, ObjectKey, RepositoryKey};
-use crate::cache::retention::size_history;
+use crate::cache::history::stored_sizes;
+use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::scan;
 use crate::targets::{self, Target};
 use holdfast_api::health::{PolicyHealth, PvcHealth};
 use holdfast_api::{SnapshotPolicy, diff};
-use holdfast_core::health::{Backup, Facts, Health, evaluate};
+use holdfast_core::health::{Backup, Health, evaluate};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
@@ -129,25 +129,6 @@ pub fn of_targets(
         .collect()
 }
 
-/// Computes the current health of a PVC's backups in one repository. Returns `None` if no source of the policy can
-/// match the PVC, or if the policy does not use the repository.
-#[must_use]
-pub fn of_pvc(
-    ctx: &Context,
-    policy: &Arc<SnapshotPolicy>,
-    pvc: &str,
-    repository: &RepositoryKey,
-    now: Timestamp,
-) -> Option<PvcHealth> {
-    let target = targets::of_pvc(policy, pvc)
-        .into_iter()
-        .find(|target| target.repository_key().as_ref() == Some(repository))?;
-    let key = ObjectKey::of(&**policy);
-    let mut snapshots = Pvc::read(&ctx.cache, ObjectKey::new(&key.namespace, pvc)).snapshots;
-    snapshots.retain(|view| view.policy().as_ref() == Some(&key));
-    Some(of_target(ctx, &target, &snapshots, now)?.entry)
-}
-
 fn of_target(
     ctx: &Context,
     target: &Target,
@@ -176,7 +157,7 @@ fn of_target(
                 .is_none_or(|other| other == repository_key || !repositories.contains(&other))
     };
     let mut facts = pvc.facts(cache, repository.as_deref(), is_relevant, previous, now);
-    add_sizes(&mut facts, policy);
+    facts.sizes = stored_sizes(&facts.backups, &pvc.snapshots, [policy]);
     let attempts = snapshots.iter().filter(|view| {
         target.covers(view)
             && !view.is_safety_backup()
@@ -258,7 +239,7 @@ async fn of_former_pvc(
         previous,
         now,
     );
-    add_sizes(&mut facts, policy);
+    facts.sizes = stored_sizes(&facts.backups, &pvc.snapshots, [policy]);
     accept_if_retired(&mut facts, pvc.state.as_deref());
     // The repository records a scale-in at about the same time. Without this check, the error would show for a moment.
     if previous.is_some_and(|previous| previous.problems.is_empty()) {
@@ -273,13 +254,4 @@ async fn of_former_pvc(
         entry,
         attempts: Vec::new(),
     }))
-}
-
-/// Adds the sizes that retention has stored, which include those of pruned backups.
-fn add_sizes(facts: &mut Facts, policy: &SnapshotPolicy) {
-    let retention = policy.status.iter().flat_map(|status| &status.retention);
-    let mut stored = retention.flat_map(|retention| &retention.sizes);
-    let newest = facts.backups.iter().rfind(|backup| !backup.is_foreign);
-    let sizes = newest.and_then(|backup| stored.find(|sizes| backup.series.ends_with(&sizes.source)));
-    facts.sizes = sizes.map(size_history).unwrap_or_default();
 }

@@ -9,6 +9,7 @@ use crate::cache::health::accept_if_retired;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
+use crate::provenance;
 use crate::repository_state::{scan, status};
 use holdfast_api::catalog::ScanDue;
 use holdfast_api::health::{PvcHealth, namespace_key};
@@ -129,7 +130,7 @@ impl Tracker {
         let is_protected = !ctx.cache.policies_of_pvc(&key).is_empty();
         // The policies evaluate a protected PVC, so its history need not be in memory here.
         let pvc = if is_protected {
-            Pvc::read_newest(&ctx.cache, key.clone(), now)
+            Pvc::read_newest(&ctx.cache, key.clone())
         } else {
             Pvc::read(&ctx.cache, key.clone())
         };
@@ -150,6 +151,7 @@ impl Tracker {
             Ok(()) => acceptance::copy(ctx, &pvc, &facts, is_retired).await,
             Err(error) => Err(error),
         };
+        let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last())).await;
         self.problems.remove(&key);
         self.rechecks.remove(&key);
         if !is_protected && pvc.former_policy(&ctx.cache).is_none() {
@@ -166,12 +168,12 @@ impl Tracker {
                 );
             }
         }
-        match copied {
+        match identified.and(copied) {
             Ok(value) => self.accepted.extend(value.map(|value| (key, value))),
             // One namespace must not keep the problems of the others from being published.
             Err(error) => {
                 if !matches!(error, Error::Conflict | Error::NotLeader) {
-                    tracing::warn!(pvc = %key, %error, "cannot record an accepted loss; retrying");
+                    tracing::warn!(pvc = %key, %error, "cannot record a volume or an accepted loss; retrying");
                 }
                 self.rechecks.insert(key, now + RETRY_DELAY);
             }

@@ -77,7 +77,7 @@ fn entry(
         description: recorded.description.clone(),
         timing: status.timing.clone().unwrap_or_default(),
         stats: status.stats.clone(),
-        unrestored_backup_time: status.unrestored_backup_time,
+        provenance: status.provenance.clone(),
         pin: view.spec.pin,
         pinned: status.pinned == Some(true),
         pinned_by_operator: status.pin.as_ref().is_some_and(|pin| pin.set_by_operator),

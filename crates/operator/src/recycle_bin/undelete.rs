@@ -207,7 +207,7 @@ fn recorded_status(snapshot: &BinnedSnapshot) -> SnapshotStatusView {
         }),
         timing: Some(snapshot.timing.clone()),
         stats: snapshot.stats.clone(),
-        unrestored_backup_time: snapshot.unrestored_backup_time,
+        provenance: snapshot.provenance.clone(),
         resolved: Some(Resolved {
             repository: Some(snapshot.repository.clone()),
             unique_id: (!snapshot.unverified).then(|| snapshot.unique_id.clone()),

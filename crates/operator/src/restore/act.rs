@@ -7,10 +7,12 @@ use super::facts::RestoreFacts;
 use super::pvcs::Pvc;
 use super::stage::Stage;
 use super::step::{PROGRESS_INTERVAL, RestoreStep};
-use super::{finish, job, start, status};
+use super::{finish, job, record, start, status};
+use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
 use crate::jobs::{self, MoverJob, Owner, StartError};
+use crate::provenance;
 use crate::repository_state::damage;
 use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
 use holdfast_api::snapshot::RunFailure;
@@ -177,9 +179,16 @@ async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -
 async fn select(
     ctx: &Context,
     facts: &RestoreFacts,
-    snapshot: ResolvedRestore,
+    mut snapshot: ResolvedRestore,
     now: Timestamp,
 ) -> Result<Next, Error> {
+    // The repository learns of an acceptance only with the next backup.
+    if let Some(time) = snapshot.earlier_data_time
+        && let Some(pvc) = snapshot.volume.as_ref().and_then(|volume| volume.name.as_ref())
+        && provenance::is_accepted(ctx, &ObjectKey::new(facts.source_namespace(), pvc), time)
+    {
+        snapshot.earlier_data_time = None;
+    }
     release_job(ctx, facts).await?;
     let message = match &snapshot.kopia_snapshot_id {
         Some(id) => format!("Selected backup {id}."),
@@ -290,6 +299,11 @@ async fn retry(
     if let Some((requeue, job)) = facts.requeue.as_ref().zip(job) {
         requeue.record(ctx, job);
     }
+    // With `backoffLimit`, an earlier pod of the Job may have run.
+    let has_failed_pod = job
+        .and_then(|job| job.status.as_ref())
+        .is_some_and(|status| status.failed > 0);
+    let never_ran = facts.requeue.is_some() && !has_failed_pod;
     let attempts = facts.status().attempts.unwrap_or(0).saturating_add(1);
     let backoff = if facts.stage().is_under_way() {
         backoff::RESTORE
@@ -303,11 +317,13 @@ async fn retry(
     };
     status::update(ctx, facts, |status| {
         status.attempts = Some(attempts);
-        // A retry at a given time only waits for a backup to appear.
-        status.retried_failure = at.is_none().then(|| RunFailure {
-            class: reason.reason().to_string(),
-            message: cause.to_owned(),
-        });
+        if !never_ran {
+            // A retry at a given time only waits for a backup to appear.
+            status.retried_failure = at.is_none().then(|| RunFailure {
+                class: reason.reason().to_string(),
+                message: cause.to_owned(),
+            });
+        }
         status.next_attempt_at = Some(next);
         status.job = None;
         status.job_uid = None;
@@ -319,6 +335,9 @@ async fn retry(
         && !keeps_job
     {
         delete_job(ctx, job).await?;
+    }
+    if never_ran {
+        record::wrote_nothing(ctx, facts).await?;
     }
     Ok(next.duration_since(now).into())
 }

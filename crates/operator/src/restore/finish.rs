@@ -122,7 +122,7 @@ async fn end_with(
     after.target_unchanged = failed && write::is_target_unchanged(facts);
     after.next_attempt_at = None;
     after.retried_failure = None;
-    record::ended(ctx, facts, &after, reason, now).await?;
+    Box::pin(record::ended(ctx, facts, &after, reason, now)).await?;
     status::mark_attempted(&mut after, facts);
     status::set_phase(&mut after, facts, reason, message, now);
     if status::update(ctx, facts, |status| *status = after).await? {
@@ -178,19 +178,20 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     } else {
         units::count(progress.files_restored, "file")
     };
-    let larger = status
+    let earlier = status
         .resolved
         .as_ref()
-        .and_then(|resolved| resolved.larger_snapshot_time);
-    let shrank = larger.map_or_else(String::new, |time| {
-        format!(" The backup of {time} is more than ten times as large. Check that no data is missing.")
+        .and_then(|resolved| resolved.earlier_data_time);
+    let loss = earlier.map_or_else(String::new, |time| {
+        format!(" The backup of {time} has earlier data, from before the PVC was re-created or emptied. To restore that data, \
+             use this time as asOf.")
     });
     let owners = status
         .owner_change()
         .map_or_else(String::new, |sentence| format!(" {sentence}"));
     let caveat = metadata_caveat(facts, status.not_restored.as_ref());
     format!(
-        "Restored {restored} ({}).{shrank}{owners}{caveat}",
+        "Restored {restored} ({}).{loss}{owners}{caveat}",
         units::bytes(progress.bytes_restored)
     )
 }

@@ -2,12 +2,15 @@
 //! (`docs/design/health.md#restores`).
 
 use super::facts::RestoreFacts;
+use super::job;
 use crate::cache::Term;
 use crate::cache::health::{self, PvcState};
 use crate::context::{Context, Error};
-use holdfast_api::health::{LastRestore, UnfinishedRestore};
+use crate::provenance;
+use holdfast_api::health::UnfinishedRestore;
 use holdfast_api::names;
 use holdfast_api::restore::RestoreStatus;
+use holdfast_core::history::{Provenance, Restored};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use jiff::Timestamp;
@@ -33,6 +36,7 @@ pub async fn started(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Res
     let record = UnfinishedRestore {
         pvc_uid: pvc.uid().unwrap_or_default(),
         restore: facts.restore.name_any(),
+        job: job::name(facts),
         time: now,
     };
     annotate(
@@ -55,43 +59,70 @@ pub async fn ended(
     let Some((pvc, backup)) = filled_pvc(facts).zip(facts.resolved()) else {
         return Ok(());
     };
-    let backup_time = if reason == RestoreReason::RestoreSucceeded {
-        backup.start_time
-    } else {
-        None
-    };
-    let is_left_empty = reason == RestoreReason::NoSnapshot && facts.restore.spec.target.pvc_ref.is_none();
-    if backup_time.is_some() || is_left_empty {
-        let is_earlier = backup_time
-            .zip(pvc.creation_timestamp())
-            .is_some_and(|(time, created)| time < created.0);
-        let last = LastRestore::of(&pvc.metadata);
-        let refilled_at = last.as_ref().and_then(|last| last.refilled_at);
-        let record = LastRestore {
-            pvc_uid: pvc.uid().unwrap_or_default(),
-            time: now,
-            backup_time,
-            size_bytes: backup.size_bytes.and_then(|bytes| bytes.try_into().ok()),
-            refilled_at: refilled_at.or(is_earlier.then_some(now)),
-            created_empty: is_left_empty || last.is_some_and(|last| last.created_empty),
+    let overwrites = facts.restore.spec.target.pvc_ref.is_some();
+    let is_left_empty = reason == RestoreReason::NoSnapshot && !overwrites;
+    if reason != RestoreReason::RestoreSucceeded && !is_left_empty {
+        return if status.target_unchanged {
+            wrote_nothing(ctx, facts).await
+        } else {
+            Ok(())
         };
-        return annotate(
-            ctx,
-            facts,
-            pvc,
-            json!({ names::LAST_RESTORE: json!(record).to_string(), names::RESTORE_UNFINISHED: null }),
-        )
-        .await;
     }
+    let volume = provenance::read_volume(ctx, pvc).await?;
+    let mut options = facts.restore.spec.options.iter();
+    let record = if is_left_empty {
+        Some(holdfast_api::provenance::of_empty(pvc, volume.as_ref()))
+    } else if overwrites && options.any(|options| options.skip_existing == Some(true)) {
+        // The files of a fresh installation stay, so the volume may still lack the backup's data.
+        None
+    } else {
+        backup.start_time.and_then(|backup_started_at| {
+            let bytes = backup.size_bytes.and_then(|bytes| bytes.try_into().ok());
+            let restored = Restored {
+                at: now,
+                backup_started_at,
+                bytes,
+            };
+            let source = backup.provenance.as_deref().and_then(Provenance::parse);
+            provenance::history(ctx, pvc, volume.as_ref(), None).record_restore(
+                restored,
+                source.as_ref(),
+                overwrites,
+            )
+        })
+    };
+    let mut annotations = json!({ names::RESTORE_UNFINISHED: null });
+    if let Some(record) = record {
+        if let Some(volume) = &volume {
+            provenance::annotate_volume(ctx, volume, &record).await?;
+        }
+        annotations[names::PROVENANCE] = record.to_string().into();
+    }
+    annotate(ctx, facts, pvc, annotations).await
+}
+
+/// Call this when the current Job has ended without a write. The record of an earlier Job stays.
+pub async fn wrote_nothing(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
+    match filled_pvc(facts) {
+        Some(pvc) if is_first_writer(facts) => {
+            annotate(ctx, facts, pvc, json!({ names::RESTORE_UNFINISHED: null })).await
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Whether the PVC records that no Job before the current one has written to it.
+pub fn is_first_writer(facts: &RestoreFacts) -> bool {
+    let record = filled_pvc(facts).and_then(|pvc| UnfinishedRestore::of(&pvc.metadata));
     // An earlier Restore can have had the same name.
-    let started = status.timing.as_ref().and_then(|timing| timing.start_time);
-    let is_own = UnfinishedRestore::of(&pvc.metadata).is_some_and(|record| {
-        record.restore == facts.restore.name_any() && started.is_some_and(|started| started <= record.time)
-    });
-    if status.target_unchanged && is_own {
-        annotate(ctx, facts, pvc, json!({ names::RESTORE_UNFINISHED: null })).await?;
-    }
-    Ok(())
+    let started = facts
+        .status()
+        .timing
+        .as_ref()
+        .and_then(|timing| timing.start_time);
+    record
+        .zip(started)
+        .is_some_and(|(record, started)| record.job == job::name(facts) && started <= record.time)
 }
 
 fn filled_pvc(facts: &RestoreFacts) -> Option<&PersistentVolumeClaim> {

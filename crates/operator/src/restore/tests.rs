@@ -192,7 +192,8 @@ fn snapshot_is_recorded_before_data_is_written() {
                 application_access: None,
                 omitted: None,
                 owners: Vec::new(),
-                larger_snapshot_time: None,
+                provenance: None,
+                earlier_data_time: None,
                 snapshot_id: "s".into(),
                 source: SourceIdentity {
                     username: "p".into(),
@@ -341,7 +342,7 @@ fn job_that_finds_only_binned_snapshots_neither_fails_nor_leaves_the_volume_empt
 fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
     let step = |mut facts: RestoreFacts, bytes: u64| {
         let result = json!({ "resolved": { "of_identity": 2, "found": {
-            "snapshotId": "s", "startTime": at(1), "sizeBytes": bytes, "largerSnapshotTime": at(0),
+            "snapshotId": "s", "startTime": at(1), "sizeBytes": bytes, "earlierDataTime": at(0),
             "source": { "username": "p", "hostname": "a", "path": "/pvc/c" },
         } } });
         facts.job = Some(ended(
@@ -356,7 +357,7 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
         panic!("expected a resolved snapshot");
     };
     let message = summary(&facts(json!({}), json!({ "resolved": resolved })));
-    assert!(message.contains("ten times as large"), "{message}");
+    assert!(message.contains("has earlier data"), "{message}");
 
     let populate = vec![pvc("app", "1", None)];
     let mut populator = populating(

@@ -2,8 +2,9 @@
 //!
 //! This module applies the rules in `holdfast_core::retention` to cached objects. It performs no I/O.
 
-use super::shrink;
+use super::exempt;
 use crate::cache::Cache;
+use crate::cache::health::PvcState;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{
     completed, counts, ended_at, group, is_policy_managed, is_recent_safety_backup, keep,
@@ -17,7 +18,6 @@ use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::bin::Cause;
 use holdfast_api::policy::SourceSizes;
 use holdfast_api::{SnapshotPolicy, conditions, names};
-use holdfast_core::health::Volume;
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, justify, pruned_by};
@@ -37,7 +37,7 @@ pub struct PolicyFacts {
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
     /// The source PVCs that exist, by name.
-    pub volumes: BTreeMap<String, Volume>,
+    pub volumes: BTreeMap<String, Arc<PvcState>>,
 }
 
 /// Facts about one source of a policy in one repository.
@@ -133,10 +133,12 @@ pub struct PolicyDecision {
     pub evaluated: bool,
     /// The `IdentityChangeHeld` message, if the requested identity needs approval.
     pub identity_held: Option<String>,
-    /// The `SourceShrank` message, if a Snapshot is kept because later backups are much smaller.
+    /// The `SourceShrank` message, if a Snapshot is kept because its PVC has lost its data.
     pub shrank: Option<String>,
     /// The updated `status.retention.sizes`.
     pub sizes: Vec<SourceSizes>,
+    /// The updated `status.retention.exemptBackups`.
+    pub exempt_backups: Vec<String>,
     /// Whether `prune` lacks some of the Snapshots that the rules no longer keep, because they have to wait.
     pub postponed: bool,
     /// The retention result for each Snapshot.
@@ -156,7 +158,7 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> P
     }
     let volumes = all.iter().map(Target::pvc_name).filter_map(|pvc| {
         let state = cache.pvc(&ObjectKey::new(&key.namespace, pvc))?;
-        Some((pvc.to_owned(), state.volume.clone()))
+        Some((pvc.to_owned(), state))
     });
     PolicyFacts {
         selection_problem,
@@ -198,6 +200,9 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
         identity_held: None,
         shrank: None,
         sizes: stored.map(|status| status.sizes.clone()).unwrap_or_default(),
+        exempt_backups: stored
+            .map(|status| status.exempt_backups.clone())
+            .unwrap_or_default(),
         postponed: false,
         retained: Retained::default(),
         stale_prunes: facts
@@ -258,7 +263,7 @@ fn plan_prunes(
         return;
     }
     let keep = facts.policy.spec.retention.as_ref().map(keep);
-    let shrank = shrink::exempt(facts, decision, now).into_iter();
+    let shrank = exempt::decide(facts, decision, now).into_iter();
     let safety_backups = active.iter().filter(|view| is_recent_safety_backup(view, now));
     let exempt: BTreeMap<String, KeepReason> = shrank
         .map(|uid| (uid, KeepReason::SourceShrank))

@@ -7,9 +7,9 @@ mod act;
 mod adoption;
 mod cleanup;
 pub mod decide;
+mod exempt;
 mod report;
 mod restorable;
-mod shrink;
 mod sources;
 #[cfg(test)]
 mod tests;

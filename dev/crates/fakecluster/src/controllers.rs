@@ -52,10 +52,20 @@ pub fn bind_volumes(objects: &mut Objects) {
     let is_pair =
         |volume: &Value, claim: &Value| volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"];
     for claim in claims.iter().filter(|claim| claim["status"]["phase"] != "Bound") {
-        let Some(volume) = volumes.iter().find(|volume| is_pair(volume, claim)) else {
+        let is_requested = |volume: &Value| {
+            volume["spec"]["claimRef"]["uid"].is_null() && claim["spec"]["volumeName"] == name(volume)
+        };
+        let Some(volume) = volumes
+            .iter()
+            .find(|volume| is_pair(volume, claim) || is_requested(volume))
+        else {
             provision(objects, claim);
             continue;
         };
+        objects.merge(
+            &keys::of(volume),
+            &json!({ "spec": { "claimRef": claim_ref(claim) } }),
+        );
         let bound = json!({
             "spec": { "volumeName": name(volume) },
             "status": { "phase": "Bound", "capacity": volume["spec"]["capacity"], "accessModes": claim["spec"]["accessModes"] },
@@ -64,11 +74,17 @@ pub fn bind_volumes(objects: &mut Objects) {
     }
     for volume in &volumes {
         if volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+            && volume["spec"]["claimRef"]["uid"].is_string()
             && !claims.iter().any(|claim| is_pair(volume, claim))
         {
             objects.delete_key(&keys::of(volume));
         }
     }
+}
+
+fn claim_ref(claim: &Value) -> Value {
+    let metadata = &claim["metadata"];
+    json!({ "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"] })
 }
 
 fn provision(objects: &mut Objects, claim: &Value) {
@@ -97,7 +113,7 @@ fn provision(objects: &mut Objects, claim: &Value) {
                 "capacity": spec["resources"]["requests"],
                 "storageClassName": name(class),
                 "persistentVolumeReclaimPolicy": "Delete",
-                "claimRef": { "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"] },
+                "claimRef": claim_ref(claim),
             },
         });
         objects.merge(

@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::http::Request;
 use futures::FutureExt as _;
 use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
+use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, Wanted, search};
 use holdfast_protocol::chunks::{self, ListedMetadata};
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
@@ -103,12 +104,17 @@ impl StoredBackup {
         BackupMetadata::from_tags(&self.tags)
     }
 
+    fn provenance(&self) -> Option<Provenance> {
+        Provenance::parse(&self.metadata()?.provenance?)
+    }
+
     /// As a [`holdfast_protocol::restore::ResolvedSnapshot`].
     fn resolved(&self) -> Value {
         let tag = json!(self.metadata());
         json!({
             "snapshotId": self.id, "source": self.source, "startTime": self.start, "sizeBytes": self.size(),
             "backupUser": self.metadata().map(|tag| tag.user), "applicationUser": tag["application"],
+            "provenance": self.provenance().map(|record| record.lineage_only().to_string()),
             "applicationAccess": tag["access"], "volume": tag["volume"], "owners": crate::keys::items(&tag["owners"]),
         })
     }
@@ -282,13 +288,11 @@ impl Mover<'_> {
     }
 
     fn look_up(&self, backups: &[StoredBackup], query: &SnapshotQuery) -> Value {
-        let found = |id: &str, larger: Option<Timestamp>| {
+        let found = |id: &str, earlier: Option<Timestamp>| {
             let found = backups.iter().find(|backup| backup.id == id).map(|backup| {
                 let mut found = backup.resolved();
                 found["otherCluster"] = json!(backup.cluster.as_ref().filter(|id| **id != self.spec.cluster));
-                if query.as_of.is_none() && query.offset == 0 {
-                    found["largerSnapshotTime"] = json!(larger);
-                }
+                found["earlierDataTime"] = json!(earlier);
                 found
             });
             json!({ "resolved": { "found": found, "of_identity": 1 } })
@@ -315,6 +319,7 @@ impl Mover<'_> {
             size_bytes: Some(backup.size()),
             pvc: backup.metadata().and_then(|tag| tag.pvc),
             cluster: backup.cluster.clone(),
+            provenance: backup.provenance(),
         });
         let wanted = Wanted {
             username: query.username.clone(),
@@ -325,7 +330,7 @@ impl Mover<'_> {
             cluster: self.spec.cluster.clone(),
         };
         let result = match search(&candidates.collect::<Vec<_>>(), &wanted) {
-            Choice::Found { snapshot, larger } => found(&snapshot.id, larger),
+            Choice::Found { snapshot, earlier } => found(&snapshot.id, earlier),
             Choice::Nothing { of_identity: 0, .. } if !query.binned.is_empty() => json!("onlyBinned"),
             Choice::Nothing { of_identity, oldest } => {
                 json!({ "resolved": { "of_identity": of_identity, "oldest": oldest } })

@@ -12,7 +12,6 @@ struct Source {
     keep: Keep,
     snapshots: Vec<Backup>,
     sizes: SizeHistory,
-    unrestored_since: Option<Timestamp>,
 }
 
 impl Source {
@@ -33,8 +32,7 @@ impl Source {
     }
 
     fn reconcile(&mut self) {
-        self.sizes
-            .update(self.snapshots.clone(), self.unrestored_since, self.now);
+        self.sizes.update(self.snapshots.clone(), self.now);
         let completed = |b: &Backup| Completed {
             uid: b.id.clone(),
             id: b.id.clone(),
@@ -117,20 +115,5 @@ fn second_loss_exempts_the_backup_before_it() {
         let mut source = Source::new();
         sizes.into_iter().for_each(|bytes| source.backup(1, bytes));
         assert_eq!(source.exempt(), exempt);
-    }
-}
-
-#[test]
-fn last_backup_of_a_recreated_pvc_is_exempt_until_a_week_after_its_restore() {
-    for sizes in [vec![0], vec![1000; 30], vec![1500, 0, 2000, 0]] {
-        let mut source = Source::new();
-        let earlier = source.snapshots[0].clone();
-        source.unrestored_since = Some(source.now + SignedDuration::from_mins(1));
-        sizes.iter().for_each(|bytes| source.backup(DAY, *bytes));
-        source.unrestored_since = None;
-        (0..7).for_each(|_| source.backup(DAY, 1000));
-        assert!(source.snapshots.contains(&earlier), "{sizes:?}");
-        source.backup(DAY, 1000);
-        assert_eq!(source.snapshots.len(), 1, "{sizes:?}");
     }
 }

@@ -14,7 +14,6 @@ use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::metadata::SourceVolume;
 use holdfast_protocol::source_dir;
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -104,12 +103,6 @@ impl BackupVolume {
             return Err(blocked(Reason::WaitingForVolume, message));
         }
         copy.inspect(ctx, namespace).await.map(drop)
-    }
-
-    /// The settings of the workload's PVC, which a restore gives to a new PVC.
-    pub async fn volume(&self, ctx: &Context, namespace: &str) -> Result<Option<SourceVolume>, Error> {
-        let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), self.pvc()).await?;
-        Ok(pvc.map(super::recorded::record))
     }
 
     /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.

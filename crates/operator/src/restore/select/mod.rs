@@ -73,7 +73,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
         (Some(known), None) => return RestoreStep::Select(known),
         (None, Some(found)) => {
             let snapshot = resolved(&found, query, job, now);
-            return reject_empty_snapshot(facts, &snapshot)
+            return reject_empty_snapshot(facts, query, &snapshot)
                 .unwrap_or_else(|| RestoreStep::Select(snapshot.into()));
         }
         (None, None) => {}
@@ -116,7 +116,8 @@ fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timest
         }),
         start_time: Some(found.start_time),
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
-        larger_snapshot_time: found.larger_snapshot_time,
+        provenance: found.provenance.clone(),
+        earlier_data_time: found.earlier_data_time,
         pinned_at: now,
         ..ResolvedRestore::default()
     };
@@ -124,11 +125,16 @@ fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timest
 }
 
 /// An empty newest snapshot after ones with data is probably of a volume that was waiting for its restore.
-fn reject_empty_snapshot(facts: &RestoreFacts, found: &ResolvedRestore) -> Option<RestoreStep> {
-    if found.size_bytes != Some(0) || approval::allows_empty(facts) {
+fn reject_empty_snapshot(
+    facts: &RestoreFacts,
+    query: &Query,
+    found: &ResolvedRestore,
+) -> Option<RestoreStep> {
+    let wants_newest = query.wanted.as_of.is_none() && query.wanted.offset == 0;
+    if !wants_newest || found.size_bytes != Some(0) || approval::allows_empty(facts) {
         return None;
     }
-    let time = found.larger_snapshot_time?;
+    let time = found.earlier_data_time?;
     let problem = format!(
         "The newest backup is empty, but the backup of {time} has data. Nothing was written. To restore \
          that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."

@@ -114,6 +114,7 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
             .status
             .as_ref()
             .and_then(|status| status.timing.as_ref()?.start_time),
+        provenance: view.provenance().map(|record| record.lineage_only().to_string()),
         size_bytes: status.stats.map(|stats| stats.size_bytes),
         pinned_at: ctx.clock.now(),
         ..ResolvedRestore::default()

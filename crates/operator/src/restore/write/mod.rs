@@ -6,8 +6,8 @@ pub mod user;
 
 use super::destination::Target;
 use super::facts::RestoreFacts;
-use super::job;
 use super::step::{POLL_INTERVAL, RestoreStep, Written};
+use super::{job, record};
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::jobs::driver::interruption::Interruption;
@@ -195,10 +195,13 @@ pub fn is_target_unchanged(facts: &RestoreFacts) -> bool {
     if facts.restore.spec.dry_run || facts.status().timing.is_none() {
         return true;
     }
-    // The Job of an earlier attempt may have written.
-    let (Some(job), None) = (&facts.job, facts.status().attempts) else {
+    let Some(job) = &facts.job else {
         return false;
     };
+    // The Job of an earlier attempt may have written.
+    if facts.status().attempts.is_some() && !record::is_first_writer(facts) {
+        return false;
+    }
     let failed_before_writing = match &job.output {
         Output::Missing(cause) => matches!(cause, NoResult::StartupTimeout(..)),
         Output::Reported { outcome, .. } => {

@@ -220,6 +220,36 @@ async fn restore_whose_pod_cannot_start_passes_its_slot_on_and_keeps_its_volume(
 }
 
 #[tokio::test]
+async fn requeued_restore_marks_its_pvc_only_if_a_pod_has_run() {
+    for failed_pods in [0, 1] {
+        let fixture = one_slot();
+        let is_marked = || {
+            let pvc = fixture
+                .server
+                .get("/api/v1/namespaces/backup/persistentvolumeclaims/data")
+                .unwrap();
+            pvc["metadata"]["annotations"][names::RESTORE_UNFINISHED].is_string()
+        };
+        fixture.restore_of(json!({}));
+        fixture.writing_job().await;
+        assert!(is_marked());
+        let job = format!("{JOBS}/back-restore");
+        reject_pods(&fixture, &job, 121);
+        fixture
+            .server
+            .edit(&job, |job| job["status"]["failed"] = json!(failed_pods));
+        request(&fixture, "backup", "next", json!({})).await;
+        fixture.reconcile_restore().await;
+        let status = fixture.server.get(&restore_path()).unwrap()["status"].take();
+        assert_eq!(status["attempts"], 1, "{status}");
+        assert_eq!(
+            [is_marked(), status["retriedFailure"].is_object()],
+            [failed_pods > 0; 2]
+        );
+    }
+}
+
+#[tokio::test]
 async fn running_restore_keeps_its_slot() {
     let mut fixture = one_slot();
     request(&fixture, "backup", "back", json!({})).await;

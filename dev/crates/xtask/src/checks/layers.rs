@@ -22,6 +22,7 @@ const LAYERS: &[&str] = &[
     "metrics",
     "settings",
     "context",
+    "provenance",
     "repository_state",
     "health",
     "jobs",

@@ -1,0 +1,128 @@
+//! Converts PVCs and Snapshots to the inputs of [`holdfast_core::history`] (`docs/design/history.md`).
+//!
+//! This module defines, for the operator and the plugin, which Snapshots are usable and which are foreign.
+
+use crate::health::{self, PvcState};
+use crate::keys::ObjectKey;
+use crate::retention;
+use crate::views::SnapshotView;
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::history::{Backup, History, Provenance, Sizes};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use std::sync::Arc;
+
+/// The history of a PVC, which may be missing. `snapshots` are those whose [`SnapshotView::pvc`] it is. Their policy adds
+/// the sizes of pruned backups, if it is among `policies`.
+#[must_use]
+pub fn of_pvc<'a>(
+    pvc: Option<&PersistentVolumeClaim>,
+    snapshots: &[Arc<SnapshotView>],
+    policies: impl IntoIterator<Item = &'a SnapshotPolicy>,
+    now: Timestamp,
+) -> History {
+    let state = pvc
+        .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
+        .map(PvcState::of);
+    let mut facts = health::facts(state.as_ref(), snapshots, now);
+    facts.sizes = stored_sizes(&facts.backups, snapshots, policies);
+    facts.history(now)
+}
+
+/// What the policy of the newest of `backups` has stored about their sizes. `snapshots` include those of `backups`.
+#[must_use]
+pub fn stored_sizes<'a>(
+    backups: &[Backup],
+    snapshots: &[Arc<SnapshotView>],
+    policies: impl IntoIterator<Item = &'a SnapshotPolicy>,
+) -> Sizes {
+    let newest = backups.iter().rfind(|backup| !backup.is_foreign);
+    let sizes = newest.and_then(|backup| {
+        let view = snapshots
+            .iter()
+            .find(|view| view.metadata.name.as_ref() == Some(&backup.name))?;
+        let key = view.policy()?;
+        let policy = policies
+            .into_iter()
+            .find(|policy| ObjectKey::of(*policy) == key)?;
+        Some(retention::stored_sizes(policy, &retention::group(view)?))
+    });
+    sizes.unwrap_or_default()
+}
+
+/// Converts a Snapshot, whether or not it [is usable](SnapshotView::is_usable). `None` if it has stored no backup.
+#[must_use]
+pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
+    let stats = view.status.as_ref()?.stats.as_ref();
+    let series = view
+        .source()
+        .map(|source| format!("{}:{}", source.username, source.path));
+    Some(Backup {
+        name: view.name_any(),
+        id: view.snapshot_id()?.to_owned(),
+        series: series.unwrap_or_default(),
+        started_at: view.started_at(),
+        ended_at: retention::ended_at(view, now).unwrap_or(view.started_at()),
+        bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
+        is_foreign: view.is_foreign(),
+        provenance: view.provenance(),
+    })
+}
+
+impl SnapshotView {
+    /// The value of `status.provenance`, if it is valid.
+    #[must_use]
+    pub fn provenance(&self) -> Option<Provenance> {
+        Provenance::parse(self.status.as_ref()?.provenance.as_ref()?)
+    }
+
+    /// Whether a pod restarted between the backup's hooks.
+    #[must_use]
+    pub fn is_inconsistent(&self) -> bool {
+        self.restarted_pod().is_some() || self.discovered().is_some_and(|recorded| recorded.inconsistent)
+    }
+
+    /// Whether the Snapshot has data that is neither missing, possibly inconsistent nor being deleted.
+    #[must_use]
+    pub fn is_restore_point(&self) -> bool {
+        self.snapshot_id().is_some()
+            && self.phase() != Some(SnapshotPhase::Failed)
+            && self.metadata.deletion_timestamp.is_none()
+            && !self.is_vanished()
+            && !self.is_inconsistent()
+    }
+
+    /// Whether the backup may be chosen without being named.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        self.is_restore_point() && !self.is_safety_backup()
+    }
+
+    /// Whether another cluster, namespace or tool took the backup, and no policy has adopted it.
+    #[must_use]
+    pub fn is_foreign(&self) -> bool {
+        let is_of_this_cluster = self
+            .discovered()
+            .is_none_or(|recorded| recorded.other_cluster.is_none());
+        // Only Holdfast records the name of the PVC.
+        self.policy().is_none()
+            && !(is_of_this_cluster && self.recorded_pvc().is_some() && self.is_of_own_namespace())
+    }
+
+    /// A Repository, and a ClusterRepository's `fallbackNamespace`, also show the backups of other namespaces.
+    #[must_use]
+    pub fn is_of_own_namespace(&self) -> bool {
+        let namespace = self.metadata.namespace.as_deref().unwrap_or_default();
+        // A ClusterRepository's `hostnameExpr` can put the namespace anywhere in the hostname.
+        let is_shared = self
+            .recorded_repository()
+            .is_some_and(|key| key.namespace().is_none());
+        self.policy().is_some()
+            || self.source().is_some_and(|source| {
+                source.hostname.split('.').next() == Some(namespace)
+                    || (is_shared && source.hostname.contains(namespace))
+            })
+    }
+}

@@ -1,0 +1,96 @@
+//! Decides which backups retention keeps in addition to those of the policy's rules (`docs/design/history.md#retention`).
+
+use super::lineages::{LineageBackups, sized};
+use super::{Backup, History, Sizes};
+use crate::retention::shrink::{Exemption, RECOVERY, SizeHistory};
+
+/// Maximum number of exempt backups, so that neither repeated losses nor forged lineages disable retention.
+const MAX_EXEMPT: usize = 3;
+
+/// The result of [`History::exemptions`].
+#[derive(Debug)]
+pub struct Exemptions<'a> {
+    /// At most three backups.
+    pub backups: Vec<&'a Backup>,
+    /// What retention must store, and pass to the next evaluation.
+    pub sizes: Sizes,
+}
+
+impl History {
+    /// The backups of the oldest, the largest and the newest open loss. Losses that have ended get the remaining places.
+    #[must_use]
+    pub fn exemptions(&self) -> Exemptions<'_> {
+        let lost = || self.losses.iter().map(|loss| &loss.backup);
+        let largest = lost().max_by_key(|backup| backup.bytes);
+        let mut ranked: Vec<_> = [lost().next(), largest, lost().next_back()]
+            .into_iter()
+            .flatten()
+            .chain(lost())
+            .collect();
+        let mut updated = Vec::new();
+        for lineage in self.lineages.iter().rev() {
+            let mut sizes = lineage.sizes.clone();
+            sizes.update(lineage.backups.iter().filter_map(sized).collect(), self.now);
+            ranked.extend(self.kept_after_loss(lineage, &sizes));
+            updated.push((lineage, sizes));
+        }
+        let mut backups = Vec::new();
+        for backup in ranked {
+            if backups.len() < MAX_EXEMPT && !backups.contains(&backup) {
+                backups.push(backup);
+            }
+        }
+        let sizes = updated.into_iter().filter_map(|(lineage, mut sizes)| {
+            let kept: Vec<_> = lineage
+                .backups
+                .iter()
+                .filter(|backup| backups.contains(backup))
+                .collect();
+            limit_to(&mut sizes, &kept);
+            let id = &lineage.lineage.id;
+            (!sizes.recent.is_empty() && (*id == self.current.id || !kept.is_empty()))
+                .then(|| (id.clone(), sizes))
+        });
+        Exemptions {
+            sizes: sizes.collect(),
+            backups,
+        }
+    }
+
+    /// Accepting a loss deletes nothing. After a restore, both of its candidates stay for a week.
+    fn kept_after_loss<'a>(&'a self, lineage: &'a LineageBackups, sizes: &SizeHistory) -> Vec<&'a Backup> {
+        let id = &lineage.lineage.id;
+        let before_drops = lineage
+            .backups
+            .iter()
+            .filter(|backup| sizes.is_exempt(&backup.id));
+        match self.replaced_at(id) {
+            None if *id == self.current.id => before_drops.collect(),
+            None => before_drops.chain(lineage.last_with_data()).collect(),
+            Some(time) if self.now.duration_since(time) < RECOVERY => {
+                let mut current = self
+                    .lineage(&self.current.id)
+                    .into_iter()
+                    .flat_map(|current| &current.backups);
+                let restored = current.rfind(|backup| backup.started_at < time);
+                restored.into_iter().chain(lineage.last_with_data()).collect()
+            }
+            Some(_) => Vec::new(),
+        }
+    }
+}
+
+/// Moves each exemption of the size rule that has no place to the next backup that is `kept`, so that its loss stays open.
+fn limit_to(sizes: &mut SizeHistory, kept: &[&Backup]) {
+    let moved = sizes.exempt.drain(..).filter_map(|exemption| {
+        let next = kept
+            .iter()
+            .find(|backup| backup.ended_at >= exemption.backup.ended_at)?;
+        Some(Exemption {
+            backup: sized(next)?,
+            ..exemption
+        })
+    });
+    sizes.exempt = moved.collect();
+    sizes.exempt.dedup_by(|a, b| a.backup == b.backup);
+}

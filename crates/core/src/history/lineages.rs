@@ -1,0 +1,224 @@
+//! Groups a PVC's backups by lineage, and applies the size rule within each (`docs/design/history.md#losses`).
+
+use super::{Backup, Lineage, Provenance, Restored, Sizes, Volume};
+use crate::retention::shrink::{self, SizeHistory, has_recovered};
+use jiff::Timestamp;
+use std::collections::BTreeMap;
+
+/// Everything that was given up, according to any backup, the volume or a user.
+#[derive(Debug, Clone)]
+pub(super) struct GivenUp {
+    /// See [`Provenance::given_up`].
+    pub by_lineage: BTreeMap<String, Timestamp>,
+    /// See [`Provenance::accepted_before`].
+    pub accepted_before: Option<Timestamp>,
+}
+
+impl GivenUp {
+    pub fn collect(backups: &[Backup], volume: Option<&Volume>, accepted_before: Option<Timestamp>) -> Self {
+        let by_lineage = volume
+            .map(|volume| volume.provenance.given_up.clone())
+            .unwrap_or_default();
+        let mut all = Self {
+            by_lineage,
+            accepted_before,
+        };
+        for backup in backups {
+            let Some(record) = &backup.provenance else {
+                continue;
+            };
+            // A backup can give up only earlier ones, so a forged time hides no later loss.
+            let limited = |time: Timestamp| time.min(backup.started_at);
+            all.accepted_before = all.accepted_before.max(record.accepted_before.map(limited));
+            for (id, before) in &record.given_up {
+                all.add(id, limited(*before));
+            }
+        }
+        all
+    }
+
+    pub fn add(&mut self, lineage_id: &str, before: Timestamp) {
+        let time = self.by_lineage.entry(lineage_id.to_owned()).or_insert(before);
+        *time = before.max(*time);
+    }
+}
+
+/// The backups of one lineage.
+#[derive(Debug, Clone)]
+pub(super) struct LineageBackups {
+    pub lineage: Lineage,
+    /// Oldest first, and never empty.
+    pub backups: Vec<Backup>,
+    /// What retention has stored.
+    pub sizes: SizeHistory,
+    /// The last restore of a backup of this lineage.
+    restored: Option<Restored>,
+    given_up_before: Option<Timestamp>,
+}
+
+/// Returns the lineages in the order of their newest backups, and the current lineage. `backups` is oldest first.
+pub(super) fn group(
+    backups: Vec<Backup>,
+    volume: Option<&Volume>,
+    given_up: &mut GivenUp,
+    mut sizes: Sizes,
+) -> (Vec<LineageBackups>, Lineage) {
+    let of_backups = backups
+        .iter()
+        .map(|backup| (backup.started_at, backup.provenance.as_ref()));
+    let of_volume = volume.map(|volume| (Timestamp::MAX, Some(&volume.provenance)));
+    let records: Vec<_> = of_backups.chain(of_volume).collect();
+    let assigned = assign(&records);
+    let current = assigned.last().cloned().unwrap_or_else(Lineage::unrecorded);
+    if let Some(volume) = volume {
+        for lineage in replaced_by_rebinding(&backups, &assigned, volume) {
+            given_up.add(&lineage.id, volume.created_at);
+        }
+    }
+    let mut restores = BTreeMap::new();
+    for ((_, record), lineage) in records.iter().zip(&assigned) {
+        if let Some(restored) = record.and_then(|record| record.restored) {
+            restores.insert(&lineage.id, restored);
+        }
+    }
+
+    let mut groups = BTreeMap::new();
+    for (backup, lineage) in backups.into_iter().zip(&assigned) {
+        let id = &lineage.id;
+        let group = groups.entry(id).or_insert_with(|| LineageBackups {
+            lineage: lineage.clone(),
+            backups: Vec::new(),
+            sizes: sizes.remove(id).unwrap_or_default(),
+            restored: restores.get(id).copied(),
+            given_up_before: given_up.accepted_before.max(given_up.by_lineage.get(id).copied()),
+        });
+        group.backups.push(backup);
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|group| group.backups.last().map(|backup| backup.started_at));
+    (groups, current)
+}
+
+/// The lineages that the PVC had while its present volume was away. Binding that volume again is as good as a restore.
+/// `assigned` has the lineage of each backup, and then that of the volume.
+fn replaced_by_rebinding<'a>(backups: &[Backup], assigned: &'a [Lineage], volume: &Volume) -> &'a [Lineage] {
+    if volume
+        .provenance
+        .restored
+        .is_some_and(|restored| restored.at >= volume.created_at)
+    {
+        return &[];
+    }
+    let current = &assigned[backups.len()];
+    let earlier = &assigned[..backups.partition_point(|backup| backup.started_at < volume.created_at)];
+    let last_own = earlier.iter().rposition(|lineage| lineage.id == current.id);
+    last_own.map_or(&[], |position| &earlier[position + 1..])
+}
+
+/// Returns the lineage of each record. The records are in the order of their times.
+fn assign(records: &[(Timestamp, Option<&Provenance>)]) -> Vec<Lineage> {
+    // Only a restore changes the lineage of a volume, even under another PVC.
+    let mut by_uid = BTreeMap::new();
+    let mut lineages: Vec<Option<&Lineage>> = Vec::new();
+    for (_, record) in records {
+        let Some(record) = record else {
+            lineages.push(None);
+            continue;
+        };
+        let lineage = match record.uids().find_map(|uid| by_uid.get(uid).copied()) {
+            Some(earlier) if record.starts_lineage() => earlier,
+            Some(_) | None => record.lineage.as_ref(),
+        };
+        by_uid.extend(record.uids().map(|uid| (uid, lineage)));
+        lineages.push(lineage);
+    }
+    // A record without lineage belongs to the next one if that had begun, and otherwise to the previous one.
+    let mut next: Option<&Lineage> = None;
+    for (lineage, (time, _)) in lineages.iter_mut().zip(records).rev() {
+        next = lineage.or(next.filter(|next| next.began_at <= *time));
+        *lineage = next;
+    }
+    let unrecorded = Lineage::unrecorded();
+    let mut previous = &unrecorded;
+    let mut assigned = Vec::new();
+    for lineage in lineages {
+        previous = lineage.unwrap_or(previous);
+        assigned.push(previous.clone());
+    }
+    assigned
+}
+
+impl LineageBackups {
+    /// Whether the backup's data was given up. Data that was restored afterwards can be lost again.
+    pub fn is_given_up(&self, backup: &Backup) -> bool {
+        self.given_up_before
+            .is_some_and(|time| self.last_seen(backup) < time)
+    }
+
+    /// When the PVC last had the backup's data for certain: at its start, or at a later restore.
+    pub fn last_seen(&self, backup: &Backup) -> Timestamp {
+        match self.restored {
+            Some(restored) if restored.backup_started_at <= backup.started_at => {
+                restored.at.max(backup.started_at)
+            }
+            Some(_) | None => backup.started_at,
+        }
+    }
+
+    /// The newest backup that is not empty.
+    pub fn last_with_data(&self) -> Option<&Backup> {
+        self.backups.iter().rfind(|backup| backup.bytes != Some(0))
+    }
+
+    /// The last backup before each drop in size that was neither regained nor given up, oldest first.
+    pub fn before_drops(&self, now: Timestamp) -> Vec<&Backup> {
+        let Some(newest) = self.backups.last() else {
+            return Vec::new();
+        };
+        // A backup that was given up must not take the exemption of a later one that is a little smaller.
+        let series = self
+            .backups
+            .iter()
+            .filter(|backup| backup.series == newest.series && !self.is_given_up(backup));
+        // Retention may not have seen the newest backups yet, and never sees those without a policy.
+        let mut sizes = self.sizes.clone();
+        sizes.update(series.clone().filter_map(sized).collect(), now);
+        sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
+
+        let larger = series.clone().filter(|old| {
+            sizes.is_exempt(&old.id)
+                && !is_as_large(newest.bytes, old.bytes)
+                && !self.was_rolled_back(old, newest)
+        });
+        larger
+            .filter_map(|old| {
+                series
+                    .clone()
+                    .rfind(|backup| is_as_large(backup.bytes, old.bytes))
+            })
+            .collect()
+    }
+
+    /// Whether `newest` is smaller than `old` because a user restored an earlier, smaller backup.
+    fn was_rolled_back(&self, old: &Backup, newest: &Backup) -> bool {
+        self.restored.is_some_and(|restored| {
+            (old.started_at..=newest.started_at).contains(&restored.at)
+                && restored.backup_started_at <= old.started_at
+                && is_as_large(newest.bytes, restored.bytes)
+        })
+    }
+}
+
+/// Converts a backup of known size for the size rule.
+pub(super) fn sized(backup: &Backup) -> Option<shrink::Backup> {
+    Some(shrink::Backup {
+        id: backup.id.clone(),
+        ended_at: backup.ended_at,
+        bytes: backup.bytes?,
+    })
+}
+
+/// Whether both sizes are known, and `new` is at least half of `old`.
+pub(super) fn is_as_large(new: Option<u64>, old: Option<u64>) -> bool {
+    old.zip(new).is_some_and(|(old, new)| has_recovered(old, new))
+}

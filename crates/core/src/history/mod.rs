@@ -1,0 +1,367 @@
+//! Decides which backup has a PVC's data, and which data the PVC has lost (`docs/design/history.md`).
+//!
+//! Health, retention's exemption, Restores and the plugin all ask a [`History`]. It depends only on what the backups and
+//! the volume record, so a backup that is listed late corrects the answer.
+
+mod exempt;
+mod lineages;
+mod provenance;
+mod record;
+
+pub use exempt::Exemptions;
+pub use provenance::{Lineage, Provenance, Restored};
+
+use crate::retention::shrink::SizeHistory;
+use jiff::{SignedDuration, Timestamp};
+use lineages::{GivenUp, LineageBackups};
+use std::collections::BTreeMap;
+
+/// A usable backup: one that can be restored, and is neither a safety backup nor possibly inconsistent.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Backup {
+    /// The name of the Snapshot.
+    pub name: String,
+    /// The ID in the repository.
+    pub id: String,
+    /// Only backups of one series have comparable sizes, because another policy may exclude other files.
+    pub series: String,
+    pub started_at: Timestamp,
+    pub ended_at: Timestamp,
+    /// The logical size.
+    pub bytes: Option<u64>,
+    /// Another cluster or tool took the backup, and no policy has adopted it.
+    pub is_foreign: bool,
+    /// `None` if another tool took the backup.
+    pub provenance: Option<Provenance>,
+}
+
+/// A PVC that exists.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Volume {
+    /// The PVC's creation.
+    pub created_at: Timestamp,
+    /// A user has accepted every drop in size.
+    pub size_varies: bool,
+    pub provenance: Provenance,
+}
+
+impl Volume {
+    /// Whether a backup that started at `started_at` is of another volume, while this one was created empty and never
+    /// restored. A recovery asks this about the backups that are not in the PVC's [`History`]: those of another
+    /// namespace, and of a cluster that still ran when the PVC was created.
+    #[must_use]
+    pub fn lacks_backup(&self, started_at: Timestamp, is_of_other_cluster: bool) -> bool {
+        (is_of_other_cluster || started_at < self.created_at) && self.provenance.starts_lineage()
+    }
+}
+
+/// What retention has stored about the sizes of a PVC's backups, by lineage ID. It includes pruned backups.
+pub type Sizes = BTreeMap<String, SizeHistory>;
+
+/// The inputs of a [`History`].
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// `None` if the PVC does not exist, is being deleted or is unknown.
+    pub volume: Option<Volume>,
+    /// In any order.
+    pub backups: Vec<Backup>,
+    pub sizes: Sizes,
+    /// A user has accepted that the PVC lacks the data of the backups that started before this time.
+    pub accepted_before: Option<Timestamp>,
+}
+
+/// Data that the PVC lacks, and that nobody has given up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    pub kind: LossKind,
+    /// The last backup that has the data.
+    pub backup: Backup,
+    /// When the PVC was first known to lack the data.
+    pub since: Timestamp,
+    lineage_id: String,
+}
+
+/// How data was lost. The most urgent kind is the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LossKind {
+    /// The PVC has another lineage than the backup.
+    Recreated,
+    /// The PVC was re-created, but may still have the data: it was bound to an existing volume, or the backup records no
+    /// lineage.
+    Uncertain,
+    /// A later backup of the same lineage is less than a tenth of the size.
+    Shrunk,
+}
+
+/// The answer to "which backup?".
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Choice<'a> {
+    /// No earlier backup has data that is lost.
+    One(&'a Backup),
+    /// The `newer` backup lacks the data of an `earlier` one. Only a user knows which is wanted.
+    Two { earlier: &'a Loss, newer: &'a Backup },
+    /// No backup matches.
+    None,
+    /// This is the best of the listed backups, but others may exist.
+    ListIncomplete(Option<&'a Backup>),
+}
+
+/// The backups of one PVC, and its open losses.
+#[derive(Debug, Clone)]
+pub struct History {
+    volume: Option<Volume>,
+    /// Oldest first.
+    backups: Vec<Backup>,
+    /// In the order of their newest backups.
+    lineages: Vec<LineageBackups>,
+    /// The lineage of the volume or, without one, of the newest backup.
+    current: Lineage,
+    given_up: GivenUp,
+    /// Oldest first.
+    losses: Vec<Loss>,
+    now: Timestamp,
+}
+
+impl History {
+    /// Evaluates the facts at `now`.
+    #[must_use]
+    pub fn new(facts: Facts, now: Timestamp) -> Self {
+        let Facts {
+            volume,
+            mut backups,
+            sizes,
+            accepted_before,
+        } = facts;
+        backups.sort_by(|a, b| (a.started_at, &a.id).cmp(&(b.started_at, &b.id)));
+        let related = separate_foreign(&mut backups, volume.as_ref());
+        let mut given_up = GivenUp::collect(&related, volume.as_ref(), accepted_before);
+        let (lineages, current) = lineages::group(related, volume.as_ref(), &mut given_up, sizes);
+        let mut history = Self {
+            volume,
+            backups,
+            lineages,
+            current,
+            given_up,
+            losses: Vec::new(),
+            now,
+        };
+        history.losses = history
+            .lineages
+            .iter()
+            .flat_map(|lineage| history.losses_of(lineage))
+            .collect();
+        history.losses.sort_by_key(|loss| loss.backup.started_at);
+        history
+    }
+
+    /// The history that a repository's listing shows on its own, at the time of its newest backup.
+    #[must_use]
+    pub fn of_listing(backups: Vec<Backup>) -> Self {
+        let now = backups
+            .iter()
+            .map(|backup| backup.ended_at)
+            .max()
+            .unwrap_or_default();
+        Self::new(
+            Facts {
+                backups,
+                ..Facts::default()
+            },
+            now,
+        )
+    }
+
+    /// Chooses the newest backup that started by `as_of`, or else the newest of the [candidates](Self::candidates).
+    /// `is_listed` says whether every backup of the PVC is known to be among the facts.
+    #[must_use]
+    pub fn choose(&self, as_of: Option<Timestamp>, is_listed: bool) -> Choice<'_> {
+        let newest = match as_of {
+            Some(time) => self.backups.iter().rfind(|backup| backup.started_at <= time),
+            None => self.candidates().last(),
+        };
+        match (newest, self.losses.first()) {
+            (Some(newer), Some(earlier)) if earlier.backup.started_at < newer.started_at => {
+                Choice::Two { earlier, newer }
+            }
+            _ if !is_listed => Choice::ListIncomplete(newest),
+            (Some(backup), _) => Choice::One(backup),
+            (None, _) => Choice::None,
+        }
+    }
+
+    /// The backups that a time can select, oldest first.
+    #[must_use]
+    pub fn backups(&self) -> &[Backup] {
+        &self.backups
+    }
+
+    /// The [backups](Self::backups), without the newest ones if a restore of lost data has replaced their contents.
+    #[must_use]
+    pub fn candidates(&self) -> &[Backup] {
+        let lost = self.losses.last().map(|loss| &loss.backup);
+        let wanted = self.newest_wanted().into_iter().chain(lost);
+        let end = wanted
+            .map(|backup| backup.started_at)
+            .max()
+            .unwrap_or(Timestamp::MAX);
+        &self.backups[..self.backups.partition_point(|backup| backup.started_at <= end)]
+    }
+
+    /// The open losses, oldest first. The absence of the PVC is not among them.
+    #[must_use]
+    pub fn losses(&self) -> &[Loss] {
+        &self.losses
+    }
+
+    /// The last backup before the oldest open loss, or else the newest one that has the PVC's data. `None` if the PVC has
+    /// no backups, or all are of a volume in another cluster.
+    #[must_use]
+    pub fn last_good(&self) -> Option<&Backup> {
+        self.losses
+            .first()
+            .map(|loss| &loss.backup)
+            .or_else(|| self.newest_wanted())
+    }
+
+    /// The newest backup of the PVC, whatever data it has.
+    #[must_use]
+    pub fn newest(&self) -> Option<&Backup> {
+        self.lineages.last()?.backups.last()
+    }
+
+    /// Whether the PVC is missing, and a user has accepted its loss.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        let covers_all = |time| self.newest().is_none_or(|newest| newest.started_at < time);
+        self.volume.is_none() && self.given_up.accepted_before.is_some_and(covers_all)
+    }
+
+    /// The value of [`Facts::accepted_before`] that ends the open losses, and covers no later backup.
+    #[must_use]
+    pub fn acceptance(&self) -> Timestamp {
+        let newest = self
+            .newest()
+            .map_or(Timestamp::UNIX_EPOCH, |backup| backup.started_at);
+        let lost = self
+            .losses
+            .iter()
+            .filter_map(|loss| Some(self.lineage(&loss.lineage_id)?.last_seen(&loss.backup)));
+        lost.filter(|time| *time >= newest).max().map_or(newest, covering)
+    }
+
+    fn lineage(&self, id: &str) -> Option<&LineageBackups> {
+        self.lineages.iter().find(|backups| backups.lineage.id == id)
+    }
+
+    /// The newest backup of the data that the PVC has, or last had.
+    fn newest_wanted(&self) -> Option<&Backup> {
+        let lineage = self.lineage(&self.current.id).or(self.lineages.last())?;
+        let newest = lineage.backups.last()?;
+        if lineage.lineage.id != self.current.id || lineage.is_given_up(newest) {
+            // Accepting that all data is gone does not make an empty backup good.
+            return lineage.last_with_data().or(Some(newest));
+        }
+        let mut drops = self.drops_of(lineage).into_iter();
+        drops
+            .find(|backup| self.was_refilled(lineage, backup))
+            .or(Some(newest))
+    }
+
+    fn losses_of(&self, lineage: &LineageBackups) -> Vec<Loss> {
+        let is_current = lineage.lineage.id == self.current.id;
+        let mut lost = self.drops_of(lineage);
+        lost.retain(|backup| !self.was_refilled(lineage, backup));
+        if !is_current {
+            lost.extend(
+                lineage
+                    .last_with_data()
+                    .filter(|backup| !lineage.is_given_up(backup)),
+            );
+        }
+        lost.dedup();
+        let losses = lost.into_iter().map(|backup| {
+            let recreated_at = self.current.began_at.max(backup.started_at);
+            let (kind, since) = if is_current {
+                let next = lineage
+                    .backups
+                    .iter()
+                    .find(|next| next.started_at > backup.started_at);
+                (LossKind::Shrunk, next.unwrap_or(backup).started_at)
+            } else if backup.provenance.is_none() || self.began_on_existing_volume() {
+                (LossKind::Uncertain, recreated_at)
+            } else {
+                (LossKind::Recreated, recreated_at)
+            };
+            Loss {
+                kind,
+                backup: backup.clone(),
+                since,
+                lineage_id: lineage.lineage.id.clone(),
+            }
+        });
+        losses.collect()
+    }
+
+    fn drops_of<'a>(&self, lineage: &'a LineageBackups) -> Vec<&'a Backup> {
+        if self.volume.as_ref().is_some_and(|volume| volume.size_varies) {
+            return Vec::new();
+        }
+        lineage.before_drops(self.now)
+    }
+
+    /// Whether the volume got the data of `lost` back after the newest backup of its lineage.
+    fn was_refilled(&self, lineage: &LineageBackups, lost: &Backup) -> bool {
+        let Some((volume, newest)) = self.volume.as_ref().zip(lineage.backups.last()) else {
+            return false;
+        };
+        let is_filled = match volume.provenance.restored {
+            // A restore of a backup that already shows the loss brings nothing back.
+            Some(restored) => {
+                restored.at > newest.started_at
+                    && (restored.backup_started_at <= lost.started_at
+                        || lineages::is_as_large(restored.bytes, lost.bytes))
+            }
+            None => volume.provenance.lineage.is_none() && volume.created_at > newest.started_at,
+        };
+        is_filled && lineage.lineage.id == self.current.id
+    }
+
+    fn began_on_existing_volume(&self) -> bool {
+        let backups = self
+            .lineage(&self.current.id)
+            .into_iter()
+            .flat_map(|lineage| &lineage.backups);
+        let of_volume = self.volume.iter().map(|volume| &volume.provenance);
+        let first = backups
+            .flat_map(|backup| &backup.provenance)
+            .chain(of_volume)
+            .next();
+        first.is_some_and(|record| record.is_preexisting && record.restored.is_none())
+    }
+}
+
+/// Applies the rule for the backups of another cluster or tool. They are history only up to this cluster's first backup,
+/// so later ones are removed from `backups`. If they went on after the PVC appeared here, they are of a volume that still
+/// exists, and none of them is lost. Returns the backups that can be lost.
+fn separate_foreign(backups: &mut Vec<Backup>, volume: Option<&Volume>) -> Vec<Backup> {
+    let first_local = backups.iter().find(|backup| !backup.is_foreign);
+    let first_local = first_local.map_or(Timestamp::MAX, |backup| backup.started_at);
+    let appeared_at = volume.map_or(first_local, |volume| volume.created_at.min(first_local));
+    let went_on = backups
+        .iter()
+        .any(|backup| backup.is_foreign && backup.started_at >= appeared_at);
+    backups.retain(|backup| !backup.is_foreign || backup.started_at < first_local);
+    backups
+        .iter()
+        .filter(|backup| !(backup.is_foreign && went_on))
+        .cloned()
+        .collect()
+}
+
+/// The acceptance that covers a backup which started at `started_at`. The margin allows for the precision of listings.
+#[must_use]
+pub fn covering(started_at: Timestamp) -> Timestamp {
+    started_at
+        .checked_add(SignedDuration::from_secs(1))
+        .unwrap_or(Timestamp::MAX)
+}

@@ -1,0 +1,96 @@
+//! Exempts the last Snapshots with the data that a PVC has lost from its policy's retention
+//! (`docs/design/history.md#retention`). The recent sizes are stored in the policy's status.
+
+use super::decide::{PolicyDecision, PolicyFacts};
+use crate::cache::retention::{counts, group, stored_sizes};
+use crate::cache::views::SnapshotView;
+use crate::cache::{health, history};
+use holdfast_api::policy::{BackupSize, SourceSizes};
+use holdfast_core::history::{Facts, History};
+use holdfast_core::retention::shrink::{Backup, SizeHistory};
+use jiff::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+fn store(source: &str, lineage: String, history: SizeHistory) -> SourceSizes {
+    let size = |Backup { id, ended_at, bytes }, recovered_at| BackupSize {
+        id,
+        ended_at,
+        bytes: bytes.try_into().unwrap_or(i64::MAX),
+        recovered_at,
+    };
+    let exempt = history.exempt.into_iter();
+    SourceSizes {
+        source: source.to_owned(),
+        lineage,
+        recent: history
+            .recent
+            .into_iter()
+            .map(|backup| size(backup, None))
+            .collect(),
+        exempt: exempt.map(|e| size(e.backup, e.recovered_at)).collect(),
+    }
+}
+
+/// Updates the sizes and exemptions in `decision`, and returns the UIDs of the Snapshots that are exempt.
+pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Timestamp) -> BTreeSet<String> {
+    let mut groups: BTreeMap<String, Vec<Arc<SnapshotView>>> = BTreeMap::new();
+    // A backup that cannot be restored at the moment stays exempt, because retention could still prune it.
+    let counted = facts.snapshots.iter().filter(|view| counts(view));
+    for view in counted.filter(|view| !view.is_safety_backup() && !view.is_inconsistent()) {
+        groups
+            .entry(group(view).unwrap_or_default())
+            .or_default()
+            .push(Arc::clone(view));
+    }
+    decision.sizes.clear();
+    decision.exempt_backups.clear();
+    let mut uids = BTreeSet::new();
+    let mut names = BTreeSet::new();
+    for (source, views) in groups {
+        let history = history_of(facts, &source, &views, now);
+        let exemptions = history.exemptions();
+        for backup in exemptions.backups {
+            let exempt = views
+                .iter()
+                .filter(|view| view.snapshot_id() == Some(backup.id.as_str()));
+            uids.extend(exempt.map(|view| view.uid().to_owned()));
+            decision.exempt_backups.push(backup.id.clone());
+            // Every rule keeps the newest backup.
+            if history.newest() != Some(backup) {
+                names.insert(backup.name.clone());
+            }
+        }
+        let sizes = exemptions.sizes.into_iter();
+        decision
+            .sizes
+            .extend(sizes.map(|(lineage, sizes)| store(&source, lineage, sizes)));
+    }
+    let names: Vec<_> = names.into_iter().collect();
+    decision.shrank = (!names.is_empty()).then(|| format!(
+        "Retention keeps Snapshot {}, because a later backup was much smaller or is of a re-created PVC. Check \
+         whether the volume lost data. The exemption ends when you delete the Snapshot, or seven days after the PVC \
+         has its data back.",
+        names.join(" and ")
+    ));
+    uids
+}
+
+/// `views` are the Snapshots of the retention group `source`.
+fn history_of(facts: &PolicyFacts, source: &str, views: &[Arc<SnapshotView>], now: Timestamp) -> History {
+    // With `sourcePathOverride`, the group can continue with another PVC.
+    let newest = views.iter().max_by_key(|view| view.started_at());
+    let pvc = newest
+        .and_then(|view| facts.volumes.get(view.recorded_pvc()?))
+        .map(Arc::as_ref);
+    let inputs = Facts {
+        volume: pvc.map(|pvc| pvc.volume.clone()),
+        backups: views
+            .iter()
+            .filter_map(|view| history::backup(view, now))
+            .collect(),
+        sizes: stored_sizes(&facts.policy, source),
+        accepted_before: health::acceptance(pvc, views, now),
+    };
+    History::new(inputs, now)
+}
