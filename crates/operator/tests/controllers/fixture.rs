@@ -204,10 +204,10 @@ impl Fixture {
                 "spec": { "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] },
             }),
         );
-        self.server.put(
-            "/api/v1/namespaces/backup/persistentvolumeclaims/data",
-            json!({ "metadata": { "name": "data" } }),
-        );
+        let pvc = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
+        if self.server.get(pvc).is_none() {
+            self.server.put(pvc, json!({ "metadata": { "name": "data" } }));
+        }
         self.server.put(
             &snapshot_path(name),
             json!({

@@ -109,6 +109,12 @@ fn normalize(mut object: Value) -> String {
     let work = "/spec/template/metadata/annotations/kopiur.home-operations.com~1job-spec";
     if let Some(work) = object.pointer_mut(work) {
         *work = serde_json::from_str(work.as_str().unwrap()).unwrap();
+        // The provenance has the PVC's UID and creation time.
+        if let Some(tag) = work.pointer_mut("/operation/backup/items/0/tags/kopiur-meta") {
+            let mut metadata: Value = serde_json::from_str(tag.as_str().unwrap()).unwrap();
+            metadata.as_object_mut().unwrap().remove("provenance").unwrap();
+            *tag = metadata.to_string().into();
+        }
     }
     serde_json::to_string_pretty(&object).unwrap()
 }

@@ -135,7 +135,14 @@ async fn identity_source_and_tags_are_passed_to_mover() {
     let fixture = Fixture::new(10);
     fixture.server.put(
         "/api/v1/namespaces/backup/persistentvolumeclaims/photos",
-        json!({ "metadata": { "name": "photos" } }),
+        json!({
+            "metadata": { "name": "photos", "uid": "claim", "creationTimestamp": "2026-01-01T00:00:00Z" },
+            "spec": { "volumeName": "pvc-claim" },
+        }),
+    );
+    fixture.server.put(
+        "/api/v1/persistentvolumes/pvc-claim",
+        json!({ "metadata": { "name": "pvc-claim", "uid": "disk" }, "spec": { "claimRef": { "uid": "claim" } } }),
     );
     let policy = json!({
         "identity": { "username": "who", "hostname": "where" },
@@ -159,6 +166,7 @@ async fn identity_source_and_tags_are_passed_to_mover() {
         json!({
             "schema": 1, "src": "explicit", "uid": 65532, "gid": 65532, "pvc": "photos", "run": "u-a",
             "volume": { "name": "photos", "accessModes": [] },
+            "provenance": "pvc=claim,volume=disk,lineage=disk@2026-01-01T00:00:00Z,policyPvcs=1",
         })
     );
     assert_eq!(actual["description"], "before 3.0");

@@ -17,7 +17,7 @@ fn policy_path() -> String {
 fn set_age(fixture: &Fixture, name: &str, minutes: i64) {
     let ended = Timestamp::now() - SignedDuration::from_mins(minutes);
     fixture.server.edit(&snapshot_path(name), |s| {
-        s["status"]["timing"] = json!({ "endTime": ended })
+        s["status"]["timing"] = json!({ "startTime": ended, "endTime": ended })
     });
 }
 
