@@ -90,6 +90,14 @@ rules:
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get]
+  # Tell each namespace which ClusterRepositories it may use. policies/config-maps.yaml restricts create to this name.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [holdfast-repositories]
+    verbs: [list, watch, patch]
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [create]
   # Select and check PVCs, find PVCs to populate, create restore targets, and notice deleted PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]

@@ -31,6 +31,11 @@ rules:
     resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules, snapshots, restores, maintenances,
       repositoryreplications, deletedsnapshots]
     verbs: [get, list, watch]
+  # Shows a tenant which ClusterRepositories the namespace may use.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [holdfast-repositories]
+    verbs: [get]
 ---
 # Aggregated into edit and admin. Repositories are excluded because they configure deletion protection.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -142,6 +142,8 @@ pub struct BinnedSnapshot {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletedSnapshotStatus {
+    /// Repository object that has taken the place of `spec.snapshot.repository`.
+    pub repository: Option<RepositoryRef>,
     /// Set while the entry cannot expire without approval.
     pub hold: Option<Hold>,
     /// Time an approval ended the hold. The entry still expires on its own date.
@@ -170,6 +172,13 @@ pub enum HoldReason {
 }
 
 impl DeletedSnapshot {
+    /// The repository object through which the data is read and deleted.
+    #[must_use]
+    pub fn repository(&self) -> &RepositoryRef {
+        let successor = self.status.as_ref().and_then(|status| status.repository.as_ref());
+        successor.unwrap_or(&self.spec.snapshot.repository)
+    }
+
     /// The hold on the entry's expiry, if any.
     #[must_use]
     pub fn hold(&self) -> Option<&Hold> {

@@ -6,6 +6,10 @@ use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
+use std::collections::BTreeMap;
+
+/// The key in `status.catalog.incompleteNamespaces` that stands for every namespace.
+pub const ALL_NAMESPACES: &str = "*";
 
 /// Settings for discovering the backups in a repository.
 #[skip_serializing_none]
@@ -107,6 +111,9 @@ pub struct CatalogStatus {
     /// Details of at most 500 of the PVCs that `unplacedNamespaces` counts. It has all PVCs of a namespace, or none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unplaced: Vec<UnplacedPvc>,
+    /// Namespaces that may lack Snapshots until the next scan, at most 500. The key `*` stands for all namespaces.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub incomplete_namespaces: BTreeMap<String, IncompleteNamespace>,
     /// IDs of other clusters that have backups here, at most 16. Those backups are never pruned unless the
     /// `replaces-clusters` annotation lists the ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -128,6 +135,16 @@ pub struct CatalogStatus {
     pub journal_config_maps: Vec<String>,
     /// Progress of the running scan.
     pub progress: Option<ScanProgress>,
+}
+
+/// Why a namespace may lack Snapshots.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct IncompleteNamespace {
+    /// Last time a Snapshot was removed without its data, or could not be created.
+    pub time: Timestamp,
+    /// Error that kept the last scan from creating a Snapshot.
+    pub error: Option<String>,
 }
 
 /// A namespace whose backups have no Snapshot objects.

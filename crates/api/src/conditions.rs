@@ -119,6 +119,7 @@ types! {
     DELETION_HELD: "DeletionHeld", "Snapshot", Some(true), None, "The deletion is part of a mass deletion that needs approval.";
     DELETION_BLOCKED: "DeletionBlocked", "Snapshot", Some(true), None, "The deletion is waiting, but needs no approval.";
     VANISHED: "Vanished", "Snapshot", Some(true), None, "The data is missing from the repository, although Holdfast did not delete it.";
+    UNREACHABLE: "Unreachable", "Snapshot", None, None, "No repository object that the namespace may use is connected to the backup's storage, and the message says how to reconnect. False while restores read a replica or a read-only object instead.";
     STATUS_LOST: "StatusLost", "Snapshot", Some(true), None, "Another tool restored the object without its status, so the backup does not run.";
     PINNED: "Pinned", "Snapshot", Some(false), None, "The backup is pinned in the repository. Unknown while a pin Job runs, and absent if no pin was requested.";
     SECURITY_CONTEXT_COMPATIBLE: "SecurityContextCompatible", "Snapshot", Some(false), None, "Only set to False, if the backup skipped unreadable files.";

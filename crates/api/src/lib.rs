@@ -23,6 +23,7 @@ pub mod format;
 pub mod health;
 pub mod hooks;
 pub mod ledger;
+pub mod listing;
 pub mod maintenance;
 pub mod manifest;
 pub mod mover;

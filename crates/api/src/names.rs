@@ -258,6 +258,11 @@ pub const PROJECTED_AT: &str = "kopiur.home-operations.com/projected-at";
 pub const PROJECTED_CREDENTIALS: &str = "kopiur.home-operations.com/projected-credentials";
 /// Standard label for an object's component.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
+/// The ConfigMap that tells a namespace which ClusterRepositories it may use. See [`crate::listing`].
+pub const REPOSITORIES_CONFIG_MAP: &str = "holdfast-repositories";
+/// The key in [`REPOSITORIES_CONFIG_MAP`] whose value is a JSON array of [`crate::listing::UsableRepository`].
+pub const REPOSITORIES_KEY: &str = "clusterRepositories";
+
 /// Standard label for the tool that manages an object.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 /// Value of [`MANAGED_BY_LABEL`].

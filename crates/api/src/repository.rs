@@ -398,6 +398,9 @@ pub struct RepositoryStatus {
     pub phase: Option<RepositoryPhase>,
     /// Unique ID read from the repository on first connection. Never updated automatically.
     pub unique_id: Option<String>,
+    /// Hash of the storage location at the last successful connection. A replica has the same unique ID but another
+    /// location.
+    pub storage: Option<String>,
     /// Name of the backend in use.
     pub backend: Option<String>,
     /// Last observed size of the repository.

@@ -365,6 +365,9 @@ pub struct Resolved {
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
     pub unique_id: Option<String>,
+    /// The repository's `status.storage`. If the repository object is deleted, one with the same unique ID and storage
+    /// takes its place.
+    pub storage: Option<String>,
     /// Volumes being backed up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResolvedSource>,

@@ -84,13 +84,14 @@ impl SnapshotView {
         self.restarted_pod().is_some() || self.discovered().is_some_and(|recorded| recorded.inconsistent)
     }
 
-    /// Whether the Snapshot has data that is neither missing, possibly inconsistent nor being deleted.
+    /// Whether the Snapshot has data that is neither missing, unreachable, possibly inconsistent nor being deleted.
     #[must_use]
     pub fn is_restore_point(&self) -> bool {
         self.snapshot_id().is_some()
             && self.phase() != Some(SnapshotPhase::Failed)
             && self.metadata.deletion_timestamp.is_none()
             && !self.is_vanished()
+            && !self.is_unreachable()
             && !self.is_inconsistent()
     }
 

@@ -39,6 +39,8 @@ pub enum Dirty {
     Repository(RepositoryKey),
     /// The health of the PVCs and namespaces that a repository has backups of.
     Health(RepositoryKey),
+    /// The ConfigMap that names the ClusterRepositories of a namespace.
+    Namespace(String),
     Policy(ObjectKey),
     Schedule(ObjectKey),
     /// A Snapshot that is not being deleted.
@@ -152,12 +154,10 @@ impl Cache {
     pub fn repositories_matching(&self, is: impl Fn(&RepositoryView) -> bool) -> Vec<Arc<RepositoryView>> {
         let state = self.read();
         let matching = state.repositories.values().filter(|view| is(view));
-        let mut matching: Vec<_> = matching.cloned().collect();
-        matching.sort_by(|a, b| a.key.cmp(&b.key));
-        matching
+        matching.cloned().collect()
     }
 
-    /// The metadata of the object behind a key. `None` for a deletion queue.
+    /// The metadata of the object behind a key. `None` for a deletion queue and a namespace.
     #[must_use]
     pub fn metadata(&self, key: &Dirty) -> Option<kube::core::ObjectMeta> {
         let state = self.read();
@@ -169,7 +169,7 @@ impl Cache {
             Dirty::Restore(key) => &state.restores.get(key)?.metadata,
             Dirty::Maintenance(key) => &state.maintenances.get(key)?.metadata,
             Dirty::Replication(key) => &state.replications.get(key)?.metadata,
-            Dirty::DeletionQueue(_) => return None,
+            Dirty::DeletionQueue(_) | Dirty::Namespace(_) => return None,
         };
         Some(metadata.clone())
     }

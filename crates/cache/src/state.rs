@@ -2,6 +2,7 @@
 //! a result.
 
 mod health;
+mod listing;
 
 use super::health::PvcState;
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
@@ -171,7 +172,7 @@ pub(super) enum AnyKey {
 pub struct State {
     pub(super) synced: HashSet<Kind>,
     pub(super) listing: HashMap<Kind, HashSet<AnyKey>>,
-    pub(super) repositories: HashMap<RepositoryKey, Arc<RepositoryView>>,
+    pub(super) repositories: BTreeMap<RepositoryKey, Arc<RepositoryView>>,
     pub(super) policies: BTreeMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
     pub(super) snapshots: Store,
@@ -192,6 +193,10 @@ pub struct State {
     pub(super) pvcs: HashMap<ObjectKey, Arc<PvcState>>,
     /// The PVCs whose health each repository has yet to evaluate again.
     pub(super) changed_pvcs: HashMap<RepositoryKey, BTreeSet<ObjectKey>>,
+    /// For each repository, the namespaces that may lack Snapshots although its status does not say so yet.
+    unlisted: HashMap<RepositoryKey, BTreeSet<String>>,
+    /// The UIDs of the discovered Snapshots that the operator itself is deleting.
+    expected_removals: HashSet<String>,
     /// The Restore that each selectable PVC names as its volume populator.
     populators: BTreeMap<ObjectKey, ObjectKey>,
     /// The policies that list each PVC by name.
@@ -281,6 +286,7 @@ impl State {
                 // Decisions made before this kind was synced may be out of date.
                 if self.synced.insert(kind) {
                     dirty.extend(self.everything());
+                    self.suspect_missed_removals();
                 }
             }
         }
@@ -474,6 +480,7 @@ impl State {
                 let before = self.namespaces.insert(name.clone(), view.clone());
                 if before.as_ref() != Some(&view) {
                     self.namespace_changed(&name, dirty);
+                    self.access_changed(&name, dirty);
                     dirty.extend(self.bin.touch_namespace(&name).iter().map(|id| bin_queue(id)));
                 }
             }
@@ -486,11 +493,6 @@ impl State {
                 if let Some(old) = self.repositories.remove(key) {
                     self.unlink_repository(&old);
                     self.repository_changed(key, Some(&old), dirty);
-                    // Discovered Snapshots are deleted with their repository object.
-                    if let Some(id) = old.unique_id() {
-                        let snapshots = self.snapshots.candidates(&Term::UniqueId(Some(id)));
-                        dirty.extend(snapshots.map(|(key, _)| Dirty::Snapshot(key.clone())));
-                    }
                 }
             }
             AnyKey::Policy(key) => {
@@ -516,6 +518,7 @@ impl State {
                     self.first_seen.remove(old.uid());
                     self.source_changed(&old, dirty);
                     self.backup_health_changed(&old, dirty);
+                    self.snapshot_removed(&old, dirty);
                 }
             }
             AnyKey::DeletedSnapshot(key) => {
@@ -608,6 +611,8 @@ impl State {
     ) {
         dirty.insert(Dirty::Repository(key.clone()));
         dirty.insert(Dirty::Health(key.clone()));
+        self.listings_changed(key, old, dirty);
+        self.storage_changed(old, self.repositories.get(key).map(Arc::as_ref), dirty);
         dirty.insert(Dirty::DeletionQueue(self.queue_of(key)));
         dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
         let known = |r: &RepositoryView| (r.status.clone(), r.metadata.generation);
@@ -644,6 +649,30 @@ impl State {
                 for snapshot in self.unfinished.get(policy).into_iter().flatten() {
                     dirty.insert(Dirty::Snapshot(snapshot.clone()));
                 }
+            }
+        }
+    }
+
+    /// Requeues the Snapshots whose backups a repository object has begun or ceased to reach.
+    fn storage_changed(
+        &self,
+        old: Option<&RepositoryView>,
+        new: Option<&RepositoryView>,
+        dirty: &mut BTreeSet<Dirty>,
+    ) {
+        let reach = |view: &RepositoryView| {
+            let storage = (view.status.unique_id.clone(), view.status.storage.clone());
+            (
+                storage,
+                view.has_lost_storage(),
+                view.is_read_only(),
+                view.allowed.clone(),
+            )
+        };
+        if old.map(reach) != new.map(reach) {
+            for id in old.into_iter().chain(new).filter_map(RepositoryView::unique_id) {
+                let snapshots = self.snapshots.candidates(&Term::UniqueId(Some(id)));
+                dirty.extend(snapshots.map(|(key, _)| Dirty::Snapshot(key.clone())));
             }
         }
     }
@@ -1252,6 +1281,7 @@ impl State {
         );
         dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
         dirty.extend(self.bin.unique_ids().map(|id| bin_queue(id)));
+        dirty.extend(self.namespaces.keys().cloned().map(Dirty::Namespace));
         dirty.extend(self.policies.keys().cloned().map(Dirty::Policy));
         dirty.extend(self.schedules.keys().cloned().map(Dirty::Schedule));
         let live = self.snapshots.iter().filter(|(_, stored)| match stored {

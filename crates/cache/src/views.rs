@@ -20,6 +20,7 @@ use holdfast_api::{SnapshotSchedule, conditions, names};
 use holdfast_core::catalog::discovered_name;
 use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::SourceId;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
@@ -445,6 +446,15 @@ impl SnapshotView {
         let list = self.status.as_ref().map(|s| s.conditions.as_slice());
         conditions::is_true(list.unwrap_or_default(), conditions::VANISHED)
     }
+
+    /// Whether no repository object can read the backup (`docs/design/history.md#storage`).
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        conditions::is_true(
+            conditions::HasConditions::conditions(self),
+            conditions::UNREACHABLE,
+        )
+    }
 }
 
 /// A Repository or ClusterRepository.
@@ -595,6 +605,15 @@ impl RepositoryView {
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.spec.mode == Mode::ReadOnly || self.storage().point_in_time().is_some()
+    }
+
+    /// Whether the storage answered, but had no repository or a different one. An outage does not count.
+    #[must_use]
+    pub fn has_lost_storage(&self) -> bool {
+        conditions::get(&self.status.conditions, conditions::BOOTSTRAPPED).is_some_and(|condition| {
+            condition.reason == Reason::RepositoryNotInitialized
+                || condition.reason == Reason::RepositoryReplaced
+        })
     }
 
     /// Whether a mass deletion awaits approval.

@@ -19,7 +19,7 @@ use holdfast_runtime::review::{KubeReviewer, Reviews};
 use holdfast_runtime::store::{Record, Store};
 use holdfast_runtime::watch;
 use holdfast_runtime::write::{Namespaced, Object, Writer};
-use kube::runtime::WatchStreamExt as _;
+use kube::runtime::{WatchStreamExt as _, watcher};
 
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeSet, HashMap};
@@ -129,8 +129,18 @@ impl Context {
     where
         K: Object<DynamicType: Send> + Send + 'static,
     {
+        self.changes_with(
+            kind,
+            watch::config(self.settings.streaming_lists).labels(selector),
+        )
+    }
+
+    /// Like [`Self::changes`], with any selectors.
+    pub fn changes_with<K>(&self, kind: K::DynamicType, config: watcher::Config) -> BoxStream<'static, K>
+    where
+        K: Object<DynamicType: Send> + Send + 'static,
+    {
         let plural = K::plural(&kind).into_owned();
-        let config = watch::config(self.settings.streaming_lists).labels(selector);
         watch::stream::<K>(self.client.clone(), kind, config, &self.events, &self.leadership)
             .touched_objects()
             .inspect_err(move |error| tracing::warn!(%error, "cannot watch {plural}; retrying"))
@@ -163,6 +173,8 @@ pub struct Queues {
     pub repositories: Arc<Queue<RepositoryKey>>,
     /// Repositories whose PVCs or namespaces may have changed their health.
     pub health: Arc<Queue<RepositoryKey>>,
+    /// Namespaces whose ConfigMap of ClusterRepositories may be outdated.
+    pub namespaces: Arc<Queue<String>>,
     pub policies: Arc<Queue<ObjectKey>>,
     pub schedules: Arc<Queue<ObjectKey>>,
     /// Snapshots that are not being deleted.
@@ -183,6 +195,7 @@ impl Queues {
                 Dirty::Health(key) => self.health.add_after(key, Duration::from_millis(500)),
                 Dirty::Policy(key) => self.policies.add_after(key, Duration::from_secs(1)),
                 Dirty::Schedule(key) => self.schedules.add_after(key, Duration::from_millis(500)),
+                Dirty::Namespace(name) => self.namespaces.add(name),
                 Dirty::Snapshot(key) => self.snapshots.add(key),
                 Dirty::Replication(key) => self.replications.add(key),
                 Dirty::Restore(key) => self.restores.add(key),

@@ -116,6 +116,22 @@ pub fn recorded_namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) ->
     }
 }
 
+/// The namespace that owns the snapshots with this identity. `recorded` means that no user supplied the identity.
+#[must_use]
+pub fn owning_namespace(
+    cache: &Cache,
+    view: &RepositoryView,
+    named: &SourceIdentity,
+    recorded: bool,
+) -> String {
+    let by_hostname = if recorded {
+        recorded_namespace_of(view, &named.hostname)
+    } else {
+        namespace_of(view, &named.hostname)
+    };
+    assigned_namespace(cache, view, named).unwrap_or_else(|| by_hostname.to_owned())
+}
+
 /// Whether the policy has snapshots with this identity in the repository. Unlike the spec, a tenant cannot
 /// forge this.
 #[must_use]

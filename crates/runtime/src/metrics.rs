@@ -72,6 +72,8 @@ label! {
         DeletionQueue = "DeletionQueue",
         /// The health of the PVCs that a repository has backups of.
         Health = "Health",
+        /// The ConfigMap that names the ClusterRepositories of a namespace.
+        Namespace = "Namespace",
         /// An Artifact, which records a backup's storage usage.
         Artifact = "Artifact",
         /// The ResourceQuotas of a namespace.

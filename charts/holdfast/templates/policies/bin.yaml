@@ -70,7 +70,7 @@ spec:
       expression: >-
         oldObject == null ? null
         : request.resource.resource == 'snapshots' ? dyn(oldObject).?status.?resolved.?repository.orValue(null)
-        : dyn(oldObject).spec.snapshot.repository
+        : dyn(oldObject).?status.?repository.orValue(dyn(oldObject).spec.snapshot.repository)
     - name: clusterScoped
       expression: variables.repository.?kind.orValue('Repository') == 'ClusterRepository'
   validations:

@@ -152,7 +152,7 @@ impl Deletion {
             uid: binned.uid.clone(),
             policy: binned.policy.clone(),
             pvc: Some(pvc_of(entry).unwrap_or(&binned.identity.source_path).to_owned()),
-            repository: resolve(&binned.repository, &binned.namespace),
+            repository: resolve(entry.repository(), &binned.namespace),
             started_at: binned.timing.start_time,
             size_bytes: entry.size_bytes(),
             pinned: entry.is_pinned(),

@@ -1,12 +1,12 @@
 //! Finds the Snapshots among which [`holdfast_core::restore::choose`] chooses a run of a policy.
 
 use anyhow::Result;
-use holdfast_api::shared::{RepositoryKind, RepositoryRef};
-use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy};
+use holdfast_api::shared::RepositoryRef;
+use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::restore::Backup;
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
 
-use crate::backups::catalog::{catalog, imminent_request};
+use crate::backups::catalog::{catalog, imminent_request, usable_repositories};
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::clock;
@@ -33,13 +33,9 @@ pub fn candidates<'a>(all: impl IntoIterator<Item = &'a Snapshot>) -> Vec<Backup
     backups.collect()
 }
 
-fn recorded_repository(snapshot: &Snapshot) -> Option<&RepositoryRef> {
-    snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()
-}
-
 /// The Snapshot's repository, if the policy no longer uses it.
 pub fn former_repository<'a>(snapshot: &'a Snapshot, policy: &SnapshotPolicy) -> Option<&'a RepositoryRef> {
-    recorded_repository(snapshot).filter(|recorded| {
+    snapshots::repository_ref(snapshot).filter(|recorded| {
         policy
             .spec
             .repository_refs()
@@ -60,38 +56,15 @@ pub async fn history(
     let first = policy.spec.repository_refs().next().map(|first| &first.name);
     let current = repository_name.or(first.map(String::as_str));
     let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
-    let mut former = Vec::new();
     all.retain(|snapshot| {
         let owner = snapshots::policy(snapshot);
-        let Some(repository) = former_repository(snapshot, policy) else {
+        if former_repository(snapshot, policy).is_none() {
             return snapshots::repository(snapshot) == current && owner.is_none_or(|owner| owner == name);
-        };
+        }
         let owner = owner.or_else(|| Some(&snapshots::identity(snapshot)?.username));
-        let is_selected = owner == Some(&name) && snapshots::is_of(snapshot, pvc, repository_name);
-        if is_selected && !former.contains(repository) {
-            former.push(repository.clone());
-        }
-        is_selected
+        owner == Some(&name) && snapshots::is_of(snapshot, pvc, repository_name)
     });
-    for repository in &former {
-        // The policy's new repository object may stand for the same storage as the deleted one.
-        if is_deleted(connection, repository).await {
-            all.retain(|snapshot| recorded_repository(snapshot) != Some(repository));
-        }
-    }
     Ok(all)
-}
-
-/// Tenants may not read a ClusterRepository, which is then assumed to exist.
-async fn is_deleted(connection: &Connection, repository: &RepositoryRef) -> bool {
-    if repository.kind == RepositoryKind::Repository {
-        return matches!(
-            objects::find::<Repository>(connection, &repository.name).await,
-            Ok(None)
-        );
-    }
-    let api = Api::<ClusterRepository>::all(connection.client.clone());
-    matches!(api.get_opt(&repository.name).await, Ok(None))
 }
 
 /// Whether the Snapshot's repository is known to be due for a scan, and can therefore have backups without a Snapshot.
@@ -100,6 +73,14 @@ pub async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
     let Some(key) = view.and_then(|view| view.recorded_repository()) else {
         return false;
     };
-    let repository = AnyObject::named(connection, &format!("{}/{}", key.kind(), key.name())).await;
-    repository.is_ok_and(|repository| imminent_request(&catalog(&repository), clock::now()).is_some())
+    match AnyObject::named(connection, &format!("{}/{}", key.kind(), key.name())).await {
+        Ok(repository) => imminent_request(&catalog(&repository), clock::now()).is_some(),
+        Err(_) => {
+            let usable = usable_repositories(connection).await.unwrap_or_default();
+            usable
+                .iter()
+                .flatten()
+                .any(|usable| usable.name == key.name() && !usable.listing.is_complete())
+        }
+    }
 }

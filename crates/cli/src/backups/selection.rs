@@ -75,22 +75,18 @@ impl SelectedBackup {
         })
     }
 
-    /// Selects one Snapshot and looks up its policy.
+    /// Selects one Snapshot and looks up its policy. Fails if the backup is unreachable.
     pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
+        if let Some(cause) = snapshots::unreachable(snapshot) {
+            bail!("Snapshot {} is unreachable. {cause}", snapshot.name_any());
+        }
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
         let stored = snapshot
             .status
             .as_ref()
             .and_then(|status| status.snapshot.as_ref());
-        let source = RestoreSource {
-            snapshot_ref: Some(SnapshotRef {
-                name: snapshot.name_any(),
-                namespace: None,
-            }),
-            ..RestoreSource::default()
-        };
         Ok(Self {
-            spec: spec(source, policy.as_ref()),
+            spec: spec(with_name(snapshot), policy.as_ref()),
             selection: Selection::of_snapshot(snapshot),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
             id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
@@ -111,15 +107,21 @@ impl SelectedBackup {
             .kopia_snapshot_id
             .as_deref()
             .context("the Restore selected no backup")?;
-        self.spec.source = with_id(
-            chosen.identity.as_ref().context("the backup has no identity")?,
-            id,
-        );
+        let identity = chosen.identity.as_ref().context("the backup has no identity")?;
         self.spec.repository.clone_from(&chosen.repository);
         let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
-        match all.iter().find(|snapshot| snapshots::id(snapshot) == Some(id)) {
-            Some(snapshot) => self.selection = Selection::of_snapshot(snapshot),
-            None => self.selection.at = chosen.start_time,
+        // A pin can change the ID at any time, and only the Snapshot follows that change.
+        let has_same_start = |snapshot: &&Snapshot| {
+            snapshots::identity(snapshot) == Some(identity)
+                && snapshots::started(snapshot) == chosen.start_time
+        };
+        let by_id = all.iter().find(|snapshot| snapshots::id(snapshot) == Some(id));
+        if let Some(snapshot) = by_id.or_else(|| all.iter().find(has_same_start)) {
+            self.spec.source = with_name(snapshot);
+            self.selection = Selection::of_snapshot(snapshot);
+        } else {
+            self.spec.source = with_id(identity, id);
+            self.selection.at = chosen.start_time;
         }
         Ok(())
     }
@@ -399,6 +401,16 @@ async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
     )
 }
 
+fn with_name(snapshot: &Snapshot) -> RestoreSource {
+    RestoreSource {
+        snapshot_ref: Some(SnapshotRef {
+            name: snapshot.name_any(),
+            namespace: None,
+        }),
+        ..RestoreSource::default()
+    }
+}
+
 fn with_id(identity: &Identity, id: &str) -> RestoreSource {
     RestoreSource {
         identity: Some(FromIdentity {
@@ -416,7 +428,7 @@ fn with_id(identity: &Identity, id: &str) -> RestoreSource {
 fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> SelectedBackup {
     let binned = &entry.spec.snapshot;
     let mut spec = spec(with_id(&binned.identity, &binned.id), policy);
-    spec.repository = Some(binned.repository.clone());
+    spec.repository = Some(entry.repository().clone());
     SelectedBackup {
         spec,
         selection: Selection::named(&format!("deletedsnapshot/{}", entry.name_any())),

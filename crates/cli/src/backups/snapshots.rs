@@ -8,7 +8,7 @@ use holdfast_api::reference::is_name;
 use holdfast_api::restore::RecordedVolume;
 use holdfast_api::shared::{Identity, RepositoryRef};
 use holdfast_api::snapshot::Discovered;
-use holdfast_api::{Snapshot, names};
+use holdfast_api::{Snapshot, conditions, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
 use jiff::Timestamp;
@@ -108,6 +108,12 @@ pub fn describe(snapshot: &Snapshot) -> String {
 /// See [`SnapshotView::is_restore_point`].
 pub fn is_restore_point(snapshot: &Snapshot) -> bool {
     view_of(snapshot).is_ok_and(|view| view.is_restore_point())
+}
+
+/// If no repository object can read the backup, a message that says how to reconnect.
+pub fn unreachable(snapshot: &Snapshot) -> Option<&str> {
+    let condition = conditions::get(&snapshot.status.as_ref()?.conditions, conditions::UNREACHABLE)?;
+    (condition.status == "True").then_some(&condition.message)
 }
 
 /// Whether the backup was taken before a rollback, of data that the user wanted to discard.

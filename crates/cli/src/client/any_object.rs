@@ -268,7 +268,7 @@ impl AnyObject {
     /// The one repository that the object's status or else its spec names.
     pub fn repository_ref(&self) -> Option<&RepositoryRef> {
         match &self.content {
-            Content::DeletedSnapshot(object) => Some(&object.spec.snapshot.repository),
+            Content::DeletedSnapshot(object) => Some(object.repository()),
             Content::Maintenance(object) => Some(&object.spec.repository),
             Content::RepositoryReplication(object) => Some(&object.spec.source_ref),
             Content::Restore(object) => {

@@ -118,7 +118,7 @@ struct Observed {
 impl Observed {
     async fn read(connection: &Connection, name: &str) -> Result<Self> {
         let namespace = &connection.namespace;
-        let mut inventory = Inventory::read(
+        let inventory = Inventory::read(
             connection,
             &Scope {
                 all_namespaces: false,
@@ -135,7 +135,6 @@ impl Observed {
             "the whole namespace {namespace} is gone. To accept the loss of all its PVCs:\n    {}",
             Command::new("accept").arg(format!("namespace/{namespace}"))
         );
-        inventory.read_unlisted_losses(connection).await?;
         let volumes = health::volumes(&Index::new(&inventory), clock::now());
         let health = volumes
             .into_iter()
@@ -183,8 +182,7 @@ impl Observed {
 
     /// Whether the operator has noticed that the PVC was deleted or created, and a missing PVC's backups have Snapshots.
     fn is_settled(&self) -> bool {
-        let mut unlisted = self.inventory.unlisted_losses.iter();
-        if unlisted.any(|object| !object.is::<PersistentVolumeClaim>() || object.name == self.key.name) {
+        if self.backups().next().is_none() && self.inventory.is_being_listed() {
             return false;
         }
         self.health.iter().all(|health| {

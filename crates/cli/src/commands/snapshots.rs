@@ -105,6 +105,7 @@ fn row(snapshot: &Snapshot) -> [String; 12] {
     for (condition, flag) in [
         (conditions::DELETION_HELD, "Held"),
         (conditions::VANISHED, "Vanished"),
+        (conditions::UNREACHABLE, "Unreachable"),
     ] {
         if conditions::is_true(&status.conditions, condition) {
             state = format!("{state},{flag}");

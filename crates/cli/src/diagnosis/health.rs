@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::health::{MissingNamespace, Problem, ProblemSeverity, PvcHealth, RepositoryHealth};
+use holdfast_api::listing::Listing;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::health::Kind;
@@ -16,7 +17,7 @@ use serde::Serialize;
 use super::index::Index;
 use super::inventory::Inventory;
 use super::{Related, Severity};
-use crate::backups::snapshots;
+use crate::backups::{catalog, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
 
@@ -55,6 +56,20 @@ impl Volume<'_> {
                 .any(|one| one.reason == Reason::PvcMissing || cause(one) == Some(Reason::SourcePvcMissing))
     }
 
+    /// Whether the PVC lacks the Snapshot of a good backup, and a scan is about to create Snapshots.
+    fn is_being_listed(&self, index: &Index<'_>, repository: Option<&AnyObject>) -> bool {
+        let namespace = &self.health.namespace;
+        let good = self.health.last_good_backup.as_ref();
+        good.is_none_or(|good| {
+            index
+                .get(&ObjectName::new::<Snapshot>(Some(namespace), &good.snapshot))
+                .is_none()
+        }) && match repository {
+            Some(repository) => catalog::listing(repository, namespace) == Listing::Pending,
+            None => index.inventory.is_being_listed(),
+        }
+    }
+
     /// The most urgent problem, or else why the PVC gets no backups or has none.
     pub fn state(&self, index: &Index<'_>) -> State {
         let repository = self.repository.as_ref().and_then(|name| index.get(name));
@@ -77,6 +92,8 @@ impl Volume<'_> {
             || repository.is_some_and(AnyObject::is_suspended)
         {
             State::new("Suspended", "Suspended", Tone::Warn)
+        } else if self.is_being_listed(index, repository) {
+            State::new("BeingListed", "Being listed", Tone::Warn)
         } else if self.health.last_good_backup.is_none() {
             State::new("Pending", "No backup yet", Tone::Warn)
         } else {
@@ -88,7 +105,7 @@ impl Volume<'_> {
 /// A PVC's health at a glance.
 #[derive(Debug, Clone, Serialize)]
 pub struct State {
-    /// For scripts: the reason of a problem, or `Healthy`, `Pending`, `Suspended`, `Retired` or `Unknown`.
+    /// For scripts: the reason of a problem, or `Healthy`, `Pending`, `BeingListed`, `Suspended`, `Retired` or `Unknown`.
     pub state: String,
     /// For people.
     pub label: String,

@@ -16,6 +16,8 @@ use crate::client::object_name::ObjectName;
 pub struct Index<'a> {
     pub inventory: &'a Inventory,
     objects: BTreeMap<ObjectName, &'a AnyObject>,
+    /// For each PVC that has an unreachable backup, how to reconnect.
+    pub unreachable: BTreeMap<ObjectName, &'a str>,
 }
 
 impl<'a> Index<'a> {
@@ -24,7 +26,16 @@ impl<'a> Index<'a> {
             .objects
             .iter()
             .map(|object| (object.object_name(), object));
+        let unreachable = inventory.iter::<Snapshot>().filter_map(|snapshot| {
+            let cause = snapshots::unreachable(snapshot)?;
+            let namespace = snapshot.metadata.namespace.as_deref();
+            Some((
+                ObjectName::new::<PersistentVolumeClaim>(namespace, snapshots::pvc(snapshot)?),
+                cause,
+            ))
+        });
         Self {
+            unreachable: unreachable.collect(),
             inventory,
             objects: objects.collect(),
         }

@@ -6,31 +6,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
+use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::shared::RepositoryKind;
-use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
-use holdfast_cache::views::allows;
-use holdfast_core::health::LOSS_EVENT_VALIDITY;
-use holdfast_core::reasons::Reason;
+use holdfast_api::{ClusterRepository, RepositoryReplication, SnapshotPolicy, conditions, names};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Event, Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use kube::api::ListParams;
 use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
 
 use super::health;
 use super::operator::Operator;
+use crate::backups::catalog;
 use crate::backups::quota::Limit;
-use crate::backups::snapshots;
 use crate::client::any_object::{AnyObject, Typed};
 use crate::client::budget::Budget;
 use crate::client::clock;
-use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
+use crate::client::connect::{Connection, RequestInfo, scoped};
 use crate::client::failure;
 use crate::client::kinds::KINDS;
 use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Object, Scope};
 use crate::client::pages::Pages;
-use crate::client::text::word;
+use crate::client::text::{printable, word};
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::rollbacks::rollback_state::Unfinished;
 use crate::workloads::application::Application;
@@ -51,8 +49,8 @@ pub struct Inventory {
     pub unused_repositories: Vec<AnyObject>,
     /// Whether the user may not list ClusterRepositories.
     pub lacks_cluster_repositories: bool,
-    /// The PVCs and namespaces that [`Self::read_unlisted_losses`] found.
-    pub unlisted_losses: BTreeSet<ObjectName>,
+    /// For such a user, the result of [`catalog::usable_repositories`].
+    pub usable_repositories: Option<Vec<UsableRepository>>,
     /// Empty if a label selector hides some policies, because coverage is then unknown.
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
@@ -107,7 +105,7 @@ impl Inventory {
     ) -> Result<Self> {
         let mut this = Self::read(connection, scope).await?;
         this.read_passwords(connection).await;
-        this.read_unlisted_losses(connection).await?;
+        this.note_incomplete_lists();
         this.operator = Operator::read(connection, operator_namespace).await?;
         Ok(this)
     }
@@ -186,6 +184,9 @@ impl Inventory {
         // Lists in a missing namespace are empty, which would look healthy. Tenants may be forbidden to check.
         let namespaces: Api<Namespace> = Api::all(connection.client.clone());
         if let Some(name) = scope.namespace(connection) {
+            if this.lacks_cluster_repositories {
+                this.usable_repositories = catalog::usable_repositories(connection).await?;
+            }
             let found = namespaces.get_opt(name).await;
             if matches!(found, Ok(None)) && health::missing_namespaces(&this).next().is_none() {
                 bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
@@ -256,16 +257,53 @@ impl Inventory {
         Ok(())
     }
 
-    /// Finds the losses whose backups have no Snapshots yet, for a user who cannot see them in the status of a
-    /// ClusterRepository (`docs/design/health.md#before-the-next-scan`).
-    pub async fn read_unlisted_losses(&mut self, connection: &Connection) -> Result<()> {
-        if !self.lacks_cluster_repositories || self.has_selector {
-            return Ok(());
+    /// The name of each repository that the namespace may use, and the state of its list there. An inventory of all
+    /// namespaces assumes that every selector matches.
+    pub fn listings(&self, namespace: &str) -> Vec<(String, Listing)> {
+        let usable = self
+            .all_objects()
+            .into_iter()
+            .filter(|object| match object.get() {
+                Some(shared) => catalog::may_use(shared, namespace, None),
+                None => object.is_repository() && object.meta().namespace.as_deref() == Some(namespace),
+            });
+        let recorded = self.usable_repositories.iter().flatten();
+        usable
+            .map(|object| (object.name_any(), catalog::listing(object, namespace)))
+            .chain(recorded.map(|usable| (usable.name.clone(), usable.listing.clone())))
+            .collect()
+    }
+
+    /// Whether a scan is about to create Snapshots in the selected namespace.
+    pub fn is_being_listed(&self) -> bool {
+        let mut listings = self
+            .namespace
+            .iter()
+            .flat_map(|namespace| self.listings(namespace));
+        listings.any(|(_, listing)| listing == Listing::Pending)
+    }
+
+    fn note_incomplete_lists(&mut self) {
+        let Some(namespace) = &self.namespace else {
+            return;
+        };
+        // The namespace's own finding says more.
+        if health::missing_namespaces(self).next().is_some() {
+            return;
         }
-        let namespace = self.namespace.as_deref();
-        let backups = self.iter::<Snapshot>().collect();
-        self.unlisted_losses = unlisted_losses(connection, namespace, backups).await?;
-        Ok(())
+        for (name, listing) in self.listings(namespace) {
+            self.notes.extend(listing.cause().map(|cause| {
+                printable(&format!(
+                    "Not checked: whether repository {name} has backups of lost data. {cause}"
+                ))
+            }));
+        }
+        if self.lacks_cluster_repositories && self.usable_repositories.is_none() {
+            self.notes.push(format!(
+                "Not checked: whether all backups are listed. {}",
+                catalog::unconfirmed()
+            ));
+        }
     }
 
     /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
@@ -349,13 +387,7 @@ impl Inventory {
             .map(|reference| reference.name.clone())
             .chain(lost)
             .collect();
-        let may_use = |repository: &ClusterRepository| {
-            let allowed = &repository.spec.allowed_namespaces;
-            match labels {
-                Some(labels) => allows(allowed, namespace, labels),
-                None => allowed.selector.is_some() || allows(allowed, namespace, &BTreeMap::new()),
-            }
-        };
+        let may_use = |repository: &ClusterRepository| catalog::may_use(repository, namespace, labels);
         for object in std::mem::take(&mut self.objects) {
             if !object.kind.is::<ClusterRepository>() || used.contains(&object.name_any()) {
                 self.objects.push(object);
@@ -457,47 +489,6 @@ pub fn needs_backups(pvc: &PersistentVolumeClaim) -> bool {
 pub fn is_opted_out(pvc: &PersistentVolumeClaim) -> bool {
     let value = pvc.labels().get(names::UNPROTECTED_LABEL);
     value.is_some_and(|value| value == "true")
-}
-
-/// The PVCs and namespaces that have a current `DataMissing` event and none of `backups`. Empty if the user may not list
-/// events.
-pub async fn unlisted_losses(
-    connection: &Connection,
-    namespace: Option<&str>,
-    backups: Vec<&Snapshot>,
-) -> Result<BTreeSet<ObjectName>> {
-    let params = ListParams::default().fields(&format!("reason={}", Reason::DataMissing));
-    let events = match list_matching(&scoped::<Event>(connection, namespace), params).await {
-        Err(error) if RequestInfo::forbidden(&error) => return Ok(BTreeSet::new()),
-        listed => listed.map_err(|error| objects::failed("list", "events", namespace, error))?,
-    };
-    Ok(events
-        .iter()
-        .filter_map(|event| unlisted_loss(event, &backups))
-        .collect())
-}
-
-/// The subject of a `DataMissing` event, unless the event has expired or the backups have Snapshots by now.
-fn unlisted_loss(event: &Event, backups: &[&Snapshot]) -> Option<ObjectName> {
-    let (namespace, at) = (event.namespace()?, event.creation_timestamp()?.0);
-    let subject = &event.involved_object;
-    let pvc = match subject.kind.as_deref() {
-        Some("Namespace") => None,
-        _ => subject.name.as_deref(),
-    };
-    let is_listed = backups.iter().any(|backup| {
-        backup.metadata.namespace == event.metadata.namespace
-            && snapshots::is_of(backup, pvc, None)
-            && snapshots::is_default_candidate(backup)
-            && snapshots::started(backup) < Some(at)
-    });
-    if is_listed || clock::now().duration_since(at) > LOSS_EVENT_VALIDITY {
-        return None;
-    }
-    Some(match pvc {
-        Some(name) => ObjectName::new::<PersistentVolumeClaim>(Some(&namespace), word(name)?),
-        None => ObjectName::new::<Namespace>(None, &namespace),
-    })
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ async fn reinstalled_application_is_not_restored_also_for_a_tenant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tenant_sees_a_loss_before_the_next_scan() {
+async fn tenant_is_told_that_losses_are_not_checked_before_the_next_scan() {
     for deletes_namespace in [true, false] {
         let env = protected_cluster(&["shop"]).await;
         env.forbid("list", "clusterrepositories");
@@ -174,12 +174,10 @@ async fn tenant_sees_a_loss_before_the_next_scan() {
             uninstall(&env).await;
         }
         env.add_application("shop", "wiki", &["data"]).await;
-        assert_error(&env, "DataMissing").await;
         env.advance("5m").await;
-        env.run("doctor")
-            .await
-            .assert_has("DataMissing")
-            .assert_has("0 warnings");
+        let output = env.run("doctor").await;
+        output.assert_has("Not checked: whether repository nas has backups of lost data");
+        assert!(!output.to_string().contains("PvcNotProtected"));
         env.clear_faults();
         env.advance("2m").await;
         assert_error(&env, "PvcRecreated").await;
@@ -212,7 +210,9 @@ async fn pvc_that_its_populator_leaves_empty_was_not_restored() {
         "snapshotpolicies/wiki",
         json!({ "spec": { "repository": { "name": "new" } } }),
     );
-    let spec = json!({ "source": { "fromPolicy": { "name": "wiki" } }, "target": { "populator": {} } });
+    let spec = json!({
+        "source": { "fromPolicy": { "name": "wiki" } }, "repository": { "name": "new" }, "target": { "populator": {} },
+    });
     env.put("restores/fill", json!({ "spec": spec }));
     let spec = json!({
         "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } },

@@ -5,11 +5,13 @@
 #[macro_use]
 pub mod terminal;
 mod history;
+mod listing;
 mod properties;
 mod provenance;
 mod published_health;
 mod restores;
 mod sessions;
+mod storage;
 
 use std::cell::RefCell;
 use std::ops::Deref;

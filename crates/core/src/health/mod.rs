@@ -18,8 +18,6 @@ const MISSING_IS_ERROR_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
 const FIRST_BACKUP: SignedDuration = SignedDuration::from_hours(24);
 /// How long a backup may wait for something that usually resolves itself.
 pub const MAX_WAIT: SignedDuration = SignedDuration::from_mins(30);
-/// How long a `DataMissing` event is current. The operator repeats the event sooner, for as long as it applies.
-pub const LOSS_EVENT_VALIDITY: SignedDuration = SignedDuration::from_mins(4);
 
 crate::causes! {
     /// The kinds of problem, most urgent first.

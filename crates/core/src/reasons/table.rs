@@ -162,7 +162,6 @@ reasons! {
         LineageUnknown: Error, NoCommand, "A re-created PVC may still have its data: it is bound to a PersistentVolume that no backup records, or another tool took its backups. Compare its files with the last good backup, and then roll back or accept the PVC as it is.";
         PvcMissing: Error, NoCommand, "A PVC does not exist, but it has backups. Restore it, or accept the loss. If no policy names the PVC, the error becomes a warning after a week.";
         NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";
-        DataMissing: Error, NoCommand, "A PVC or namespace that has backups was deleted, and the backups have no Snapshots until the next repository scan. Restore them after the scan, or accept the loss.";
         RestoreIncomplete: Error, NoCommand, "A restore into the PVC failed, was deleted or is being retried, so files may be missing or partly written. Let the Restore finish, or roll the PVC back again.";
         PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find backups to adopt.";

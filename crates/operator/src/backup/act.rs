@@ -291,6 +291,7 @@ async fn start(
     let resolved = Resolved {
         repository: Some(keys::reference_to(&repository.key)),
         unique_id: repository.unique_id().map(str::to_owned),
+        storage: repository.status.storage.clone(),
         sources: vec![ResolvedSource {
             pvc: inputs.source.pvc().to_owned(),
             source_path: source.path.clone(),

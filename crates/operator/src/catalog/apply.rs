@@ -7,13 +7,13 @@ use super::plan::{CatalogPlan, Scan, is_discovered};
 use super::write::{self, Change};
 use super::{MAX_FAILURES, migrated, pin_sync, policy_status, vanished};
 use crate::cache::keys::ObjectKey;
-use crate::cache::views::RepositoryView;
+use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::adoption::{self, Outcome};
 use crate::repository_state::journal::Journal;
 use crate::repository_state::prune::is_adopting;
 use crate::repository_state::scan::ScanSummary;
-use crate::repository_state::status;
+use crate::repository_state::{status, storage};
 use futures::{FutureExt, StreamExt, stream};
 use holdfast_api::repository::ScanProgress;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -33,6 +33,10 @@ struct Progress {
     rescan: bool,
     errors: Vec<String>,
     not_attempted: usize,
+    /// The IDs of the snapshots that have received an object.
+    created: BTreeSet<String>,
+    /// The first failed write in each namespace.
+    namespace_errors: BTreeMap<String, String>,
 }
 
 #[derive(Default, Clone)]
@@ -76,6 +80,7 @@ pub async fn apply(
     let failed = progress.errors.len();
     let skipped = progress.not_attempted;
     Ok(ScanSummary {
+        incomplete: progress.incomplete(plan),
         discovered: progress.discovered,
         not_shown: plan.not_shown,
         without_namespace: plan.without_namespace,
@@ -103,6 +108,38 @@ fn newest_first<T>(mut writes: Vec<(Option<&ListedSnapshot>, T)>) -> Vec<T> {
 }
 
 impl Progress {
+    /// See [`ScanSummary::incomplete`].
+    fn incomplete(&self, plan: &CatalogPlan<'_>) -> BTreeMap<String, Option<String>> {
+        let adopted = plan.adopt.iter().filter(|planned| {
+            planned
+                .discovered
+                .as_ref()
+                .is_none_or(|view| view.status.is_none())
+        });
+        adopted
+            .map(|planned| (planned.key.clone(), planned.adoptee.listed))
+            .chain(plan.complete.iter().map(|(view, listed)| (view.key(), *listed)))
+            .chain(plan.create.iter().cloned())
+            .filter(|(_, listed)| !self.created.contains(&listed.snapshot_id))
+            .map(|(key, _)| {
+                (
+                    key.namespace.clone(),
+                    self.namespace_errors.get(&key.namespace).cloned(),
+                )
+            })
+            .collect()
+    }
+
+    fn note_error<T>(&mut self, namespace: &str, result: &Result<T, Error>) {
+        if let Err(error) = result
+            && !matches!(error, Error::Conflict)
+        {
+            self.namespace_errors
+                .entry(namespace.to_owned())
+                .or_insert_with(|| error.to_string());
+        }
+    }
+
     /// Counts an error instead of returning it, unless leadership was lost.
     fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match &result {
@@ -121,13 +158,21 @@ impl Progress {
     ) -> Result<(), Error> {
         let mut results = Vec::new();
         for view in migrated::listed(scan) {
-            results.push(migrated::record(ctx, view, scan.unique_id).await);
+            results.push(migrated::record(ctx, view, scan.repository).await);
         }
+        // A replica has the same unique ID, but can lag behind the original.
+        let is_here = |view: &SnapshotView| !storage::is_read_elsewhere(&ctx.cache, view, scan.repository);
+        let mut missing = vanished::missing(scan);
+        missing.retain(|view| is_here(view));
         for view in &plan.relisted {
-            results.push(pin_sync::clear_vanished(ctx, view).await);
+            if is_here(view) {
+                results.push(pin_sync::clear_vanished(ctx, view).await);
+            }
         }
         for (view, listed) in &plan.pin_changes {
-            results.push(pin_sync::record(ctx, view, listed, scan.started).await);
+            if is_here(view) {
+                results.push(pin_sync::record(ctx, view, listed, scan.started).await);
+            }
         }
         for result in results {
             match result {
@@ -135,7 +180,7 @@ impl Progress {
                 result => _ = self.tolerate(result)?,
             }
         }
-        let conflicts = vanished::mark(ctx, scan.repository, &vanished::missing(scan)).await;
+        let conflicts = vanished::mark(ctx, scan.repository, &missing).await;
         self.rescan |= self.tolerate(conflicts)? > Some(0);
         Ok(())
     }
@@ -152,10 +197,9 @@ impl Progress {
             .map(|a| (a.policy(), &a.adoptee.policy))
             .collect();
         for (key, policy) in policies {
-            match self
-                .tolerate(adoption::begin(ctx, policy, &view.key).await)?
-                .flatten()
-            {
+            let result = adoption::begin(ctx, policy, &view.key).await;
+            self.note_error(&key.namespace, &result);
+            match self.tolerate(result)?.flatten() {
                 Some(before) => self.policies.entry(key).or_default().may_have_created = is_adopting(&before),
                 None => self.rescan = true,
             }
@@ -173,13 +217,14 @@ impl Progress {
         let mut add =
             |namespace, listed, write| namespaces.entry(namespace).or_default().push((listed, write));
         for removal in &plan.remove {
-            let write = write::remove(ctx, removal).map(|r| (None, r));
+            let write = write::remove(ctx, removal).map(|r| (None, None, r));
             add(removal.discovered.key().namespace, None, write.boxed());
         }
         for planned in &plan.adopt {
             let policy = planned.policy();
             if self.policies.contains_key(&policy) {
-                let write = write::adopt(ctx, view, planned).map(|r| (Some(policy), r));
+                let write = write::adopt(ctx, view, planned)
+                    .map(|r| (Some(policy), Some(planned.adoptee.listed.snapshot_id.clone()), r));
                 add(
                     planned.key.namespace.clone(),
                     Some(planned.adoptee.listed),
@@ -188,20 +233,26 @@ impl Progress {
             }
         }
         for (object, listed) in &plan.complete {
-            let write = write::complete(ctx, view, &**object, listed).map(|r| (None, r));
-            add(object.key().namespace, None, write.boxed());
+            let write = write::complete(ctx, view, &**object, listed)
+                .map(|r| (None, Some(listed.snapshot_id.clone()), r));
+            add(object.key().namespace, Some(*listed), write.boxed());
         }
         for (key, listed) in &plan.create {
-            let write = write::create(ctx, view, key, listed).map(|r| (None, r));
+            let write =
+                write::create(ctx, view, key, listed).map(|r| (None, Some(listed.snapshot_id.clone()), r));
             add(key.namespace.clone(), Some(*listed), write.boxed());
         }
         let total: usize = namespaces.values().map(Vec::len).sum();
         let mut done = 0;
         // One namespace at a time, so that its list is incomplete only briefly, and its rejections stop no other.
-        for writes in namespaces.into_values() {
+        for (namespace, writes) in namespaces {
             let earlier_errors = self.errors.len();
             let mut results = stream::iter(newest_first(writes)).buffer_unordered(CONCURRENCY);
-            while let Some((policy, result)) = results.next().await {
+            while let Some((policy, id, result)) = results.next().await {
+                if let Ok(Change::Discovered | Change::Adopted { .. }) = result {
+                    self.created.extend(id);
+                }
+                self.note_error(&namespace, &result);
                 done += 1;
                 self.count(policy, result)?;
                 if self.errors.len() - earlier_errors >= MAX_FAILURES {

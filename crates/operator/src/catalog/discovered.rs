@@ -135,6 +135,7 @@ pub fn listed_status(
         resolved: Some(Resolved {
             repository: Some(keys::reference_to(&repository.key)),
             unique_id: repository.unique_id().map(str::to_owned),
+            storage: repository.status.storage.clone(),
             sources: source.into_iter().collect(),
             ..Resolved::default()
         }),

@@ -4,7 +4,7 @@
 //! backups never displace, and a scan could not report their data as missing.
 
 use super::plan::{Scan, is_discovered};
-use crate::cache::views::SnapshotView;
+use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::snapshot_status;
 use holdfast_protocol::work::SourceId;
@@ -30,9 +30,11 @@ pub fn listed<'a>(scan: &Scan<'a>) -> Vec<&'a SnapshotView> {
 }
 
 /// Writes the unique ID to the status. Fails with a conflict if the object has changed.
-pub async fn record(ctx: &Context, view: &SnapshotView, unique_id: &str) -> Result<(), Error> {
+pub async fn record(ctx: &Context, view: &SnapshotView, repository: &RepositoryView) -> Result<(), Error> {
     snapshot_status::update(ctx, view, |status| {
-        status.resolved.get_or_insert_default().unique_id = Some(unique_id.to_owned());
+        let resolved = status.resolved.get_or_insert_default();
+        resolved.unique_id.clone_from(&repository.status.unique_id);
+        resolved.storage.clone_from(&repository.status.storage);
     })
     .await
 }

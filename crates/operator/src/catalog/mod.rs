@@ -10,22 +10,24 @@ mod adopt;
 mod adopt_tests;
 mod adopted;
 mod apply;
+pub mod config_map;
 mod discovered;
+pub mod incomplete;
 mod index;
 mod migrated;
-mod orphaned;
 mod other_clusters;
 mod pin_sync;
 mod plan;
 mod policy_status;
 mod reappeared;
+mod reassign;
 #[cfg(test)]
 mod tests;
 mod unplaced;
 mod vanished;
 mod write;
 
-pub use orphaned::delete_if_orphaned;
+pub use reassign::follow_storage;
 
 use crate::cache::CachedNamespace;
 use crate::cache::Term;
@@ -127,6 +129,8 @@ async fn synchronize(
         },
     };
     let scanned = Scanned::of(ctx, view, listing, |listed| original_namespace(ctx, view, listed));
+    // Before the plan, so that a namespace which is created meanwhile awaits the next scan.
+    let unplaced = unplaced::find(&scan, |listed| missing_namespace(ctx, view, listed));
     let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
     let mut summary = apply::apply(ctx, &scan, &plan, &journal).await?;
     if plan.without_namespace
@@ -138,7 +142,6 @@ async fn synchronize(
         warn_unplaced(ctx, view, plan.without_namespace).await;
     }
     let (other_clusters, other_clusters_omitted) = other_clusters::report(ctx, view, listing).await;
-    let unplaced = unplaced::find(&scan, |listed| missing_namespace(ctx, view, listed));
     let all_recorded_at = summary.is_all_recorded().then_some(started);
     if let Err(error) = usage::listed(ctx, view, started, listing, |listed| {
         namespace_for(ctx, view, listed)
@@ -151,6 +154,7 @@ async fn synchronize(
     status::update_latest(ctx, view, |status| {
         let now = ctx.clock.now();
         status.storage_stats = Some(storage_stats(status, listing, now));
+        incomplete::clear(status.catalog.get_or_insert_default(), &scan, request);
         record_scan(status, request, Ok(summary.clone()), now);
         if plan.adopts_next {
             scan::schedule(ctx, status, now);

@@ -124,6 +124,7 @@ pub async fn remove(ctx: &Context, removal: &Removal) -> Result<Change, Error> {
         let policy = skip_cleanup.then_some(DeletionPolicy::Retain);
         tighten(ctx, successor, policy, pin).await?;
     }
+    ctx.cache.expect_removal(&removal.discovered);
     ctx.writer.delete_unchanged(&*removal.discovered).await?;
     Ok(Change::Removed)
 }

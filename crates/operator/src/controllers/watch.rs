@@ -57,6 +57,10 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         "restore test watch",
         crate::restore_test::watch_test_jobs(Arc::clone(ctx)),
     );
+    tasks.service(
+        "ConfigMap watch",
+        crate::catalog::config_map::watch(Arc::clone(ctx)),
+    );
     tasks
 }
 

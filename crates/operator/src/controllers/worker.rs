@@ -7,7 +7,7 @@ use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
 use crate::periodic::{maintenance, replication};
 use crate::{
-    backup, browse, deletion, health, purge, repository, restore, restore_test, retention, schedule,
+    backup, browse, catalog, deletion, health, purge, repository, restore, restore_test, retention, schedule,
 };
 use holdfast_api::events;
 use holdfast_api::snapshot::SnapshotPhase;
@@ -52,7 +52,8 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
     for _ in 0..ctx.settings.reconcile_concurrency.max(1) {
         spawn! {
             repositories: Repository, Repository => reconcile_repository;
-            health: Health, Health => health::reconcile_repository;
+            health: Health, Health => reconcile_health;
+            namespaces: Namespace, Namespace => catalog::config_map::reconcile;
             policies: SnapshotPolicy, Policy => reconcile_policy;
             schedules: SnapshotSchedule, Schedule => schedule::reconcile;
             snapshots: Snapshot, Snapshot => reconcile_snapshot;
@@ -192,14 +193,18 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     }
     match Box::pin(backup::reconcile(ctx, Arc::clone(&view))).await? {
         Some(next) => Ok(next),
+        None if Box::pin(catalog::follow_storage(ctx, &view)).await? => Ok(Next::Settled),
         None if view.phase() == Some(SnapshotPhase::Succeeded) => {
             Box::pin(crate::pins::reconcile(ctx, &view)).await
         }
-        None => {
-            Box::pin(crate::catalog::delete_if_orphaned(ctx, &view)).await?;
-            Ok(Next::Settled)
-        }
+        None => Ok(Next::Settled),
     }
+}
+
+/// Records which namespaces lack Snapshots, and then evaluates a repository's PVCs. A scan does not block this queue.
+async fn reconcile_health(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
+    let recorded = Box::pin(catalog::incomplete::reconcile(ctx, key)).await;
+    recorded.and(Box::pin(health::reconcile_repository(ctx, key)).await)
 }
 
 /// Reconciles a Restore as a browse session, as a restore test, or as a plain restore.

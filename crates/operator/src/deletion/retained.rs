@@ -31,19 +31,26 @@ const BLOCKED: &str = "Cannot remove the finalizer: the deletion policy and pin 
 impl Reconciler<'_> {
     /// Runs before finalizers are removed, so that a crash costs an extra scan instead of hiding retained data.
     pub(crate) async fn request_scans(&mut self, plan: &DeletionPlan) -> Result<(), Error> {
-        let keys: BTreeSet<_> = plan
+        let retained: BTreeSet<_> = plan
             .decisions
             .iter()
             .filter(|d| scan::keeps_data(d.verdict) || self.backup_was_stopped(d))
-            .filter_map(|d| d.repository.as_ref())
+            .filter_map(|d| {
+                Some((
+                    d.repository.as_ref()?,
+                    self.observed.members.get(&d.uid)?.tenant().to_owned(),
+                ))
+            })
             .collect();
         let ctx = self.ctx;
         let now = self.now;
         for view in self.repositories() {
-            if keys.contains(&view.key) {
-                self.update_repository(&view, |s| scan::schedule(ctx, s, now))
-                    .await?;
-            }
+            self.update_repository(&view, |status| {
+                for (_, namespace) in retained.iter().filter(|(key, _)| **key == view.key) {
+                    scan::schedule_for(ctx, status, namespace, now);
+                }
+            })
+            .await?;
         }
         Ok(())
     }

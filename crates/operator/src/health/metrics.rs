@@ -79,6 +79,7 @@ pub fn summarize(targets: &[Evaluated]) -> PolicySummary {
                 .map(|view| view.uid()),
         );
         let last = in_phase(SnapshotPhase::Succeeded)
+            .filter(|view| !view.is_vanished() && !view.is_unreachable())
             .max_by_key(|view| view.started_at())
             .and_then(|view| measure(view));
         let ended_at = last.map_or(0, |last| last.ended_at);

@@ -14,11 +14,9 @@ use crate::repository_state::{scan, status};
 use holdfast_api::catalog::ScanDue;
 use holdfast_api::health::{PvcHealth, namespace_key};
 use holdfast_api::{ClusterRepository, names};
-use holdfast_core::health::{Backup, LOSS_EVENT_VALIDITY, evaluate, warning_at};
-use holdfast_core::reasons::Reason;
+use holdfast_core::health::{Backup, evaluate, warning_at};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, Patch};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,8 +40,6 @@ pub struct Tracker {
     rechecks: BTreeMap<ObjectKey, Timestamp>,
     /// Acceptances that the status does not have yet.
     accepted: BTreeMap<ObjectKey, Timestamp>,
-    /// When each `DataMissing` event must be repeated, by namespace and PVC. `None` stands for the whole namespace.
-    events_due: BTreeMap<(String, Option<String>), Timestamp>,
     /// Whether this process has written the status.
     has_published: bool,
 }
@@ -75,7 +71,6 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         tokio::task::yield_now().await;
     }
     let view = tracker.publish(ctx, &view, now).await?;
-    tracker.inform_tenants(ctx, &view, now).await;
     tracker.end_namespace_acceptances(ctx, &view).await?;
     let namespaces = view
         .status
@@ -85,7 +80,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let warnings = namespaces
         .map(|entry| warning_at(entry.since))
         .filter(|at| *at > now);
-    let due = tracker.rechecks.values().chain(tracker.events_due.values());
+    let due = tracker.rechecks.values();
     let next = warnings.chain(due.copied()).min();
     Ok(next.map_or(Next::Settled, |at| at.duration_since(now).into()))
 }
@@ -246,58 +241,6 @@ impl Tracker {
         self.accepted.clear();
         self.has_published = true;
         Ok(updated)
-    }
-
-    /// Publishes an event for each loss that only a ClusterRepository's status shows, which a tenant may not read
-    /// (`docs/design/health.md#before-the-next-scan`).
-    async fn inform_tenants(&mut self, ctx: &Context, view: &RepositoryView, now: Timestamp) {
-        let (Some(health), Some(_)) = (&view.status.pvc_health, &view.allowed) else {
-            return;
-        };
-        let is_loss = |entry: &&PvcHealth| entry.problems.iter().any(|problem| problem.accept_with.is_some());
-        let pvcs = health
-            .pvcs
-            .iter()
-            .filter(is_loss)
-            .map(|entry| ObjectKey::new(&entry.namespace, &entry.pvc));
-        let losses: BTreeSet<_> = pvcs
-            .filter(|pvc| self.unlisted.contains_key(pvc))
-            .map(|pvc| (pvc.namespace, Some(pvc.name)))
-            .chain(
-                health
-                    .missing_namespaces
-                    .iter()
-                    .map(|entry| (entry.name.clone(), None)),
-            )
-            .filter(|(namespace, _)| {
-                !namespaces::is_gone(ctx, view, namespace) && !ctx.cache.excludes(&view.key, namespace)
-            })
-            .collect();
-        self.events_due
-            .retain(|loss, due| *due > now && losses.contains(loss));
-        for (index, loss) in losses.into_iter().enumerate() {
-            if self.events_due.contains_key(&loss) {
-                continue;
-            }
-            let (namespace, pvc) = &loss;
-            let (kind, name) = pvc
-                .as_ref()
-                .map_or(("Namespace", namespace), |pvc| ("PersistentVolumeClaim", pvc));
-            let object = ObjectReference {
-                api_version: Some("v1".to_owned()),
-                kind: Some(kind.to_owned()),
-                namespace: Some(namespace.clone()),
-                name: Some(name.clone()),
-                ..ObjectReference::default()
-            };
-            // Each repetition is a new object, so that its creation time says whether it is current.
-            let event = format!("holdfast-loss.{:x}.{index}", now.as_nanosecond());
-            let reason = Reason::DataMissing;
-            ctx.events
-                .publish_once(&event, &object, reason, &reason.message(), "EvaluateHealth")
-                .await;
-            self.events_due.insert(loss, now + LOSS_EVENT_VALIDITY / 2);
-        }
     }
 
     /// Removes the acceptance of each namespace that has its Snapshots again, so that it does not cover another

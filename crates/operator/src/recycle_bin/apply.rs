@@ -474,6 +474,7 @@ pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Erro
     if !wait_until(CACHE_SECONDS, is_cached).await {
         return Ok(Next::After(BLOCKED_DELAY));
     }
+    ctx.cache.expect_removal(view);
     ctx.writer.delete_unchanged(view).await?;
     Ok(Next::Settled)
 }

@@ -14,7 +14,9 @@ use crate::deletion::member::is_confirmed;
 use crate::identity;
 use crate::purge::BatchJob;
 use crate::repository_state::binned::storage_id;
-use holdfast_api::bin::{DeletedSnapshotStatus, Hold, HoldReason};
+use crate::repository_state::storage::Address;
+use holdfast_api::bin::{Cause, DeletedSnapshotStatus, Hold, HoldReason};
+use holdfast_api::listing::Listing;
 use holdfast_api::repository::RepositoryPhase;
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::backoff;
@@ -324,7 +326,7 @@ impl<'a> SourceReview<'a> {
         for entry in entries {
             let id = &entry.spec.snapshot.id;
             let replaced = !binned.insert(id.clone()) || live.contains(id);
-            used.extend(keys::resolve(&entry.spec.snapshot.repository, &key.namespace));
+            used.extend(keys::resolve(entry.repository(), &key.namespace));
             review.sort(entry, replaced);
         }
         kept.retain(|view| {
@@ -344,15 +346,16 @@ impl<'a> SourceReview<'a> {
     fn sort(&mut self, entry: Arc<DeletedSnapshot>, replaced: bool) {
         let snapshot = &entry.spec.snapshot;
         let namespace = &self.key.namespace;
-        let recorded = keys::resolve(&snapshot.repository, namespace);
-        let is_recorded = |repository: &&Repository| Some(&repository.key) == recorded.as_ref();
+        let owner = Address::of_entry(&entry).and_then(|address| address.owner(self.cache));
         let holds_data = |repository: &&Repository| {
             repository.storage == snapshot.storage && !self.cache.excludes(&repository.key, namespace)
         };
-        let all = self.shared.repositories.iter();
-        let own = all.clone().find(is_recorded);
-        // The repository object may have been re-created under another name.
-        let repository = own.or_else(|| all.clone().find(holds_data));
+        let repository = owner.and_then(|owner| {
+            self.shared
+                .repositories
+                .iter()
+                .find(|repository| repository.key == owner.key)
+        });
         let state = self.cache.namespace(namespace);
         let in_job = self.job_of(&entry).is_some();
         let action = if self.job_of(&entry).is_some_and(|job| job.may_have_started()) {
@@ -362,7 +365,7 @@ impl<'a> SourceReview<'a> {
         } else if entry.is_undelete_requested() {
             let ready = state == CachedNamespace::Live && !self.pending.contains(&snapshot.id);
             ready.then_some(Action::Undelete)
-        } else if own.is_some_and(|own| !holds_data(&own)) {
+        } else if repository.is_some_and(|repository| !holds_data(&repository)) {
             Some(Action::Remove)
         } else if state == CachedNamespace::Terminating
             && ObjectKey::of(&*entry).namespace != self.inputs.operator_namespace
@@ -387,8 +390,20 @@ impl<'a> SourceReview<'a> {
         let loss = recycle_bin::assess(&mut assessed, &kept, self.shared.rules, tripped, || {
             self.is_backed_up()
         });
+        // Snapshots that a scan is about to bring back make routine prunes look like a loss. That assessment keeps the
+        // entries from expiring, but is neither stored nor reported.
+        let is_provisional = self.is_being_listed();
+        let is_routine = self
+            .entries
+            .iter()
+            .all(|(entry, _)| entry.spec.cause == Cause::Routine);
         let mut summary = Summary {
-            loss,
+            loss: if is_provisional && is_routine {
+                Loss::default()
+            } else {
+                loss
+            },
+            busy: is_provisional,
             pvc: self
                 .entries
                 .iter()
@@ -404,14 +419,24 @@ impl<'a> SourceReview<'a> {
         }
         let mut kept_ids = HashMap::new();
         for ((entry, repository), core) in self.entries.iter().zip(&assessed) {
-            let status = self.status(entry, core);
+            let is_deferred = is_provisional && entry.spec.cause == Cause::Routine;
+            let mut status = if is_deferred {
+                entry.status.clone().unwrap_or_default()
+            } else {
+                self.status(entry, core)
+            };
+            if let Some(repository) = repository
+                && keys::resolve(entry.repository(), &self.key.namespace).as_ref() != Some(&repository.key)
+            {
+                status.repository = Some(keys::reference_to(&repository.key));
+            }
             if let (Some(hold), Some(repository)) = (&status.hold, repository) {
                 summary.totals.add_held(&repository.key, 1, hold.since);
             }
             let started = self.job_of(entry).filter(|job| job.may_have_started());
             let action = if started.is_some() {
                 None
-            } else if core.class != class(entry.spec.cause) {
+            } else if core.class != class(entry.spec.cause) && !is_deferred {
                 Some(Action::Extend(core.expires_at))
             } else if entry.is_pinned() && entry.annotations().contains_key(names::DELETE_NOW) {
                 Some(Action::RefuseDeleteNow)
@@ -471,6 +496,19 @@ impl<'a> SourceReview<'a> {
             .actions
             .extend(actions.map(|(entry, action)| (Arc::clone(entry), action)));
         summary
+    }
+
+    fn is_being_listed(&self) -> bool {
+        let namespace = &self.key.namespace;
+        self.cache.usable_repositories(namespace).iter().any(|view| {
+            view.unique_id() == Some(self.inputs.unique_id)
+                && view
+                    .status
+                    .catalog
+                    .iter()
+                    .any(|catalog| catalog.incomplete_namespaces.contains_key(namespace))
+                && Listing::of(&view.status, namespace) == Listing::Pending
+        })
     }
 
     fn is_due(&self, entry: &DeletedSnapshot, core: &recycle_bin::Entry, repository: &Repository) -> bool {

@@ -80,7 +80,7 @@ fn annotations(entry: &DeletedSnapshot) -> BTreeMap<String, String> {
 
 fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> SnapshotStatusView {
     let snapshot = &entry.spec.snapshot;
-    let mut status = recorded_status(snapshot);
+    let mut status = recorded_status(entry);
     (status.phase, status.origin) = if has_policy {
         (Some(SnapshotPhase::Succeeded), Some(Origin::Adopted))
     } else {
@@ -194,7 +194,8 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
 }
 
 /// The status fields that identify a binned snapshot and its repository.
-fn recorded_status(snapshot: &BinnedSnapshot) -> SnapshotStatusView {
+fn recorded_status(entry: &DeletedSnapshot) -> SnapshotStatusView {
+    let snapshot = &entry.spec.snapshot;
     let source = snapshot.pvc.clone().map(|pvc| ResolvedSource {
         pvc,
         source_path: snapshot.identity.source_path.clone(),
@@ -209,7 +210,8 @@ fn recorded_status(snapshot: &BinnedSnapshot) -> SnapshotStatusView {
         stats: snapshot.stats.clone(),
         provenance: snapshot.provenance.clone(),
         resolved: Some(Resolved {
-            repository: Some(snapshot.repository.clone()),
+            repository: Some(entry.repository().clone()),
+            storage: Some(snapshot.storage.clone()),
             unique_id: (!snapshot.unverified).then(|| snapshot.unique_id.clone()),
             sources: source.into_iter().collect(),
             ..Resolved::default()

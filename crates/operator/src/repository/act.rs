@@ -10,7 +10,7 @@ use crate::catalog;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, MoverJob, Owner, StartError, UNEXPECTED_RESULT, short_hash};
 use crate::repository_state::scan::{self, ScanRequest};
-use crate::repository_state::{access, status};
+use crate::repository_state::{access, binned, status};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
 use holdfast_api::repository::{
@@ -181,6 +181,7 @@ async fn record_connection(
         let catalog = status.catalog.take().unwrap_or_default();
         status.catalog = Some(scan::after_connect(catalog, snapshots, changed, now));
         status.unique_id = Some(connection.unique_id);
+        status.storage = Some(binned::storage_id(view));
         status.connection = Some(ConnectionStatus {
             failures: 0,
             next_attempt_at: None,
@@ -324,7 +325,17 @@ async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanReques
             // A scan waits for no lock or concurrency limit, so the obstacle is one that a user must remove.
             catalog::record_failure(ctx, &facts.view, request, &blocked.message).await?;
         }
-        Err(StartError::Failed(error)) => return Err(error),
+        Err(StartError::Failed(error @ (Error::Conflict | Error::NotLeader))) => return Err(error),
+        Err(StartError::Failed(error)) => {
+            catalog::record_failure(
+                ctx,
+                &facts.view,
+                request,
+                &format!("cannot create the Job: {error}"),
+            )
+            .await?;
+            return Err(error);
+        }
     }
     Ok(POLL)
 }

@@ -17,4 +17,5 @@ pub mod prune;
 pub mod scan;
 pub mod snapshot_status;
 pub mod status;
+pub mod storage;
 pub mod usage;

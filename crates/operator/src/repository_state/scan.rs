@@ -9,14 +9,20 @@
 use super::status;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use holdfast_api::catalog::{ALL_NAMESPACES, IncompleteNamespace};
 use holdfast_api::repository::{CatalogStatus, RepositoryStatus, ScanDue};
 use holdfast_core::deletion::{DeletionVerdict, OrphanReason, RetainReason};
 use jiff::{SignedDuration, Timestamp};
+use std::collections::BTreeMap;
 
 /// Maximum delay after the first request.
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(600);
 /// Delay of a scan that no user waits for: after a delete Job, or after a scan that left work unfinished.
 const RESCAN_DELAY: SignedDuration = SignedDuration::from_secs(600);
+/// Maximum number of names in `status.catalog.incompleteNamespaces`.
+const MAX_INCOMPLETE: usize = 500;
+/// Maximum length of a namespace's error in bytes.
+const MAX_ERROR_BYTES: usize = 400;
 
 /// The request that a scan Job was created for.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -75,6 +81,28 @@ pub async fn request(ctx: &Context, repository: &RepositoryView, now: Timestamp)
 pub fn schedule(ctx: &Context, status: &mut RepositoryStatus, now: Timestamp) {
     let due = &mut status.catalog.get_or_insert_default().scan_due;
     *due = debounce(due.as_ref(), min_delay(ctx), now).or(due.take());
+}
+
+/// Like [`schedule`], and records that the namespace may lack Snapshots until that scan.
+pub fn schedule_for(ctx: &Context, status: &mut RepositoryStatus, namespace: &str, now: Timestamp) {
+    schedule(ctx, status, now);
+    mark_incomplete(status.catalog.get_or_insert_default(), namespace, None, now);
+}
+
+fn mark_incomplete(catalog: &mut CatalogStatus, namespace: &str, error: Option<&str>, now: Timestamp) {
+    let all = &mut catalog.incomplete_namespaces;
+    let fits = all.len() < MAX_INCOMPLETE || all.contains_key(namespace);
+    let (name, error) = if fits {
+        (namespace, error)
+    } else {
+        (ALL_NAMESPACES, None)
+    };
+    let entry = IncompleteNamespace {
+        // With whole seconds, a burst of deletions needs few updates.
+        time: Timestamp::from_second(now.as_second()).unwrap_or(now),
+        error: error.map(|text| text[..text.floor_char_boundary(MAX_ERROR_BYTES)].to_owned()),
+    };
+    all.insert(name.to_owned(), entry);
 }
 
 /// Like [`schedule`] for a scan that no user waits for, so that consecutive delete Jobs share one scan.
@@ -222,6 +250,8 @@ pub struct ScanSummary {
     pub without_namespace: usize,
     /// Describes failed writes.
     pub error: Option<String>,
+    /// The namespaces in which a snapshot has remained without an object, each with its first error.
+    pub incomplete: BTreeMap<String, Option<String>>,
     /// Whether work is left for the next scan.
     pub rescan: bool,
 }
@@ -260,6 +290,9 @@ pub fn after_scan(
                 i64::try_from(summary.without_namespace).ok().filter(|n| *n > 0);
             catalog.last_error.clone_from(&summary.error);
             catalog.failures = 0;
+            for (namespace, error) in &summary.incomplete {
+                mark_incomplete(&mut catalog, namespace, error.as_deref(), now);
+            }
             // A request made during the scan moved the due time and remains open.
             let at = catalog.scan_due.as_ref().map(|d| d.at.to_string());
             if at == request.due {
@@ -444,10 +477,8 @@ mod tests {
     fn failed_writes_are_reported_and_retried() {
         let summary = ScanSummary {
             discovered: 2,
-            not_shown: 0,
-            without_namespace: 0,
             error: Some("quota".into()),
-            rescan: false,
+            ..ScanSummary::default()
         };
         let catalog = after_scan(listed_once(), &ScanRequest::default(), &Ok(summary), at(100));
         assert_eq!(catalog.last_error.as_deref(), Some("quota"));

@@ -81,7 +81,7 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
 fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
     let snapshot = &entry.spec.snapshot;
     let repository =
-        keys::resolve(&snapshot.repository, &snapshot.namespace).and_then(|key| cache.repository(&key));
+        keys::resolve(entry.repository(), &snapshot.namespace).and_then(|key| cache.repository(&key));
     let stored = describe(
         repository.as_deref(),
         (!snapshot.unverified).then_some(snapshot.unique_id.as_str()),

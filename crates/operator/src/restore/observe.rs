@@ -13,7 +13,7 @@ use crate::jobs::driver::interruption;
 use crate::jobs::driver::limits::requeue::Requeue;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, Owner, StartError, blocked, central};
-use crate::repository_state;
+use crate::repository_state::{self, storage::Address};
 use holdfast_api::{Restore, names};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
@@ -108,10 +108,25 @@ async fn observe_repository(ctx: &Context, facts: &mut RestoreFacts) -> Result<(
             hostname: identity.hostname,
         };
         let recorded = access::is_recorded(&ctx.cache, facts, view, &named);
-        facts.owning_namespace = Some(access::owning_namespace(&ctx.cache, view, &named, recorded));
+        facts.owning_namespace = Some(crate::identity::owning_namespace(
+            &ctx.cache, view, &named, recorded,
+        ));
     }
     facts.repository = Some(repository);
     Ok(())
+}
+
+/// The object that reads the selected backup. The recorded one may have been renamed since the selection.
+fn reader(ctx: &Context, facts: &RestoreFacts) -> Option<Arc<RepositoryView>> {
+    let resolved = facts.resolved()?;
+    let address = Address {
+        namespace: facts.source_namespace(),
+        repository: facts.repository_key()?,
+        unique_id: resolved.unique_id.as_deref()?,
+        storage: None,
+        identity: resolved.identity.as_ref()?,
+    };
+    address.reader(&ctx.cache)
 }
 
 /// A degraded or suspended repository can still be restored from.
@@ -123,7 +138,10 @@ async fn usable_repository(
     if let Some(message) = access::missing_consent(ctx, facts).await? {
         return Err(blocked(Reason::RestoreNotAllowed, message));
     }
-    let view = repository_state::access::find(&ctx.cache, facts.repository_key().as_ref())?;
+    let view = match reader(ctx, facts) {
+        Some(view) => view,
+        None => repository_state::access::find(&ctx.cache, facts.repository_key().as_ref())?,
+    };
     repository_state::access::check_namespace(&ctx.cache, &view, &key.namespace)?;
     if !repository_state::access::is_initialized(&view) {
         let message = format!(

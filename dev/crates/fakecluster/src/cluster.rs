@@ -190,6 +190,13 @@ impl Cluster {
         self.jobs().storage.values_mut().flatten().for_each(change);
     }
 
+    /// Removes the newest backup from each repository, as another client could.
+    pub fn lose_newest_backup(&self) {
+        for backups in self.jobs().storage.values_mut() {
+            backups.pop();
+        }
+    }
+
     /// Applies a fault to the unfinished and future Jobs of an operation.
     pub fn set_fault(&self, op: Op, fault: Fault) {
         self.jobs().faults.push((None, op, fault));

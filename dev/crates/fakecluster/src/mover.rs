@@ -21,11 +21,14 @@ use tower::ServiceExt as _;
 
 /// The size of each file in bytes, by path.
 pub type Files = BTreeMap<String, u64>;
-/// The backups of each repository, oldest first, by the repository's unique ID.
+/// The backups of each repository, oldest first, by a hash of the repository's location.
 pub type Storage = BTreeMap<String, Vec<StoredBackup>>;
 
 /// Followed by a restore's UID, names the file that marks that restore as unfinished.
 const MARKER: &str = ".holdfast-restore-";
+
+/// A bucket with this suffix is a replica: on its first use, it gets the unique ID and the backups of the bucket without.
+const REPLICA_SUFFIX: &str = "-replica";
 
 /// What a Job does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,13 +164,19 @@ fn rejection(class: FailureClass, why: &str, message: &str) -> Value {
     )
 }
 
-fn id_of(value: &Value) -> String {
+fn id_of(value: &impl ToString) -> String {
     chunks::digest([value.to_string().as_bytes()])[..32].to_owned()
 }
 
 impl Mover<'_> {
     pub fn run(mut self, storage: &mut Storage) -> Outcome {
-        let id = id_of(&json!(self.spec.repository.backend));
+        let location = json!(self.spec.repository.backend).to_string();
+        let [unique_id, id] = [location.replace(REPLICA_SUFFIX, ""), location].map(|text| id_of(&text));
+        if !storage.contains_key(&id)
+            && let Some(original) = storage.get(&unique_id)
+        {
+            storage.insert(id.clone(), original.clone());
+        }
         let is_new = !storage.contains_key(&id);
         let mut outcome = if let Some(Fault::Fail(class, message)) = self.fault {
             self.before_writing(*class, message)
@@ -181,7 +190,7 @@ impl Mover<'_> {
             self.dispatch(storage.entry(id.clone()).or_default(), is_new)
         };
         outcome["version"] = json!(holdfast_protocol::VERSION);
-        outcome["uniqueId"] = json!(storage.contains_key(&id).then_some(id));
+        outcome["uniqueId"] = json!(storage.contains_key(&id).then_some(unique_id));
         if let Some(Fault::Report(patch)) = self.fault {
             json_patch::merge(&mut outcome, patch);
         }
@@ -214,12 +223,15 @@ impl Mover<'_> {
                 success("batch", json!({ "resultCodes": "D".repeat(members.len()) }))
             }
             Operation::Pin { item } => {
+                // Pinning rewrites the manifest, and so changes the ID.
+                let id = id_of(&item.snapshot_id);
                 for backup in backups.iter_mut().filter(|backup| backup.id == item.snapshot_id) {
                     backup.pinned = item.on;
+                    backup.id.clone_from(&id);
                 }
                 success(
                     "pinned",
-                    json!({ "uid": item.uid, "snapshotId": item.snapshot_id, "pinned": item.on, "setByOperator": item.on }),
+                    json!({ "uid": item.uid, "snapshotId": id, "pinned": item.on, "setByOperator": item.on }),
                 )
             }
             Operation::Maintain { .. } => success("maintained", json!({ "freedBytes": 0, "markedBytes": 0 })),
@@ -343,7 +355,10 @@ impl Mover<'_> {
     fn restore(&mut self, backups: &[StoredBackup], item: &RestoreItem) -> Value {
         let options = &item.options;
         let marker = format!("{MARKER}{}", item.uid);
-        let Some(backup) = backups.iter().find(|backup| backup.id == item.snapshot_id) else {
+        let by_id = backups.iter().find(|backup| backup.id == item.snapshot_id);
+        let has_same_start =
+            |backup: &&StoredBackup| backup.source == item.source && Some(backup.start) == item.start_time;
+        let Some(backup) = by_id.or_else(|| backups.iter().find(has_same_start)) else {
             return rejection(
                 FailureClass::OperationFailed,
                 "SnapshotNotFound",

@@ -27,8 +27,10 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
         .filter(|policy| !schedules.iter().any(|one| schedule::schedules(one, policy)));
     // Protecting a PVC that has lost its data is the wrong advice, until it is restored or the loss is accepted.
     let namespace = |name: &str| ObjectName::new::<Namespace>(None, name);
-    let mut troubled = inventory.unlisted_losses.clone();
-    troubled.extend(volumes.iter().map(Volume::pvc));
+    let mut troubled: BTreeSet<_> = volumes.iter().map(Volume::pvc).collect();
+    if inventory.is_being_listed() {
+        troubled.extend(inventory.namespace.as_deref().map(namespace));
+    }
     troubled.extend(health::missing_namespaces(inventory).map(|(_, missing)| namespace(&missing.name)));
     let mut pvcs = inventory.unprotected_pvcs();
     pvcs.retain(|pvc| {

@@ -29,7 +29,6 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         operator::findings(inventory, &volumes, now),
         rollbacks::findings(inventory, now),
         pvcs::missing_namespaces(inventory),
-        pvcs::unlisted_losses(inventory),
         pvcs::findings(&index, &volumes),
         repositories::findings(inventory),
         conditions::findings(&index, &volumes, now),

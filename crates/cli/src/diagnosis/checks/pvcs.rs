@@ -101,7 +101,12 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 .policy
                 .is_some_and(|policy| policy.spec.repository_refs().count() > 1);
             let which = has_several.then(|| format!("The repository is {}.", volume.health.repository));
-            usual(finding.explain(which).explain(cause))
+            usual(
+                finding
+                    .explain(which)
+                    .explain(cause)
+                    .explain(reconnection(index, volume)),
+            )
         }
         None => finding
             .explain(["Upgrade the plugin to get the remedy."])
@@ -133,6 +138,15 @@ fn details(object: &AnyObject, cause: Option<Reason>) -> String {
         parts.push("The operator keeps trying");
     }
     format!("Cause: {}.", parts.join(". "))
+}
+
+/// How to reach the backups of a PVC that has only unreachable ones.
+fn reconnection(index: &Index<'_>, volume: &Volume<'_>) -> Option<String> {
+    if volume.health.last_good_backup.is_some() {
+        return None;
+    }
+    let cause = index.unreachable.get(&volume.pvc())?;
+    Some(format!("Its earlier backups are unreachable. {cause}"))
 }
 
 fn last_good(volume: &Volume<'_>) -> Option<String> {
@@ -210,25 +224,6 @@ fn accept_loss(object: &ObjectName) -> Step {
         Command::new("accept").object(object),
         "or accepts the loss, and keeps the backups",
     )
-}
-
-/// One finding for each loss that only an event shows to this user.
-pub fn unlisted_losses(inventory: &Inventory) -> Vec<Finding> {
-    let findings = inventory.unlisted_losses.iter().map(|object| {
-        let namespace = object.namespace.as_ref().unwrap_or(&object.name);
-        let again = Step::new(
-            Command::new("doctor").namespace(namespace),
-            "shows the remedy after the scan, usually within minutes",
-        );
-        Finding::new(
-            Severity::Error,
-            object,
-            Reason::DataMissing,
-            &Reason::DataMissing.message(),
-        )
-        .with([again])
-    });
-    findings.collect()
 }
 
 /// One finding for each deleted namespace, and one for those that a repository's status has no room for.

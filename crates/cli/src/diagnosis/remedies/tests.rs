@@ -82,7 +82,6 @@ fn every_error_has_a_remedy_whose_first_command_deletes_no_data() {
             Reason::LineageUnknown,
             Reason::PvcMissing,
             Reason::NamespaceMissing,
-            Reason::DataMissing,
             Reason::RestoreIncomplete,
         ];
         if is_error && !exempt.contains(&reason) {

@@ -68,22 +68,6 @@ pub fn is_recorded(
     }
 }
 
-/// The namespace that owns the snapshots with this identity.
-#[must_use]
-pub fn owning_namespace(
-    cache: &Cache,
-    view: &RepositoryView,
-    named: &SourceIdentity,
-    recorded: bool,
-) -> String {
-    let by_hostname = if recorded {
-        identity::recorded_namespace_of(view, &named.hostname)
-    } else {
-        identity::namespace_of(view, &named.hostname)
-    };
-    identity::assigned_namespace(cache, view, named).unwrap_or_else(|| by_hostname.to_owned())
-}
-
 /// Explains why `namespace` may not restore the snapshots with this identity. `recorded` is the result of [`is_recorded`].
 #[must_use]
 pub fn ownership_error(
@@ -95,7 +79,7 @@ pub fn ownership_error(
 ) -> Option<String> {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
     let hostname = &named.hostname;
-    let owning_namespace = &owning_namespace(cache, view, named, recorded);
+    let owning_namespace = &identity::owning_namespace(cache, view, named, recorded);
     (!may_restore(cluster_scoped, owning_namespace, namespace)).then(|| {
         // Namespace names cannot contain a dot.
         if owning_namespace.contains('.') {

@@ -3,6 +3,7 @@
 
 pub mod access;
 mod approval;
+mod repository;
 pub mod source;
 
 use super::destination::Target;

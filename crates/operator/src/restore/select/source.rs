@@ -1,9 +1,10 @@
 //! Resolves a Restore's `spec.source` to a specific snapshot, or to a query for a lookup Job.
 
+use super::repository::{self, Former};
 use super::{access, approval};
+use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::SnapshotView;
-use crate::cache::{Cache, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::repository_state::binned;
@@ -66,12 +67,9 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
             Some(_) => SourceLookup::Missing(format!("Snapshot {key} has no data in a repository")),
         });
     };
-    let ResolvedTo::Repository(repository) = ctx.cache.resolve(&view) else {
-        let message = format!("The repository of Snapshot {key} does not exist. Create it.");
-        return Ok(SourceLookup::Pending(
-            RestoreReason::Blocked(Reason::RepositoryNotFound),
-            message,
-        ));
+    let Some(repository) = repository::of_snapshot(&ctx.cache, &view, named_repository(facts)) else {
+        let message = repository::unreachable_message(&view);
+        return Ok(SourceLookup::Pending(Reason::RepositoryNotFound.into(), message));
     };
     let identity = identity(&view);
     let repository_view = ctx.cache.repository(&repository);
@@ -223,7 +221,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         Ok(identity) => identity,
         Err(error) => return invalid(error.message()),
     };
-    let repository = match &facts.restore.spec.repository {
+    let mut repository = match &facts.restore.spec.repository {
         Some(_) => named_repository(facts),
         None => policy
             .spec
@@ -231,12 +229,24 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
             .as_ref()
             .and_then(|r| keys::resolve(r, namespace)),
     };
-    let source = work::SourceId {
-        username: username.clone(),
-        hostname: hostname.clone(),
-        path: path.clone(),
+    let mut source = work::SourceId {
+        username,
+        hostname,
+        path,
     };
-    let view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
+    let mut view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
+    let mut offset = *offset;
+    match view
+        .as_ref()
+        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source))
+    {
+        Some(Former::Wait(reason, message)) => return SourceLookup::Pending(reason.into(), message),
+        Some(Former::Search(former, former_source, former_offset)) => {
+            repository = Some(former.key.clone());
+            (view, source, offset) = (Some(former), former_source, former_offset);
+        }
+        None => {}
+    }
     let binned = view.as_ref().map_or_else(Vec::new, |view| {
         binned::ids_of(&ctx.cache, view, namespace, source.clone())
     });
@@ -256,11 +266,11 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     let wanted = SnapshotQuery {
         binned: binned.collect(),
         failed: failed_ids(&ctx.cache, &key),
-        offset: *offset,
+        offset,
         as_of: *as_of,
         // If the policy was renamed, its old snapshots must prevent an empty volume.
         others: Some(others(ctx, repository.as_ref(), &policy)),
-        ..newest(username, hostname, Some(path))
+        ..newest(source.username, source.hostname, Some(source.path))
     };
     authorize(ctx, facts, repository, wanted)
 }

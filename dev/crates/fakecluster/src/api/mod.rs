@@ -391,15 +391,7 @@ impl Server {
         let before = self.get(own);
         let mut objects = self.objects();
         let (code, response) = match write.method {
-            // Events are only logged, except those that the plugin reads through the core API.
-            Method::POST if path.ends_with("/events") && body["reason"] == "DataMissing" => {
-                let event = serde_json::json!({
-                    "apiVersion": "v1", "kind": "Event", "metadata": body["metadata"],
-                    "reason": body["reason"], "involvedObject": body["regarding"],
-                });
-                let stored = objects.create(&path.replace("/apis/events.k8s.io", "/api"), &event, dry);
-                (StatusCode::CREATED, stored.map(|_| body.clone()))
-            }
+            // Events are only logged.
             Method::POST if path.ends_with("/events") => {
                 (StatusCode::CREATED, objects.create(path, body, true))
             }

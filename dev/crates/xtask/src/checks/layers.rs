@@ -66,6 +66,7 @@ const RESTORE_LAYERS: &[&str] = &[
     "destination",
     "select::access",
     "select::approval",
+    "select::repository",
     "select::source",
     "select",
     "write::request",

@@ -10,7 +10,6 @@
 mod context;
 pub mod describe;
 mod execute;
-mod hidden_scan;
 mod namespaces;
 mod overwrite;
 mod protect;
@@ -85,11 +84,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     report.print(&recovery).await?;
     report::count_left_out(&recovery, &plans);
     recovery.backups.report_gaps(&recovery.tally);
-    if recovery.backups.has_hidden_scans
-        && let [plan] = &plans[..]
-    {
-        hidden_scan::report_gaps(&recovery, plan).await?;
-    }
     recovery.say(&recovery.tally.finish(recovery.layout)?)?;
     Ok(String::new())
 }

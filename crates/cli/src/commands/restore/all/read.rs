@@ -1,41 +1,49 @@
 //! Reads the repositories and the backups that `restore --all` covers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_api::catalog::{ForeignSnapshots, UnplacedNamespace, UnplacedOmitted};
+use holdfast_api::catalog::{ALL_NAMESPACES, ForeignSnapshots, UnplacedNamespace, UnplacedOmitted};
+use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
+use tokio::time::{Instant, sleep};
 
-use super::hidden_scan;
 use super::tally::{Subject, Tally};
-use crate::backups::catalog::catalog;
+use crate::backups::catalog::{catalog, listing, may_use, unconfirmed, usable_repositories};
 use crate::backups::{runs, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
-use crate::client::text::some_of;
+use crate::client::failure::{Code, failure};
+use crate::client::text::{printable, some_of};
 use crate::client::{clock, objects};
 use crate::commands::restore::Args;
 use crate::recovery::elsewhere;
 use crate::terminal::scan;
+use crate::terminal::transcript::tell;
 
 /// How many namespaces send requests to the API server at once.
 pub const PARALLEL_NAMESPACES: usize = 8;
 /// The age at which a scan is repeated, because the original may have taken backups since.
 const MAX_SCAN_AGE: SignedDuration = SignedDuration::from_mins(5);
+/// How long the command waits for a scan that it could not request. It then restores what is listed.
+const MAX_WAIT: Duration = Duration::from_mins(5);
+/// The time within which the operator normally tells a namespace of a change.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The backups that the command covers.
 pub struct Backups {
     /// The namespace, or `None` for all.
     scope: Option<String>,
     pub repositories: Vec<AnyObject>,
-    /// Whether backups may be in a ClusterRepository that the user may not read. Never set with `-A`.
-    pub has_hidden_scans: bool,
+    /// The ClusterRepositories that the user may not read. `None` if the operator has not said which there are.
+    hidden: Option<Vec<UsableRepository>>,
     /// The Snapshots by namespace.
     pub snapshots: BTreeMap<String, Vec<Snapshot>>,
     /// The start of the newest backup.
@@ -48,84 +56,123 @@ impl Backups {
     /// # Errors
     /// With the remedy, if there is no backup.
     pub async fn read(connection: &Connection, args: &Args) -> Result<Self> {
-        let mut this = Self::list(connection, args).await?;
-        // The operator delays its scan until deletions have ended. An earlier scan would miss the Snapshots that are about
-        // to disappear. Without any, the command requests the scan below instead of waiting for it.
-        let is_deleting = this
-            .snapshots
-            .values()
-            .flatten()
-            .any(|own| own.metadata.deletion_timestamp.is_some());
-        let mut has_waited = false;
-        for repository in &this.repositories {
-            if is_deleting || catalog(repository).last_refresh_at.is_none() {
-                has_waited |= scan::wait_for(connection, repository.clone(), args.flags.deadline()).await?;
-            }
-        }
-        if has_waited {
-            this = Self::list(connection, args).await?;
-        }
-        // The last scan may predate a namespace, or the deletion of the namespace that had the Snapshots.
+        let before = Self::without_snapshots(connection, args).await?;
+        let scope = before.scope.as_deref();
+        // The last scan may predate a namespace.
         let mut is_stale = false;
-        for namespace in this.missing() {
+        for namespace in before.missing() {
             is_stale = is_stale || exists(connection, &namespace.name).await?;
         }
-        is_stale |= this.snapshots.is_empty() && this.missing().is_empty();
         let needs_scan = |repository: &AnyObject| {
             let catalog = catalog(repository);
             let is_old = catalog
                 .last_refresh_at
                 .is_some_and(|at| clock::now().duration_since(at) > MAX_SCAN_AGE);
-            let has_unplaced =
-                !catalog.unplaced_namespaces.is_empty() || catalog.without_namespace_count.is_some();
             let is_renamed = cluster_name(repository)
                 .is_some_and(|name| pvcs_by_suffix(repository, None).contains_key(name));
-            is_old || is_renamed || catalog.scan_due.is_some() || (is_stale && has_unplaced)
+            let may_be_omitted = scope.is_some() && catalog.unplaced_omitted.is_some();
+            is_old
+                || is_renamed
+                || may_be_omitted
+                || catalog.scan_due.is_some()
+                || (is_stale && !catalog.unplaced_namespaces.is_empty())
         };
-        if this.repositories.iter().any(needs_scan) {
-            this.scan(connection, args, needs_scan).await?;
-            this = Self::list(connection, args).await?;
-        }
+        before.scan(connection, args, needs_scan).await?;
+        let this = Self::list(connection, args).await?;
         if this.snapshots.is_empty() && this.missing().is_empty() {
+            if let Some((name, listing)) = this.incomplete().first() {
+                let cause = listing.cause().unwrap_or_default();
+                let message =
+                    format!("repository {name} has not listed its backups, so nothing was restored. {cause}");
+                return Err(failure(Code::Partial, printable(&message)));
+            }
             bail!("{}", this.explain_absence(connection, args).await);
         }
         Ok(this)
     }
 
-    /// Like [`Self::read`], but requests no scan, and awaits none that a repository reports.
-    pub async fn list(connection: &Connection, args: &Args) -> Result<Self> {
+    async fn without_snapshots(connection: &Connection, args: &Args) -> Result<Self> {
         let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
         let (mut repositories, is_forbidden) = repositories_of(connection, scope).await?;
-        // A namespace with its own Repository must not depend on a ClusterRepository that it does not use.
-        let has_own = scope.is_some() && repositories.iter().any(|own| own.kind.namespaced);
-        let mut others: Vec<_> = repositories
-            .extract_if(.., |own| has_own && !own.kind.namespaced)
-            .collect();
-        repositories.retain(|own| args.backup.repository.iter().all(|name| *name == own.name_any()));
-        let has_hidden_scans = is_forbidden && (args.backup.repository.is_none() || repositories.is_empty());
-        let all = match has_hidden_scans {
-            true => hidden_scan::list_when_stable(connection, args.flags.deadline()).await?,
-            false => objects::list::<Snapshot>(connection, scope, None).await?,
+        let is_selected = |name: &str| {
+            args.backup
+                .repository
+                .as_ref()
+                .is_none_or(|selected| selected == name)
         };
-        let mut snapshots = BTreeMap::<_, Vec<_>>::new();
-        for snapshot in all {
+        repositories.retain(|repository| is_selected(&repository.name_any()));
+        let mut hidden = Some(Vec::new());
+        if is_forbidden && (args.backup.repository.is_none() || repositories.is_empty()) {
+            sleep(POLL_INTERVAL).await;
+            hidden = usable_repositories(connection).await?;
+        }
+        if let Some(hidden) = &mut hidden {
+            hidden.retain(|repository| is_selected(&repository.name));
+        }
+        Ok(Self {
+            scope: scope.map(str::to_owned),
+            repositories,
+            hidden,
+            snapshots: BTreeMap::new(),
+            newest: Timestamp::default(),
+        })
+    }
+
+    /// The lists that are incomplete, each with the name of its repository. [`Self::missing`] reports the namespaces
+    /// that have yet to be created or allowed.
+    fn incomplete(&self) -> Vec<(String, Listing)> {
+        let hidden = self.hidden.iter().flatten();
+        let mut all: Vec<_> = hidden
+            .map(|repository| (repository.name.clone(), repository.listing.clone()))
+            .collect();
+        for repository in &self.repositories {
+            let mut namespaces: Vec<_> = catalog(repository).incomplete_namespaces.into_keys().collect();
+            namespaces.retain(|name| self.scope.as_ref().is_none_or(|scope| scope == name));
+            namespaces.push(ALL_NAMESPACES.to_owned());
+            all.extend(
+                namespaces
+                    .iter()
+                    .map(|name| (repository.name_any(), listing(repository, name))),
+            );
+            if let Some(obstacle) = runs::obstacle(repository.conditions()) {
+                all.push((repository.name_any(), Listing::Failed(obstacle.message.clone())));
+            }
+        }
+        all.retain(|(_, listing)| !listing.is_complete());
+        all.dedup();
+        all
+    }
+
+    fn is_pending(&self) -> bool {
+        self.incomplete()
+            .iter()
+            .any(|(_, listing)| *listing == Listing::Pending)
+    }
+
+    /// Like [`Self::read`], but requests no scan.
+    pub async fn list(connection: &Connection, args: &Args) -> Result<Self> {
+        let limit = Instant::now() + MAX_WAIT;
+        let deadline = args
+            .flags
+            .deadline()
+            .map_or(limit, |deadline| deadline.min(limit));
+        let mut this = Self::without_snapshots(connection, args).await?;
+        if this.is_pending() {
+            tell!("Waiting for the repository to list the backups.");
+        }
+        while this.is_pending() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            this = Self::without_snapshots(connection, args).await?;
+        }
+        for snapshot in objects::list::<Snapshot>(connection, this.scope.as_deref(), None).await? {
             if args.backup.matches(&snapshot) {
-                let namespace = scope.map(str::to_owned).or(snapshot.namespace());
-                snapshots
+                let namespace = this.scope.clone().or(snapshot.namespace());
+                this.snapshots
                     .entry(namespace.unwrap_or_default())
                     .or_default()
                     .push(snapshot);
             }
         }
-        others.retain(|other| snapshots.values().flatten().any(|backup| is_in(backup, other)));
-        repositories.extend(others);
-        let mut this = Self {
-            scope: scope.map(str::to_owned),
-            repositories,
-            has_hidden_scans,
-            snapshots,
-            newest: Timestamp::default(),
-        };
         let listed = this
             .snapshots
             .values()
@@ -282,29 +329,22 @@ impl Backups {
                 tally.fail(Subject::Repository(&repository.name_any(), pvcs), reason);
             }
         }
-        for repository in &self.repositories {
-            let status = catalog(repository);
-            let limits = repository
-                .repository_spec()
-                .and_then(|spec| spec.catalog.as_ref()?.retain.as_ref());
-            let hides_pvcs =
-                limits.is_some_and(|own| own.max_age_days.is_some() || own.per_identity == Some(0));
-            let reason = if status.last_refresh_at.is_none()
-                || status.last_error.is_some()
-                || runs::obstacle(repository.conditions()).is_some()
-            {
-                format!(
-                    "Its backups could not be listed, so more PVCs may be missing. Choose another one with \
-                     --repository, or find out why:\n    {}",
-                    Command::new("doctor").scope(repository.namespace().as_deref())
-                )
-            } else if hides_pvcs && status.over_limit_count > Some(0) {
-                "spec.catalog.retain hides backups, so more PVCs may be missing. Remove that field."
-                    .to_owned()
-            } else {
-                continue;
-            };
-            tally.fail(Subject::Repository(&repository.name_any(), 0), reason);
+        self.report_incomplete(tally);
+    }
+
+    fn report_incomplete(&self, tally: &Tally) {
+        for (name, listing) in self.incomplete() {
+            let reason = format!(
+                "Not all its backups are listed, so PVCs or newer backups may be missing. {}\nChoose another one with \
+                 --repository, or check again:\n    {}",
+                printable(listing.cause().unwrap_or_default()),
+                Command::new("doctor").scope(self.scope.as_deref())
+            );
+            tally.fail(Subject::Repository(&printable(&name), 0), reason);
+        }
+        if let (None, Some(namespace)) = (&self.hidden, &self.scope) {
+            let reason = format!("More PVCs may have backups. {}", unconfirmed());
+            tally.fail(Subject::Namespace(namespace, 0), reason);
         }
     }
 
@@ -343,10 +383,6 @@ impl Backups {
         let advice = match elsewhere::describe(connection, &unplaced).await {
             Some(owners) => owners,
             None if !other_clusters.is_empty() => other_clusters,
-            None if self.repositories.is_empty() && self.has_hidden_scans => format!(
-                "A ClusterRepository can take several minutes to list the backups of a new namespace, so try again \
-                 later. To connect to a repository of your own:\n    {init}"
-            ),
             None if self.repositories.is_empty() => format!("To connect to a repository:\n    {init}"),
             None => {
                 let names: Vec<_> = self.repositories.iter().map(|own| own.name_any()).collect();
@@ -405,11 +441,23 @@ async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result
         Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => return Ok((all, true)),
         Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
     };
+    let namespace = match scope {
+        Some(name) => Api::<Namespace>::all(connection.client.clone())
+            .get(name)
+            .await
+            .ok(),
+        None => None,
+    };
+    let labels = namespace.as_ref().map(|namespace| namespace.labels());
     for repository in shared {
-        let list = repository.spec.allowed_namespaces.list.as_ref();
-        if scope
-            .zip(list)
-            .is_none_or(|(name, list)| list.iter().any(|own| own == name))
+        // A re-created namespace may lack the label that gave it access to its backups.
+        let has_backups = |name: &str| {
+            repository
+                .status
+                .iter()
+                .any(|status| awaiting_scan(status).contains_key(name))
+        };
+        if scope.is_none_or(|name| may_use(&repository, name, if has_backups(name) { None } else { labels }))
         {
             all.push(repository.try_into()?);
         }

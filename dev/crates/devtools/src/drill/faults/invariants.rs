@@ -112,7 +112,12 @@ fn nothing_leaked(workload: &Workload<'_>) -> Result<()> {
                 metadata["deletionTimestamp"].is_null() || workload.backups.contains_key(name(object))
             }
             "Repository" => condition(status, "Ready")["status"] == "True",
-            _ => [APP, "kube-root-ca.crt"].contains(&name(object)),
+            _ => [
+                APP,
+                "kube-root-ca.crt",
+                holdfast_api::names::REPOSITORIES_CONFIG_MAP,
+            ]
+            .contains(&name(object)),
         }
     };
     let describe = |o: &Value| format!("{} {}: {}", text(&o["kind"]), name(o), o["status"]);

@@ -1,0 +1,138 @@
+//! Notices the events after which a namespace may lack Snapshots, and works out which namespaces must be told of a
+//! change (`docs/design/history.md#complete-lists`).
+
+use super::{Kind, State, link, unlink};
+use crate::keys::{QueueKey, RepositoryKey};
+use crate::views::{RepositoryView, SnapshotView};
+use crate::{Cache, Dirty, Term};
+use holdfast_api::catalog::ALL_NAMESPACES;
+use holdfast_api::listing::{Listing, awaiting_scan, can_scan};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl State {
+    /// Does not visit the Repositories of other namespaces.
+    fn usable_repositories(&self, namespace: &str) -> Vec<Arc<RepositoryView>> {
+        let first_local = RepositoryKey::Repository {
+            namespace: namespace.to_owned(),
+            name: String::new(),
+        };
+        let first_shared = RepositoryKey::ClusterRepository { name: String::new() };
+        let local = self
+            .repositories
+            .range(first_local..)
+            .take_while(|(key, _)| key.namespace() == Some(namespace));
+        let shared = self
+            .repositories
+            .range(first_shared..)
+            .filter(|(key, _)| !self.excludes(key, namespace));
+        local.chain(shared).map(|(_, view)| Arc::clone(view)).collect()
+    }
+
+    /// Requeues every namespace only for a change that every namespace can see.
+    pub(super) fn listings_changed(
+        &self,
+        key: &RepositoryKey,
+        old: Option<&RepositoryView>,
+        dirty: &mut BTreeSet<Dirty>,
+    ) {
+        if let Some(namespace) = key.namespace() {
+            if old.is_none() {
+                dirty.insert(Dirty::Namespace(namespace.to_owned()));
+            }
+            return;
+        }
+        let common = |view: &RepositoryView| {
+            (
+                view.metadata.uid.clone(),
+                view.metadata.generation,
+                Listing::of(&view.status, ALL_NAMESPACES),
+            )
+        };
+        match old.zip(self.repositories.get(key)) {
+            Some((old, new)) if common(old) == common(new) => {
+                let (before, after) = (awaiting_scan(&old.status), awaiting_scan(&new.status));
+                let affects_all = can_scan(&old.status) != can_scan(&new.status);
+                let names = before.keys().chain(after.keys());
+                let changed = names.filter(|name| affects_all || before.get(*name) != after.get(*name));
+                dirty.extend(changed.map(|name| Dirty::Namespace((*name).to_owned())));
+            }
+            Some(_) | None => dirty.extend(self.namespaces.keys().cloned().map(Dirty::Namespace)),
+        }
+    }
+
+    /// A namespace was created, or its labels may allow other ClusterRepositories.
+    pub(super) fn access_changed(&mut self, namespace: &str, dirty: &mut BTreeSet<Dirty>) {
+        dirty.insert(Dirty::Namespace(namespace.to_owned()));
+        let snapshots = self.snapshots.candidates(&Term::Namespace(namespace));
+        dirty.extend(snapshots.map(|(key, _)| Dirty::Snapshot(key.clone())));
+        for repository in self.usable_repositories(namespace) {
+            // The status has no room to say whether this namespace has backups.
+            if repository
+                .status
+                .catalog
+                .iter()
+                .any(|catalog| catalog.unplaced_omitted.is_some())
+            {
+                link(&mut self.unlisted, repository.key.clone(), namespace.to_owned());
+            }
+        }
+    }
+
+    /// Covers the removals that no finalizer reports to a repository: those of a discovered Snapshot, and of a Snapshot
+    /// whose repository object is gone.
+    pub(super) fn snapshot_removed(&mut self, view: &SnapshotView, dirty: &mut BTreeSet<Dirty>) {
+        let is_expected = self.expected_removals.remove(view.uid());
+        let Some((id, unique_id)) = view.snapshot_id().zip(view.recorded_unique_id()) else {
+            return;
+        };
+        let queue = QueueKey::Physical(unique_id.to_owned());
+        let was_reported = !view.is_discovered() && self.queue_of_snapshot(view) == queue;
+        if is_expected || was_reported || self.other_reference(&queue, id, None).is_some() {
+            return;
+        }
+        let namespace = view.key().namespace;
+        for repository in self.usable_repositories(&namespace) {
+            if repository.unique_id() == Some(unique_id) {
+                link(&mut self.unlisted, repository.key.clone(), namespace.clone());
+                dirty.insert(Dirty::Health(repository.key.clone()));
+            }
+        }
+    }
+
+    /// Discovered Snapshots may have been deleted while no operator was watching.
+    pub(super) fn suspect_missed_removals(&mut self) {
+        if self.synced.len() == Kind::ALL.len() {
+            for key in self.repositories.keys() {
+                link(&mut self.unlisted, key.clone(), ALL_NAMESPACES.to_owned());
+            }
+        }
+    }
+}
+
+impl Cache {
+    /// The Repositories in a namespace and the ClusterRepositories that allow it, sorted by key.
+    #[must_use]
+    pub fn usable_repositories(&self, namespace: &str) -> Vec<Arc<RepositoryView>> {
+        self.read().usable_repositories(namespace)
+    }
+
+    /// The namespaces that may lack Snapshots although the repository's status does not say so yet. After the initial
+    /// lists, the result has [`ALL_NAMESPACES`].
+    #[must_use]
+    pub fn unlisted_namespaces(&self, repository: &RepositoryKey) -> BTreeSet<String> {
+        self.read().unlisted.get(repository).cloned().unwrap_or_default()
+    }
+
+    /// Removes namespaces from [`Self::unlisted_namespaces`].
+    pub fn forget_unlisted(&self, repository: &RepositoryKey, namespaces: &BTreeSet<String>) {
+        for namespace in namespaces {
+            unlink(&mut self.state.write().unlisted, repository, namespace);
+        }
+    }
+
+    /// Announces that the operator deletes a discovered Snapshot which no scan would create again.
+    pub fn expect_removal(&self, view: &SnapshotView) {
+        self.state.write().expected_removals.insert(view.uid().to_owned());
+    }
+}

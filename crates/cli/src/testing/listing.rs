@@ -1,0 +1,164 @@
+//! Checks that a namespace can tell whether all its backups have Snapshots.
+
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use serde_json::json;
+
+use super::{Fault, Op, TestEnv};
+
+const RECOVER: &str = "restore --all --yes --original-gone";
+const RECORD: &str = "holdfast-repositories";
+
+/// A ClusterRepository has backups of two PVCs in each of the namespaces `blog` and `shop`. The latter is deleted.
+async fn without_shop() -> TestEnv {
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    for namespace in ["blog", "shop"] {
+        env.add_application(namespace, "wiki", &["data", "index"]).await;
+    }
+    env.ok("protect --all -A --yes").await;
+    env.delete("namespaces/shop");
+    env.advance("2m").await;
+    env
+}
+
+/// Answers with `status` when objects are created under this path, after the first `allowed` ones.
+fn reject(env: &TestEnv, path: &'static str, allowed: usize, status: StatusCode) {
+    let mut count = 0;
+    env.server.on_write(move |write, _| {
+        let is_match = write.method == Method::POST && write.path.ends_with(path);
+        count += usize::from(is_match);
+        (is_match && count > allowed).then_some(status)
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_snapshot_makes_only_its_own_namespace_incomplete() {
+    let env = without_shop().await;
+    reject(&env, "/shop/snapshots", 1, StatusCode::FORBIDDEN);
+    env.add_namespace("shop");
+    env.advance("5m").await;
+    env.ok(&format!("{RECOVER} -n blog")).await;
+    env.confine_to("shop");
+    let output = env.run(RECOVER).await;
+    assert_eq!(output.code, 5, "{output}");
+    output.assert_has("1 restored").assert_has("403");
+    env.run("doctor").await.assert_has("403");
+
+    env.server.on_write(|_, _| None);
+    env.advance("10m").await;
+    env.ok(RECOVER).await.assert_has("1 restored, 1 already present");
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_waits_for_the_scan_of_a_new_namespace_in_a_rebuilt_cluster() {
+    let env = without_shop().await.replace_cluster().await;
+    env.init("--existing --cluster").await;
+    env.settle().await;
+    env.add_namespace("blog");
+    env.confine_to("blog");
+    env.run(&format!("{RECOVER} -n blog"))
+        .await
+        .assert_has("2 restored");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_scan_prevents_success_but_no_restore() {
+    for is_operator_stopped in [false, true] {
+        let env = without_shop().await;
+        env.delete("namespaces/blog");
+        env.add_namespace("shop");
+        env.advance("2m").await;
+        env.set_fault(Op::List, Fault::Stall);
+        if is_operator_stopped {
+            env.stop_operator().await;
+        }
+        env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
+        if is_operator_stopped {
+            env.start_operator().await;
+        }
+        env.confine_to("shop");
+        let output = env.run(RECOVER).await;
+        assert_eq!(output.code, 5, "{output}");
+        output.assert_has("1 restored");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_tenant_depends_on_the_record() {
+    let env = without_shop().await;
+    reject(&env, "/shop/configmaps", 0, StatusCode::FORBIDDEN);
+    env.add_namespace("shop");
+    env.ok(RECOVER).await;
+    env.confine_to("shop");
+    assert_eq!(env.run(RECOVER).await.assert_has(RECORD).code, 5);
+    env.run("doctor").await.assert_has(RECORD);
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_is_repaired_and_ignores_other_namespaces() {
+    let env = without_shop().await;
+    let key = format!("configmaps/blog/{RECORD}");
+    let record = env.get(&key);
+    let mut spec = env.get("clusterrepositories/nas")["spec"].take();
+    spec["allowedNamespaces"] = json!({ "list": ["shop"] });
+    spec["suspend"] = json!(true);
+    env.put("clusterrepositories/private", json!({ "spec": spec }));
+    env.settle().await;
+    let reads = || {
+        env.server
+            .reads(&format!("/api/v1/namespaces/blog/configmaps/{RECORD}"))
+    };
+    let before = reads();
+    env.add_namespace("shop");
+    env.advance("2m").await;
+    assert_eq!((reads(), &env.get(&key)), (before, &record));
+
+    env.delete(&key);
+    env.settle().await;
+    assert_eq!(env.get(&key)["data"], record["data"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn catalog_limits_leave_the_list_complete() {
+    let env = without_shop().await;
+    env.ok("backup wiki -n blog").await;
+    env.delete("namespaces/blog");
+    env.settle().await;
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "catalog": { "retain": { "perIdentity": 0 } } } }),
+    );
+    env.ok(&format!("{RECOVER} -n blog"))
+        .await
+        .assert_has("2 restored");
+}
+
+#[tokio::test(start_paused = true)]
+async fn scan_job_that_the_api_server_fails_to_create_is_reported() {
+    let env = without_shop().await;
+    reject(&env, "/jobs", 0, StatusCode::INTERNAL_SERVER_ERROR);
+    env.add_namespace("shop");
+    env.settle().await;
+    env.run("doctor -A").await.assert_has("the last scan failed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backups_of_a_deleted_schedule_are_being_listed_and_hold_no_expiry() {
+    let env = TestEnv::protected().await;
+    env.put("snapshotpolicies/wiki", json!({ "spec": { "retention": null } }));
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "retention": { "keepLatest": 1 } } }),
+    );
+    env.advance("1d").await;
+    assert_eq!(env.names("deletedsnapshots").len(), 1);
+    env.delete("snapshotschedules/wiki");
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert!(env.names("snapshots").is_empty());
+    env.ok("doctor").await;
+    env.ok("status").await.assert_has("Being listed");
+    env.advance("2m").await;
+    env.ok("status").await.assert_has("Healthy");
+}

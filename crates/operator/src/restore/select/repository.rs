@@ -1,0 +1,128 @@
+//! Chooses the repository that a Restore reads, which need not be the one that its Snapshot or policy names
+//! (`docs/design/history.md#storage`).
+
+use super::approval;
+use crate::cache::keys::RepositoryKey;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Cache, ResolvedTo};
+use crate::repository_state::storage::Address;
+use crate::restore::facts::RestoreFacts;
+use holdfast_api::conditions::{self, HasConditions as _};
+use holdfast_api::listing::Listing;
+use holdfast_api::restore::{FromPolicy, OnMissingSnapshot};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::work::SourceId;
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+/// The repository from which to restore a Snapshot, or `None` if there is none. The Restore can have `named` a replica.
+pub fn of_snapshot(
+    cache: &Cache,
+    view: &SnapshotView,
+    named: Option<RepositoryKey>,
+) -> Option<RepositoryKey> {
+    let reader = Address::of(view).and_then(|address| {
+        let named = named.and_then(|key| cache.repository(&key));
+        named
+            .filter(|named| named.unique_id() == Some(address.unique_id))
+            .or_else(|| address.reader(cache))
+    });
+    match (reader, cache.resolve(view)) {
+        (Some(reader), _) => Some(reader.key.clone()),
+        (None, ResolvedTo::Repository(key)) if !view.is_unreachable() => Some(key),
+        (None, _) => None,
+    }
+}
+
+/// Says why the Snapshot's backup cannot be read, and how to reconnect.
+pub fn unreachable_message(view: &SnapshotView) -> String {
+    let condition = conditions::get(view.conditions(), conditions::UNREACHABLE);
+    let cause = condition.map_or("Its repository does not exist. Create it.", |condition| {
+        &condition.message
+    });
+    format!("Snapshot {} is unreachable. {cause}", view.key())
+}
+
+/// What a Restore does instead of searching its policy's current repository.
+pub enum Former {
+    /// Search this repository for this source, with this offset.
+    Search(Arc<RepositoryView>, SourceId, u32),
+    Wait(Reason, String),
+}
+
+/// Returns `None` unless the backup that `spec` selects is in a repository that the policy used before `current`.
+/// `source` is what the policy backs up now.
+pub fn former(
+    cache: &Cache,
+    facts: &RestoreFacts,
+    spec: &FromPolicy,
+    current: &RepositoryView,
+    source: &SourceId,
+) -> Option<Former> {
+    if facts.restore.spec.repository.is_some() {
+        return None;
+    }
+    let namespace = facts.source_namespace();
+    let mut backups = cache.snapshots_in(namespace);
+    backups.retain(|view| is_candidate(view, spec, source));
+    backups.sort_by_key(|view| Reverse(view.started_at()));
+    let is_current = |view: &SnapshotView| {
+        view.recorded_unique_id()
+            .is_none_or(|id| current.unique_id() == Some(id))
+    };
+    let reader = |view: &SnapshotView| Address::of(view)?.reader(cache);
+    let (reachable, unreachable): (Vec<_>, Vec<_>) = backups
+        .iter()
+        .partition(|view| is_current(view) || reader(view).is_some());
+    // Unreachable backups must prevent an empty volume, but need not delay a Restore that would fail instead.
+    let on_missing = facts
+        .restore
+        .spec
+        .policy
+        .as_ref()
+        .and_then(|policy| policy.on_missing_snapshot);
+    if reachable.is_empty() && on_missing != Some(OnMissingSnapshot::Fail) && !approval::allows_empty(facts) {
+        let message = format!(
+            "{} To ignore it, run: {}",
+            unreachable_message(unreachable.first()?),
+            approval::command(facts)
+        );
+        return Some(Former::Wait(Reason::RepositoryNotFound, message));
+    }
+    // An offset beyond the oldest backup is applied to that backup's repository, which then reports the mismatch.
+    let offset = usize::try_from(spec.offset).ok()?;
+    let chosen = reachable.get(offset).or(reachable.last())?;
+    let elsewhere = reachable
+        .iter()
+        .take(offset)
+        .filter(|view| view.recorded_unique_id() != chosen.recorded_unique_id());
+    let offset = u32::try_from(offset - elsewhere.count()).ok()?;
+    if is_current(chosen) {
+        return None;
+    }
+    Some(match Listing::of(&current.status, namespace).cause() {
+        None => Former::Search(reader(chosen)?, chosen.source()?, offset),
+        Some(cause) => Former::Wait(
+            Reason::RepositoryNotReady,
+            format!(
+                "{} may have newer backups than Snapshot {}. {cause}",
+                current.key,
+                chosen.key()
+            ),
+        ),
+    })
+}
+
+/// Whether the Snapshot is a backup of the source that `spec` can select.
+fn is_candidate(view: &SnapshotView, spec: &FromPolicy, source: &SourceId) -> bool {
+    let is_of_source = view.source().is_some_and(|recorded| match view.policy() {
+        Some(policy) => policy.name == spec.name && recorded.path == source.path,
+        None => recorded == *source,
+    });
+    is_of_source
+        && view.phase() != Some(SnapshotPhase::Failed)
+        && !view.is_safety_backup()
+        && !view.is_vanished()
+        && spec.as_of.is_none_or(|time| view.started_at() <= time)
+}
