@@ -262,7 +262,7 @@ impl<'a> Writer<'a> {
         }
         if self.existing[..length] != self.pending[..] {
             if !self.is_marked {
-                self.meter.start_writing().map_err(io::Error::other)?;
+                self.meter.start_writing();
                 file.write_all_at(&self.marker[..self.head.len()], 0)?;
                 file.sync_data()?;
                 self.is_marked = true;

@@ -13,8 +13,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// The target's entries that no visited snapshot entry has matched.
-pub(crate) struct Extra<'a> {
-    to: &'a Path,
+pub(crate) struct Extra {
+    to: PathBuf,
     /// Relative to `to`.
     paths: BTreeSet<PathBuf>,
     keeps_files: bool,
@@ -23,11 +23,11 @@ pub(crate) struct Extra<'a> {
     is_volume: bool,
 }
 
-impl<'a> Extra<'a> {
+impl Extra {
     /// Starts with every entry of `to`. In a volume's root, the system directories are exempt.
-    pub(crate) fn new(to: &'a Path, is_volume: bool, options: &RestoreOptions) -> Result<Self, EngineError> {
+    pub(crate) fn new(to: &Path, is_volume: bool, options: &RestoreOptions) -> Result<Self, EngineError> {
         let mut extra = Self {
-            to,
+            to: to.to_owned(),
             paths: BTreeSet::new(),
             keeps_files: !options.delete_first,
             marker: options.marker.clone(),
@@ -88,7 +88,7 @@ impl<'a> Extra<'a> {
     /// Deletes the remaining entries. Call it only after a complete walk of the snapshot.
     pub(crate) fn delete(self) -> Result<(), EngineError> {
         for path in self.paths.iter().map(|path| self.to.join(path)) {
-            let _writable = Writable::nearest(path.parent().unwrap_or(self.to));
+            let _writable = Writable::nearest(path.parent().unwrap_or(&self.to));
             match remove(&path) {
                 Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
                     let context = format!("cannot delete {} from the target", path.display());

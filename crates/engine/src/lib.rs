@@ -31,7 +31,8 @@ pub use backend::{Bucket, Location, S3Credentials, Service};
 pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, KnownSnapshots, SourceId};
 pub use restore::{
-    Attempt, Attribute, Existing, Milestone, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped,
+    Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
+    Restored, Skipped,
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -338,30 +339,40 @@ pub trait Repository: Send {
     /// [`ErrorClass::Failed`] if the snapshot does not exist.
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError>;
 
-    /// Restores a snapshot into the directory `to`, creating it if needed. Written contents are not read
-    /// back.
+    /// Works out, without changing anything, how to restore a snapshot that was just listed into the directory `to`,
+    /// which need not exist. The plan reports its progress to `meter`.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] if the snapshot does not exist. Otherwise the class names the origin:
-    /// [`ErrorClass::TargetUnwritable`], [`ErrorClass::Damaged`] or [`ErrorClass::Unreachable`]. See
-    /// [`ProgressCounter::has_started_writing`] for whether the target may be partly written.
+    /// [`ErrorClass::Failed`] if the options do not fit the snapshot, [`ErrorClass::TargetUnwritable`] if an entry of
+    /// the target is in the way, and [`ErrorClass::Damaged`] or [`ErrorClass::Unreachable`] if a directory of the
+    /// snapshot cannot be read.
+    fn plan_restore(
+        &self,
+        _snapshot: &SnapshotInfo,
+        _to: &Path,
+        _options: &RestoreOptions,
+        _meter: &ProgressCounter,
+    ) -> Result<Box<dyn RestorePlan + '_>, EngineError> {
+        Err(EngineError::not_restored("the engine cannot restore"))
+    }
+
+    /// Finds a snapshot by its ID, plans its restore and executes the plan.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Failed`] if the snapshot does not exist. Otherwise as for [`Self::plan_restore`] and
+    /// [`RestorePlan::execute`].
     fn restore(
         &self,
         id: &str,
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
-    ) -> Result<Restored, EngineError>;
-
-    /// Like [`Self::restore`], for a snapshot that [`Self::list`] has just returned. The engine may skip its own listing.
-    fn restore_listed(
-        &self,
-        snapshot: &SnapshotInfo,
-        to: &Path,
-        options: &RestoreOptions,
-        meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        self.restore(&snapshot.id, to, options, meter)
+        let listing = self.list()?;
+        let missing = || EngineError::not_restored(format!("there is no readable backup `{id}`"));
+        let snapshot = listing.find(id).ok_or_else(missing)?;
+        self.plan_restore(snapshot, to, options, meter)?
+            .execute(&|| Ok(()))
     }
 
     /// Calls `visit` for each entry in a snapshot's root, and in the directories for which it returns true.

@@ -3,8 +3,6 @@
 use crate::{EngineError, ErrorClass};
 pub use holdfast_protocol::restore::Existing;
 use jiff::Timestamp;
-use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,9 +14,9 @@ use std::{fs, io};
 pub enum Attempt {
     /// The restore neither continues an earlier attempt nor prepares for a later one.
     Single,
-    /// The restore reports [`Milestone::Resumable`] once a later attempt can continue it.
+    /// The restore calls [`OnResumable`] once a later attempt can continue it.
     First,
-    /// An attempt with the same snapshot and paths reported that milestone at the time `since`, by the target's clock.
+    /// An attempt with the same snapshot and paths made that call at the time `since`, by the target's clock.
     /// Only attempts of this restore have written to the target since.
     Resumed { since: SystemTime },
 }
@@ -30,13 +28,18 @@ impl Attempt {
     }
 }
 
-/// A point in a restore that the caller records in the target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Milestone {
-    /// The checks have passed, and the target is about to be modified.
-    Writing,
-    /// No file that the target had before can be mistaken for a restored one, and no contents are written yet.
-    Resumable,
+/// Records that a later attempt can continue the restore: no file that the target had before can be mistaken for a
+/// restored one, and no contents are written yet. An error ends the restore.
+pub type OnResumable<'a> = &'a dyn Fn() -> Result<(), EngineError>;
+
+/// A restore that has passed the engine's checks, and has not changed the target yet.
+pub trait RestorePlan {
+    /// Changes the target. Written contents are not read back.
+    ///
+    /// # Errors
+    /// The class names the origin: [`ErrorClass::TargetUnwritable`], [`ErrorClass::Damaged`] or
+    /// [`ErrorClass::Unreachable`]. The target may be partly written.
+    fn execute(self: Box<Self>, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError>;
 }
 
 /// How files are written.
@@ -92,6 +95,21 @@ impl RestoreOptions {
         }
     }
 
+    /// Calls `on_resumable` for a first attempt, once its changes to the target `to` would survive a crash.
+    pub(crate) fn become_resumable(
+        &self,
+        to: &Path,
+        on_resumable: OnResumable<'_>,
+    ) -> Result<(), EngineError> {
+        if self.attempt != Attempt::First {
+            return Ok(());
+        }
+        if self.existing == Existing::Replace {
+            self.sync(to)?;
+        }
+        on_resumable()
+    }
+
     /// Rejects `delete_extra` unless the restore reproduces a whole volume.
     pub(crate) fn check_deletion(&self, is_volume: bool) -> Result<(), EngineError> {
         if !self.delete_extra || (is_volume && !self.ignore_errors) {
@@ -141,46 +159,9 @@ struct Counters {
     total: AtomicU64,
     done: AtomicU64,
     writing: AtomicBool,
-    resumable: AtomicBool,
-    is_dry_run: bool,
-    on_milestone: Option<Callback>,
-}
-
-struct Callback(Box<dyn Fn(Milestone) -> Result<(), EngineError> + Send + Sync + RefUnwindSafe + UnwindSafe>);
-
-impl fmt::Debug for Callback {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Callback")
-    }
 }
 
 impl ProgressCounter {
-    /// Counters for a restore that calls `callback` once for each milestone that it reaches. An error ends the restore.
-    #[must_use]
-    pub fn with_milestones(
-        callback: impl Fn(Milestone) -> Result<(), EngineError>
-        + Send
-        + Sync
-        + RefUnwindSafe
-        + UnwindSafe
-        + 'static,
-    ) -> Self {
-        Self(Arc::new(Counters {
-            on_milestone: Some(Callback(Box::new(callback))),
-            ..Counters::default()
-        }))
-    }
-
-    /// Counters that make a restore of files fail where it would first modify the target.
-    /// [`Self::has_started_writing`] then tells whether its checks passed.
-    #[must_use]
-    pub fn dry_run() -> Self {
-        Self(Arc::new(Counters {
-            is_dry_run: true,
-            ..Counters::default()
-        }))
-    }
-
     /// Total bytes to process; 0 while unknown.
     #[must_use]
     pub fn total(&self) -> u64 {
@@ -193,37 +174,14 @@ impl ProgressCounter {
         self.0.done.load(Ordering::Relaxed)
     }
 
-    /// Whether the restore passed its checks and may have modified the target.
+    /// Whether the restore of a block volume has found a chunk that differs, and may have modified the device.
     #[must_use]
     pub fn has_started_writing(&self) -> bool {
         self.0.writing.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn start_writing(&self) -> Result<(), EngineError> {
-        if !self.has_started_writing()
-            && let Some(Callback(callback)) = &self.0.on_milestone
-        {
-            callback(Milestone::Writing)?;
-        }
+    pub(crate) fn start_writing(&self) {
         self.0.writing.store(true, Ordering::Relaxed);
-        if self.0.is_dry_run {
-            return Err(EngineError::not_restored("this is a dry run"));
-        }
-        Ok(())
-    }
-
-    /// Reports [`Milestone::Resumable`] for a first attempt, once its changes to the target `to` would survive a crash.
-    pub(crate) fn become_resumable(&self, to: &Path, options: &RestoreOptions) -> Result<(), EngineError> {
-        if options.attempt != Attempt::First || self.0.resumable.swap(true, Ordering::Relaxed) {
-            return Ok(());
-        }
-        if options.existing == Existing::Replace {
-            options.sync(to)?;
-        }
-        if let Some(Callback(callback)) = &self.0.on_milestone {
-            callback(Milestone::Resumable)?;
-        }
-        Ok(())
     }
 
     /// Adds to the total bytes to process.

@@ -3,7 +3,7 @@
 //! Every path is checked against the snapshot and the target before anything is written. Symlinks are never
 //! followed, and nothing outside the selected paths is overwritten or deleted.
 
-use crate::{EngineError, ErrorClass, Existing, ProgressCounter, RestoreOptions, Restored};
+use crate::{EngineError, ErrorClass, Existing, OnResumable, RestoreOptions, Restored};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -66,16 +66,14 @@ impl Selection {
         self.0.iter().any(|selected| selected == path)
     }
 
-    /// Checks the selection, then calls `restore` for each outermost path. `entries` holds the snapshot's entries
-    /// for which [`Self::leads_through`] is true.
-    pub(crate) fn restore<E: Selectable>(
+    /// Checks the selection against the snapshot and the target. `entries` holds the snapshot's entries for which
+    /// [`Self::leads_through`] is true.
+    pub(crate) fn plan<E: Selectable>(
         &self,
-        entries: &BTreeMap<PathBuf, E>,
+        entries: BTreeMap<PathBuf, E>,
         to: &Path,
         options: &RestoreOptions,
-        progress: &ProgressCounter,
-        mut restore: impl FnMut(&Path, &E) -> Result<Restored, EngineError>,
-    ) -> Result<Restored, EngineError> {
+    ) -> Result<SelectedEntries<E>, EngineError> {
         if let Some(missing) = self.0.iter().find(|path| !entries.contains_key(*path)) {
             return Err(rejected(
                 missing,
@@ -90,15 +88,15 @@ impl Selection {
             if path.ancestors().skip(1).any(|parent| self.contains(parent)) {
                 continue;
             }
-            let exists = exists_as(to, path, entry.is_directory())?;
-            match (self.contains(path), exists, options.existing) {
+            let exists = exists_as(to, &path, entry.is_directory())?;
+            match (self.contains(&path), exists, options.existing) {
                 (false, false, _) => new_parents.push((to.join(path), entry)),
                 // An earlier attempt has created the parent.
                 (false, true, _) if options.attempt.is_resumed() => new_parents.push((to.join(path), entry)),
                 (false, true, _) => {}
                 (true, true, Existing::Reject) => {
                     return Err(rejected(
-                        path,
+                        &path,
                         "exists in the target; set spec.options.overwriteFiles or skipExisting",
                     ));
                 }
@@ -106,19 +104,44 @@ impl Selection {
                 (true, ..) => selected.push((path, entry)),
             }
         }
-        progress.start_writing()?;
+        Ok(SelectedEntries {
+            selected,
+            new_parents,
+        })
+    }
+}
+
+/// The entries that a restore of selected paths writes.
+pub(crate) struct SelectedEntries<E> {
+    /// The outermost paths, relative to the target.
+    selected: Vec<(PathBuf, E)>,
+    /// The directories above them that the restore creates, outermost first.
+    new_parents: Vec<(PathBuf, E)>,
+}
+
+impl<E: Selectable> SelectedEntries<E> {
+    /// Creates the parents, and calls `restore` for each outermost path.
+    pub(crate) fn restore(
+        &self,
+        to: &Path,
+        options: &RestoreOptions,
+        on_resumable: OnResumable<'_>,
+        mut restore: impl FnMut(&Path, &E) -> Result<Restored, EngineError>,
+    ) -> Result<Restored, EngineError> {
+        // A resumable restore of selected paths finds none of them in the target, so it has nothing to prepare.
+        options.become_resumable(to, on_resumable)?;
         let mut total = Restored {
             mismatches: Some(Vec::new()),
             ..Restored::default()
         };
-        for (path, entry) in selected {
+        for (path, entry) in &self.selected {
             let parent = to.join(path.parent().unwrap_or(path));
             let _writable = Writable::nearest(&parent);
             fs::create_dir_all(&parent).map_err(|cause| EngineError::target(&parent, cause))?;
             total.merge(restore(path, entry)?);
         }
-        for (directory, entry) in new_parents.into_iter().rev() {
-            set_access(&directory, entry, options);
+        for (directory, entry) in self.new_parents.iter().rev() {
+            set_access(directory, entry, options);
         }
         Ok(total)
     }

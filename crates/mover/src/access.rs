@@ -1,7 +1,6 @@
 //! Checks whether the Job's user has the permissions that a restore or a backup needs.
 
-use crate::restore::rejected;
-use crate::run::{Failed, failure};
+use crate::failure::{Failed, failure, rejected};
 use holdfast_engine::SYSTEM_DIRECTORIES;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::Rejection;

@@ -5,9 +5,10 @@
 //! of the same sources that disappear during the run are reported too.
 
 use crate::checked_backup::{self, Reading};
+use crate::failure::{Failed, failure, failure_of};
+use crate::log::log;
 use crate::post::ResultsClient;
 use crate::progress::with_progress;
-use crate::run::{Failed, failure, failure_of, log};
 use holdfast_core::restore::{FileAccess, Users};
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{
@@ -165,7 +166,7 @@ pub(crate) fn check_safety_backup(
         }
         let cause = failure_of(&error).message;
         let message = format!("{cause}. To roll back without a safety backup, add --no-safety-backup.");
-        crate::restore::rejected(Rejection::TargetUnsuitable, message)
+        crate::failure::rejected(Rejection::TargetUnsuitable, message)
     })
 }
 

@@ -3,9 +3,7 @@
 //! Every check precedes the first write. A target counts as empty only if all of its bytes are zero, or if
 //! it has only the data of an earlier attempt of the same restore.
 
-use crate::restore::{incomplete, rejected};
-use crate::run::{Failed, failure_of, log};
-use holdfast_core::units;
+use crate::failure::{Failed, failure_of, incomplete, rejected};
 use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
 use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
@@ -39,13 +37,18 @@ pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<boo
     }
 }
 
-/// Checks the target and, unless this is a dry run, writes the image.
-pub(crate) fn restore(
-    repository: &dyn Repository,
+/// A restore of an image that has passed its checks.
+pub(crate) struct Plan<'a> {
+    device: Device,
+    image: Image<'a>,
+}
+
+/// Checks the target and the snapshot, without writing.
+pub(crate) fn plan<'a>(
+    repository: &'a dyn Repository,
     snapshot: &SnapshotInfo,
     item: &RestoreItem,
-    meter: &ProgressCounter,
-) -> Result<Restored, Failed> {
+) -> Result<Plan<'a>, Failed> {
     let existing = item.options.existing;
     if !item.paths.is_empty() || existing == Existing::Keep {
         return Err(unsuitable(
@@ -78,28 +81,35 @@ pub(crate) fn restore(
         item,
         existing == Existing::Replace && !is_resumed,
     )?;
-    if item.dry_run {
-        return Ok(Restored::default());
-    }
-    log(&format!(
-        "restoring {} of backup {} onto the block volume",
-        units::bytes(bytes),
-        snapshot.id
-    ));
-    match image.restore(&device, &item.uid, meter) {
-        Ok(()) => Ok(Restored {
-            files: 1,
-            bytes,
-            mismatches: Some(Vec::new()),
-            skipped: Vec::new(),
-        }),
-        Err(error) if !meter.has_started_writing() => Err(error.into()),
-        Err(error) => Err(while_writing(failure_of(&error), item)),
+    Ok(Plan { device, image })
+}
+
+impl Plan<'_> {
+    /// Writes the chunks of the image that differ from the device.
+    pub(crate) fn execute(self, item: &RestoreItem, meter: &ProgressCounter) -> Result<Restored, Failed> {
+        let (progress, stalled) = (meter.clone(), item.clone());
+        crate::watchdog::on_stall(move |stall| {
+            if progress.has_started_writing() {
+                while_writing(stall, &stalled)
+            } else {
+                stall.into()
+            }
+        });
+        match self.image.restore(&self.device, &item.uid, meter) {
+            Ok(()) => Ok(Restored {
+                files: 1,
+                bytes: self.image.size(),
+                mismatches: Some(Vec::new()),
+                skipped: Vec::new(),
+            }),
+            Err(error) if !meter.has_started_writing() => Err(error.into()),
+            Err(error) => Err(while_writing(failure_of(&error), item)),
+        }
     }
 }
 
 /// Classifies a failure after the first write.
-pub(crate) fn while_writing(failure: Failure, item: &RestoreItem) -> Failed {
+fn while_writing(failure: Failure, item: &RestoreItem) -> Failed {
     // Another attempt would find the target not empty.
     if item.options.existing == Existing::Reject && !item.exclusive {
         return incomplete(failure.map(|why| {

@@ -1,6 +1,7 @@
 //! The bootstrap operation: applies a newly connected repository's parameters and reports its state.
 
-use crate::run::{Failed, log};
+use crate::failure::Failed;
+use crate::log::log;
 use holdfast_engine::{EngineError, Listing, Maintainer, Repository, SourceId};
 use holdfast_protocol::outcome::{Expiring, MaintenanceOwner, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
 use holdfast_protocol::work::MoverJobSpec;

@@ -3,7 +3,7 @@
 //! Both engines reuse stored data without looking at it. This module therefore checks the new snapshot. If it is
 //! damaged, the module deletes it, has the engine forget the unreadable data, and takes it again.
 
-use crate::run::log;
+use crate::log::log;
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{BackupRequest, Damage, EngineError, ErrorClass, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;

@@ -5,8 +5,9 @@
 //! failed alone. Results come only from a listing made after the last deletion; if that fails, nothing is
 //! confirmed.
 
+use crate::failure::{Failed, failure, failure_of};
+use crate::log::log;
 use crate::plan::{self, BatchPlan};
-use crate::run::{Failed, failure, failure_of, log};
 use holdfast_engine::{EngineError, ErrorClass, Repository};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult};
 use holdfast_protocol::result_codes;

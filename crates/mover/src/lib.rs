@@ -11,10 +11,14 @@ mod bootstrap;
 mod browse;
 mod checked_backup;
 mod delete;
+mod failure;
+mod job;
 mod list;
 mod location;
+mod log;
 mod maintain;
 mod marker;
+mod method;
 mod pin;
 mod plan;
 mod post;
@@ -30,6 +34,7 @@ mod serve;
 mod settings;
 #[cfg(test)]
 mod test_support;
+mod tree;
 mod unreadable;
 mod verify;
 mod watchdog;
@@ -41,7 +46,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 const HELP: &str = "\
 holdfast-mover: runs one operation on a backup repository inside a Holdfast Job.
@@ -128,7 +133,7 @@ fn work() -> ExitCode {
     holdfast_engine::init_thread_pool();
     let outcome = catch_unwind(|| match switched {
         Ok(()) => run::perform(&settings),
-        Err(failure) => run::outcome(Err(failure.into()), None),
+        Err(failure) => job::outcome(Err(failure.into()), None),
     })
     .unwrap_or_else(|_| Outcome {
         version: holdfast_protocol::VERSION,
@@ -142,25 +147,5 @@ fn work() -> ExitCode {
         }),
         result: OperationResult::None,
     });
-    finish(&settings, &outcome).into()
-}
-
-/// Writes the outcome and turns it into an exit code. If the operation and the watchdog both call this, the second call
-/// blocks until the first caller has ended the process.
-fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
-    static IS_FINISHED: AtomicBool = AtomicBool::new(false);
-    while IS_FINISHED.swap(true, Ordering::Relaxed) {
-        std::thread::park();
-    }
-    if let Some(failure) = &outcome.error {
-        eprintln!("failed ({:?}): {}", failure.class, failure.message);
-    }
-    if let Err(cause) = std::fs::write(&settings.termination, outcome.encode()) {
-        eprintln!(
-            "cannot write the termination message to {}: {cause}",
-            settings.termination.display()
-        );
-        return 1;
-    }
-    u8::from(!run::confirmed(outcome))
+    job::finish(&settings, &outcome).into()
 }

@@ -4,8 +4,9 @@
 //! An unreadable snapshot fails the operation, because omitting it would make it look deleted.
 
 use crate::backup::restore_needs_root;
+use crate::failure::{Failed, failure};
+use crate::log::log;
 use crate::post::ResultsClient;
-use crate::run::{Failed, failure, log};
 use crate::settings::Settings;
 use holdfast_core::catalog::PROTECTION_LIMIT;
 use holdfast_engine::{Repository, SnapshotInfo};

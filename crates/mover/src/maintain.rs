@@ -3,7 +3,8 @@
 //! It is skipped if another client owns maintenance, unless the job spec takes over. The operator ensures
 //! that no delete Job runs concurrently.
 
-use crate::run::{Failed, log};
+use crate::failure::Failed;
+use crate::log::log;
 use holdfast_core::periodic::maintenance::lease::{Found, Lease, Takeover, lease};
 use holdfast_core::units;
 use holdfast_engine::{Effort, Maintainer, Repository};

@@ -6,8 +6,9 @@
 //! The application can write markers, so their contents are untrusted.
 
 use crate::access;
-use crate::preflight::Method;
-use crate::run::{Failed, failure, log};
+use crate::failure::{Failed, failure};
+use crate::log::log;
+use crate::method::Method;
 use holdfast_engine::files::{FileInfo, FileKind};
 use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::FailureClass;

@@ -4,8 +4,9 @@
 //! the rewritten snapshot and writes nothing. If a crash left both ids, the one in the requested state is
 //! reported and neither is deleted. The operator keeps conflicting delete Jobs away.
 
+use crate::failure::{Failed, failure};
+use crate::log::log;
 use crate::plan::{self, Action};
-use crate::run::{Failed, failure, log};
 use holdfast_engine::{Listing, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::result_codes::ResultCode;

@@ -3,7 +3,7 @@
 //! It trusts only the CA and connects only to the address in the job spec, ignoring DNS, proxies and
 //! redirects. The token is re-read for every request, because the kubelet rotates it.
 
-use crate::run::log;
+use crate::log::log;
 use crate::settings::Settings;
 use holdfast_protocol::chunks;
 use holdfast_protocol::progress::{Progress, progress_path};

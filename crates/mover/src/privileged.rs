@@ -4,7 +4,9 @@
 //! every file on the volume. This must run before other threads start, because Linux tracks credentials per
 //! thread.
 
-use crate::run::{failure, log, read_spec};
+use crate::failure::failure;
+use crate::job::read_spec;
+use crate::log::log;
 use crate::settings::Settings;
 use holdfast_protocol::outcome::{Failure, FailureClass};
 use rustix::io;

@@ -4,8 +4,9 @@
 //! Backups, deletions and maintenance may run at the same time. The objects to delete are therefore chosen before
 //! the source is checked, so that a later loss in the source cannot add to them.
 
+use crate::failure::{Failed, failure};
 use crate::location;
-use crate::run::{Failed, failure, log};
+use crate::log::log;
 use holdfast_engine::kopia::{Connection, Replica};
 use holdfast_engine::{Listing, Password, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};

@@ -1,7 +1,7 @@
 //! Makes a backup read every file if a sampled file changed without a new modification time
 //! (`docs/design/engines.md#changes-that-keep-the-modification-time`).
 
-use crate::run::log;
+use crate::log::log;
 use holdfast_engine::sample::Candidates;
 use holdfast_engine::{BackupRequest, Listing, TAG_SAMPLE};
 use holdfast_protocol::work::EngineKind;

@@ -1,8 +1,9 @@
 //! The resolve operation: selects the snapshot that a Restore asks for, without writing anything.
 
 use crate::access::is_system_directory;
-use crate::browse::tree;
-use crate::run::{Failed, failure, log};
+use crate::failure::{Failed, failure};
+use crate::log::log;
+use crate::tree;
 use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, other_names, search};
 use holdfast_engine::files::FileKind;

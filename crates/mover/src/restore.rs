@@ -8,18 +8,20 @@
 
 use crate::access;
 use crate::block;
-use crate::browse::tree;
+use crate::failure::{Failed, failure, failure_of, incomplete, reject_if_permanent, rejected};
+use crate::log::log;
 use crate::marker::Marker;
+use crate::method::Method;
 use crate::post::ResultsClient;
-use crate::preflight::{self, Method};
+use crate::preflight;
 use crate::progress::with_progress;
 use crate::resolve::all_readable;
-use crate::run::{Failed, failure, failure_of, log};
 use crate::settings::Settings;
+use crate::tree;
 use holdfast_core::units;
 use holdfast_engine::{
-    Attempt, Attribute, ErrorClass, Listing, Milestone, Mismatch, ProgressCounter, Repository,
-    RestoreOptions, Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
+    Attempt, Attribute, EngineError, ErrorClass, Listing, Mismatch, ProgressCounter, Repository,
+    RestoreOptions, RestorePlan, Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -64,111 +66,147 @@ pub(crate) fn run(
         return Ok(OperationResult::Restore(RestoreResult::Checked));
     }
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
-    if block::applies(&snapshot, item)? {
-        let meter = ProgressCounter::default();
-        classify_stalls(&meter, item, block::while_writing);
-        let restored = with_progress(&meter, client, || {
-            block::restore(repository, &snapshot, item, &meter)
-        })?;
-        if item.dry_run {
-            return Ok(OperationResult::Restore(RestoreResult::Checked));
-        }
-        return to_result(snapshot.id, restored, false);
+    let meter = ProgressCounter::default();
+    let plan = if block::applies(&snapshot, item)? {
+        Plan::Block(block::plan(repository, &snapshot, item)?)
+    } else {
+        let files = plan_files(repository, &snapshot, item, engine, &meter);
+        Plan::Files(Box::new(files.map_err(|failed| before_writing(failed, item))?))
+    };
+    if item.dry_run {
+        return Ok(OperationResult::Restore(RestoreResult::Checked));
     }
-    restore_files(repository, &snapshot, item, engine, client)
+    log(&format!("restoring backup {} into {}", snapshot.id, item.to));
+    let restored = with_progress(&meter, client, || match plan {
+        Plan::Block(plan) => plan.execute(item, &meter),
+        Plan::Files(plan) => plan.execute(item),
+    })?;
+    to_result(snapshot.id, restored, item.options.strict_metadata)
 }
 
-fn restore_files(
-    repository: &dyn Repository,
+/// A restore that has passed its checks. A dry run ends with the plan.
+enum Plan<'a> {
+    Block(block::Plan<'a>),
+    Files(Box<FilePlan<'a>>),
+}
+
+/// How one attempt restores files.
+struct FilePlan<'a> {
+    changes: Box<dyn RestorePlan + 'a>,
+    method: Method,
+    attempt: Attempt,
+    marker: Marker,
+    target: Prepared,
+    /// Whether the engine renames complete files into place. kopia does, unless it writes to an empty target.
+    renames: bool,
+}
+
+/// Runs every check. The target stays unchanged, except that the incomplete files of an earlier attempt may be deleted.
+fn plan_files<'a>(
+    repository: &'a dyn Repository,
     snapshot: &SnapshotInfo,
     item: &RestoreItem,
     engine: EngineKind,
-    client: Option<Result<ResultsClient, String>>,
-) -> Result<OperationResult, Failed> {
+    meter: &ProgressCounter,
+) -> Result<FilePlan<'a>, Failed> {
     let to = Path::new(&item.to);
-    let id = &snapshot.id;
-    let refuse = |failed| before_writing(failed, item);
-    // kopia renames complete files into place unless it writes to an empty target.
     let renames = engine == EngineKind::Kopia;
-    let prepared = prepare(to, item, renames).map_err(refuse)?;
+    let target = prepare(to, item, renames)?;
     if item.dry_run && item.check_safety_backup {
         crate::backup::check_safety_backup(repository, &item.source, to)?;
     }
-    let resumed = prepared.earlier.is_some();
-    let (method, attempt) =
-        plan(repository, snapshot, item, engine, prepared.earlier.as_ref()).map_err(refuse)?;
-    let mut marker = Marker::of(item).placed(prepared.earlier.as_ref())?;
-    if !resumed {
+    let earlier = target.earlier.as_ref();
+    let (method, attempt) = choose_method(repository, snapshot, item, engine, earlier)?;
+    let mut marker = Marker::of(item).placed(earlier)?;
+    if earlier.is_none() {
         let has_data = !access::list_target(to)?
             .iter()
             .all(|name| access::is_system_directory(name));
         preflight::check_data(repository, snapshot, item, has_data)?;
     }
     if item.options.existing == Existing::Keep && !renames {
-        match marker.record_missing(repository, snapshot, prepared.earlier.as_ref(), item.exclusive) {
+        match marker.record_missing(repository, snapshot, earlier, item.exclusive) {
             // The engine skips the unreadable directories. Without the record, the restore is not resumed.
-            Err(_) if item.options.ignore_errors && !resumed => {}
+            Err(_) if item.options.ignore_errors && earlier.is_none() => {}
             recorded => recorded?,
         }
     }
-    let options = engine_options(item, resumed, method, attempt);
-    let meter = if item.dry_run {
-        ProgressCounter::dry_run()
+    let options = engine_options(item, earlier.is_some(), method, attempt);
+    // The checks of a volume that has data can take long, and kopia would notice only after the deletions that the
+    // snapshot is gone or has a new ID. Restic's plan reads the snapshot again.
+    let changes_data =
+        options.delete_extra || (item.paths.is_empty() && options.existing != Existing::Reject);
+    let snapshot = if engine == EngineKind::Kopia && changes_data && !item.dry_run {
+        &pick(&repository.list_source(&item.source)?, item)?
     } else {
-        log(&format!("restoring backup {id} into {}", to.display()));
-        let (marker, resumable) = (
-            marker.clone(),
-            marker.clone().resumable_with(method, item.options),
-        );
-        ProgressCounter::with_milestones(move |milestone| match milestone {
-            Milestone::Writing if attempt.is_resumed() => Ok(()),
-            Milestone::Writing => marker.create(),
-            Milestone::Resumable => resumable.create(),
-        })
+        snapshot
     };
-    classify_stalls(&meter, item, move |stall, item| {
-        while_writing(stall, item, renames)
-    });
-    let restored = match with_progress(&meter, client, || {
-        repository.restore_listed(snapshot, to, &options, &meter)
-    }) {
-        Ok(restored) => restored,
-        Err(error) if item.exclusive && error.class() == ErrorClass::Killed => {
-            // With cgroup v1, the kernel kills only kopia. The operator counts the containers that end in this way.
-            eprintln!("{error}");
-            std::process::exit(KILLED);
-        }
-        Err(error) if !meter.has_started_writing() => {
+    let changes = repository
+        .plan_restore(snapshot, to, &options, meter)
+        .map_err(|error| {
+            exit_if_killed(&error, item);
             let is_rejected = error.class() == ErrorClass::Failed && !item.paths.is_empty();
-            let advice = is_rejected
-                .then(|| locate_missing(repository, id, item))
-                .flatten();
-            return Err(refuse(advice.unwrap_or_else(|| error.into())));
+            let advice = is_rejected.then(|| locate_missing(repository, &snapshot.id, item));
+            advice.flatten().unwrap_or_else(|| error.into())
+        })?;
+    Ok(FilePlan {
+        changes,
+        method,
+        attempt,
+        marker,
+        target,
+        renames,
+    })
+}
+
+impl FilePlan<'_> {
+    /// Marks the target, writes the files, and removes the markers that no longer apply.
+    fn execute(self, item: &RestoreItem) -> Result<Restored, Failed> {
+        let Self {
+            changes,
+            method,
+            attempt,
+            marker,
+            target,
+            renames,
+        } = self;
+        if !attempt.is_resumed() {
+            marker
+                .create()
+                .map_err(|error| before_writing(error.into(), item))?;
         }
-        Err(_) if item.dry_run => return Ok(OperationResult::Restore(RestoreResult::Checked)),
-        Err(error) => {
-            return Err(while_writing(
-                failure_of(&error),
-                item,
-                renames || marker.has_stored_missing(),
-            ));
+        // From here on, a stall is retried only if any other failure would be.
+        let stalled = item.clone();
+        crate::watchdog::on_stall(move |stall| while_writing(stall, &stalled, renames));
+        let resumable = marker.clone().resumable_with(method, item.options);
+        let restored = changes.execute(&|| resumable.create()).map_err(|error| {
+            exit_if_killed(&error, item);
+            while_writing(failure_of(&error), item, renames || marker.has_stored_missing())
+        })?;
+        // A file that `ignoreErrors` skipped may have incomplete contents from an earlier attempt, so the marker then stays.
+        let is_complete = restored.skipped.is_empty();
+        if is_complete || target.earlier.is_none() {
+            marker.remove();
         }
-    };
-    // A file that `ignoreErrors` skipped may have incomplete contents from an earlier attempt, so the marker then stays.
-    let is_complete = restored.skipped.is_empty();
-    if is_complete || !resumed {
-        marker.remove();
+        for other in target.others {
+            if is_complete && item.options.existing == Existing::Replace && marker.covers(&other) {
+                other.remove();
+            }
+        }
+        Ok(restored)
     }
-    for other in prepared.others {
-        if is_complete && item.options.existing == Existing::Replace && marker.covers(&other) {
-            other.remove();
-        }
+}
+
+/// With cgroup v1, the kernel kills only kopia. The operator counts the containers that end in this way.
+fn exit_if_killed(error: &EngineError, item: &RestoreItem) {
+    if item.exclusive && error.class() == ErrorClass::Killed {
+        eprintln!("{error}");
+        std::process::exit(KILLED);
     }
-    to_result(id.clone(), restored, item.options.strict_metadata)
 }
 
 /// Chooses how this attempt writes, given the marker of an `earlier` one. Runs the checks that no attempt has passed yet.
-fn plan(
+fn choose_method(
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,
     item: &RestoreItem,
@@ -209,33 +247,6 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
         );
     }
     failed
-}
-
-/// Makes a failure that no retry can fix a rejection, and returns whether it is such a failure.
-pub(crate) fn reject_if_permanent(failed: &mut Failed) -> bool {
-    let is_permanent =
-        [FailureClass::OperationFailed, FailureClass::SnapshotsDamaged].contains(&failed.failure.class);
-    if is_permanent && *failed.result == OperationResult::None {
-        let why = Rejection::SourceUnusable;
-        *failed.result = OperationResult::Restore(RestoreResult::Rejected { why });
-    }
-    is_permanent
-}
-
-/// Treats a stall after the first write like any other failure at that point, so that it is retried only if that is safe.
-fn classify_stalls(
-    meter: &ProgressCounter,
-    item: &RestoreItem,
-    after_write: impl Fn(Failure, &RestoreItem) -> Failed + Send + Sync + 'static,
-) {
-    let (meter, item) = (meter.clone(), item.clone());
-    crate::watchdog::on_stall(move |stall| {
-        if meter.has_started_writing() && !item.dry_run {
-            after_write(stall, &item)
-        } else {
-            stall.into()
-        }
-    });
 }
 
 /// Classifies a failure after the first write. `knows_own_files` means that another attempt would not keep an incomplete
@@ -416,19 +427,6 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     })
 }
 
-/// A failure that must not be retried, whatever its cause.
-pub(crate) fn incomplete(cause: Failure) -> Failed {
-    let class = if cause.class == FailureClass::SnapshotsDamaged {
-        cause.class
-    } else {
-        FailureClass::OperationFailed
-    };
-    Failed {
-        failure: Failure { class, ..cause },
-        result: Box::new(OperationResult::Restore(RestoreResult::Incomplete)),
-    }
-}
-
 fn count(all: &[Mismatch]) -> Unrestored {
     let mut counted = Unrestored::default();
     for entry in all {
@@ -445,13 +443,6 @@ fn count(all: &[Mismatch]) -> Unrestored {
         .map(|entry| example(&entry.path, &entry.attribute.describe()))
         .collect();
     counted
-}
-
-pub(crate) fn rejected(why: Rejection, message: String) -> Failed {
-    Failed {
-        failure: failure(FailureClass::OperationFailed, message),
-        result: Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),
-    }
 }
 
 /// The snapshot to restore, under its current id.
@@ -810,13 +801,13 @@ mod tests {
             result: *failed.result,
         };
         assert!(
-            crate::run::confirmed(&outcome),
+            crate::job::confirmed(&outcome),
             "the result reports the missing metadata"
         );
         outcome.result = OperationResult::Restore(RestoreResult::Rejected {
             why: Rejection::TargetNotEmpty,
         });
-        assert!(!crate::run::confirmed(&outcome));
+        assert!(!crate::job::confirmed(&outcome));
     }
 
     #[test]

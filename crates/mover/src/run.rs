@@ -3,6 +3,9 @@
 //! Only a bootstrap without a recorded unique id may create a repository. Every other operation that opens
 //! the repository first checks its unique id.
 
+use crate::failure::{Failed, failure};
+use crate::job::{outcome, read_spec};
+use crate::log::log;
 use crate::post::ResultsClient;
 use crate::settings::Settings;
 use crate::{
@@ -11,66 +14,16 @@ use crate::{
 };
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
+use holdfast_engine::{Engine, ErrorClass, Location, Password, Repository};
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
-use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::result_codes::{self, ResultCode};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
-
-use std::io::Write;
 use std::path::Path;
 
 /// The message for a repository that was connected before and is absent now.
 const LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
     or spec.backend or spec.engine was changed, correct that. Otherwise restore the repository from a copy, or start \
     again with the commands that `kubectl holdfast doctor` prints.";
-
-/// A failure with the operation's partial result.
-pub(crate) struct Failed {
-    pub(crate) failure: Failure,
-    pub(crate) result: Box<OperationResult>,
-}
-
-impl From<Failure> for Failed {
-    fn from(failure: Failure) -> Self {
-        Self {
-            failure,
-            result: Box::new(OperationResult::None),
-        }
-    }
-}
-
-impl From<EngineError> for Failed {
-    fn from(error: EngineError) -> Self {
-        failure_of(&error).into()
-    }
-}
-
-/// The message never quotes the engine. [`disclose`] adds the engine's words for the users who may read them.
-pub(crate) fn failure_of(error: &EngineError) -> Failure {
-    let class = match error.class() {
-        ErrorClass::InvalidPassword => FailureClass::InvalidPassword,
-        ErrorClass::NotInitialized => FailureClass::RepositoryNotInitialized,
-        ErrorClass::Replaced => FailureClass::RepositoryReplaced,
-        ErrorClass::CredentialsRefused => FailureClass::CredentialsRefused,
-        ErrorClass::Unreachable => FailureClass::BackendUnreachable,
-        ErrorClass::RepositoryFull => FailureClass::RepositoryFull,
-        ErrorClass::SourceUnreadable => FailureClass::SourceUnreadable,
-        ErrorClass::Damaged => FailureClass::SnapshotsDamaged,
-        ErrorClass::TargetUnwritable | ErrorClass::Killed | ErrorClass::Failed => {
-            FailureClass::OperationFailed
-        }
-    };
-    log(&format!("details: {error}"));
-    match error.plain() {
-        Some(plain) => failure(class, plain),
-        None => Failure {
-            class,
-            message: error.classified(),
-            details: Some(error.to_string()),
-        },
-    }
-}
 
 /// Makes the details the message, unless tenants of central movers read it.
 fn disclose(mut failed: Failed, spec: &MoverJobSpec) -> Failed {
@@ -85,44 +38,6 @@ fn disclose(mut failed: Failed, spec: &MoverJobSpec) -> Failed {
     failed
 }
 
-pub(crate) fn failure(class: FailureClass, message: impl Into<String>) -> Failure {
-    Failure {
-        class,
-        message: message.into(),
-        details: None,
-    }
-}
-
-/// Logs a line to stdout, ignoring write errors.
-pub(crate) fn log(line: &str) {
-    if cfg!(test) {
-        println!("{line}");
-    } else {
-        let _ = writeln!(std::io::stdout().lock(), "{line}");
-    }
-}
-
-/// Whether to exit with 0 so that the Job does not retry: the operation is confirmed, or it failed
-/// in a way that a retry cannot fix or could make worse.
-pub(crate) fn confirmed(outcome: &Outcome) -> bool {
-    let batch = if let OperationResult::Batch { result_codes, .. } = &outcome.result {
-        result_codes::read(result_codes, result_codes.chars().count())
-            .is_some_and(|result_codes| result_codes.iter().all(|l| l.confirms()))
-    } else {
-        true
-    };
-    let is_final = matches!(
-        outcome.result,
-        OperationResult::Restore(RestoreResult::Restored { .. } | RestoreResult::Incomplete)
-            | OperationResult::Verified(_)
-            | OperationResult::NeedsUser { .. }
-    );
-    let class = outcome.error.as_ref().map(|error| error.class);
-    let is_beyond_repair = matches!(outcome.result, OperationResult::BackedUp { .. })
-        && class == Some(FailureClass::SnapshotsDamaged);
-    (class.is_none() && batch) || is_final || is_beyond_repair
-}
-
 /// Reads the mounted job spec, opens the repository, checks its unique id and runs the operation. Every failure becomes
 /// a part of the outcome, along with any partial result.
 pub(crate) fn perform(settings: &Settings) -> Outcome {
@@ -131,19 +46,6 @@ pub(crate) fn perform(settings: &Settings) -> Outcome {
         try_perform(&spec, settings, &mut unique_id).map_err(|failed| disclose(failed, &spec))
     });
     outcome(done, unique_id)
-}
-
-pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<String>) -> Outcome {
-    let (result, error) = match done {
-        Ok(result) => (result, None),
-        Err(failed) => (*failed.result, Some(failed.failure)),
-    };
-    Outcome {
-        version: holdfast_protocol::VERSION,
-        unique_id,
-        error,
-        result,
-    }
 }
 
 fn try_perform(
@@ -341,26 +243,6 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
         failure,
         result: Box::new(result),
     }
-}
-
-pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
-    let rejected = |message: String| failure(FailureClass::InvalidWork, message);
-    let text = std::fs::read_to_string(path).map_err(|cause| {
-        let displayed = path.display();
-        rejected(format!(
-            "cannot read the job spec {displayed}: {cause}. The Job must mount it"
-        ))
-    })?;
-    let spec = MoverJobSpec::parse(&text).map_err(|e| rejected(e.to_string()))?;
-    let unique_id = spec.repository.unique_id.as_deref();
-    let problem = if matches!(spec.operation, Operation::Bootstrap { create: true }) && unique_id.is_some() {
-        "`create` must be false once the repository has a recorded unique id"
-    } else if !matches!(spec.operation, Operation::Bootstrap { .. }) && unique_id.is_none_or(str::is_empty) {
-        "every operation except bootstrap requires the repository's unique id"
-    } else {
-        return Ok(spec);
-    };
-    Err(rejected(format!("invalid job spec: {problem}")))
 }
 
 fn read_password(secrets: &Path, key: &str) -> Result<Password, Failure> {

@@ -1,6 +1,7 @@
 //! The serve operation: runs kopia's web UI with the login from a mounted Secret.
 
-use crate::run::{Failed, failure, log};
+use crate::failure::{Failed, failure};
+use crate::log::log;
 use holdfast_engine::Password;
 use holdfast_engine::kopia::Connection;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};

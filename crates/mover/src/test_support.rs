@@ -26,15 +26,6 @@ pub fn snapshot(id: &str, path: &str) -> SnapshotInfo {
 /// Implements the restore and maintenance methods of `Repository` by failing the test.
 macro_rules! unexpected_calls {
     () => {
-        fn restore(
-            &self,
-            _: &str,
-            _: &std::path::Path,
-            _: &holdfast_engine::RestoreOptions,
-            _: &holdfast_engine::ProgressCounter,
-        ) -> Result<holdfast_engine::Restored, EngineError> {
-            panic!("unexpected call to restore");
-        }
         fn walk_files(
             &self,
             _: &holdfast_engine::SnapshotInfo,

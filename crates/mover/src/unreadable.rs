@@ -1,7 +1,7 @@
 //! Explains a backup that file permissions made fail: who owns the files, and which setting lets the Job read them.
 
 use crate::access;
-use crate::run::{failure, failure_of};
+use crate::failure::{failure, failure_of};
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{EngineError, ErrorClass};
 use holdfast_protocol::outcome::Failure;

@@ -1,7 +1,8 @@
 //! The verify operation: checks that a source's snapshots are intact, and optionally restores the newest one to
 //! a scratch volume.
 
-use crate::run::{Failed, failure, log};
+use crate::failure::{Failed, failure};
+use crate::log::log;
 use holdfast_engine::{
     Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions, SnapshotInfo,
 };
@@ -41,7 +42,8 @@ pub(crate) fn run(
             sparse: true,
             ..RestoreOptions::default()
         };
-        match repository.restore_listed(newest, Path::new(to), &options, &ProgressCounter::default()) {
+        let plan = repository.plan_restore(newest, Path::new(to), &options, &ProgressCounter::default());
+        match plan.and_then(|plan| plan.execute(&|| Ok(()))) {
             Ok(restored) => (result.files, result.bytes) = (restored.files, restored.bytes),
             Err(error) => {
                 if error.class() == ErrorClass::Damaged {

@@ -3,7 +3,9 @@
 //!
 //! A stalled call cannot be cancelled, so a second thread writes the result and exits the process.
 
-use crate::run::{Failed, failure, log, outcome, read_spec};
+use crate::failure::{Failed, failure};
+use crate::job::{outcome, read_spec};
+use crate::log::log;
 use crate::settings::Settings;
 use holdfast_engine::activity::{self, Idle, Monitor};
 use holdfast_protocol::outcome::{Failure, FailureClass};
@@ -56,7 +58,7 @@ pub(crate) fn start(settings: &Settings) {
             Some(classify) => classify(stalled),
             None => stalled.into(),
         };
-        let code = crate::finish(&settings, &outcome(Err(failed), None));
+        let code = crate::job::finish(&settings, &outcome(Err(failed), None));
         activity::kill_children();
         std::process::exit(code.into());
     });

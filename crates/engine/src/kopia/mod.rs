@@ -46,7 +46,7 @@ mod verify;
 use crate::survey::Survey;
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
-    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceId,
+    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, RestorePlan, SnapshotInfo, SourceId,
     TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::Cache;
@@ -510,11 +510,6 @@ fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> 
     ))
 }
 
-fn snapshot_to_restore<'a>(listing: &'a Listing, id: &str) -> Result<&'a SnapshotInfo, EngineError> {
-    let missing = || EngineError::not_restored(format!("there is no readable backup `{id}`"));
-    listing.find(id).ok_or_else(missing)
-}
-
 fn source_unreadable(context: &str, why: String) -> EngineError {
     let advice =
         "No backup was saved. Check that the source volume is mounted and readable by the Job's user";
@@ -713,29 +708,14 @@ impl Repository for Connection {
         self.session.run_checked(&call).map(drop)
     }
 
-    fn restore(
-        &self,
-        id: &str,
-        to: &Path,
-        options: &RestoreOptions,
-        meter: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        self.restore_to(snapshot_to_restore(&self.list()?, id)?, to, options, meter)
-    }
-
-    fn restore_listed(
+    fn plan_restore(
         &self,
         snapshot: &SnapshotInfo,
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        // The checks of a volume that has data can take long. Before its files are deleted or it is marked as incomplete,
-        // a new listing must show the snapshot.
-        if options.delete_extra || (options.paths.is_empty() && options.existing != crate::Existing::Reject) {
-            snapshot_to_restore(&self.list_source(&snapshot.source)?, &snapshot.id)?;
-        }
-        self.restore_to(snapshot, to, options, meter)
+    ) -> Result<Box<dyn RestorePlan + '_>, EngineError> {
+        Ok(Box::new(restore::Plan::new(self, snapshot, to, options, meter)?))
     }
 
     fn track_backups(&mut self, counter: ProgressCounter) {

@@ -11,10 +11,10 @@ use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
 use crate::files::FileKind;
-use crate::selection::{Selectable, Selection, make_writable, set_access};
+use crate::selection::{Selectable, SelectedEntries, Selection, make_writable, set_access};
 use crate::{
-    Attempt, EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored,
-    SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
+    Attempt, EngineError, ErrorClass, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions,
+    RestorePlan, Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
@@ -169,61 +169,109 @@ fn parents<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> HashSet<&'a Path> {
 }
 
 /// The data that one `snapshot restore` command reads.
-#[derive(Clone, Copy)]
-struct RestoreSource<'a> {
+struct RestoreSource {
     /// A snapshot id with an optional path.
-    name: &'a str,
+    name: String,
+    /// The object ID, if the data is a directory.
+    root: Option<String>,
     files: u64,
     bytes: u64,
     access: Access,
 }
 
-impl Connection {
-    pub(super) fn restore_to(
-        &self,
+/// What a restore changes in the target.
+enum Changes {
+    /// The whole snapshot is written, after these entries are deleted.
+    Whole(Option<Extra>),
+    Selected(SelectedEntries<Entry>),
+}
+
+/// A Kopia restore that has passed its checks.
+pub(super) struct Plan<'a> {
+    connection: &'a Connection,
+    source: RestoreSource,
+    /// The target directory or, for a snapshot of a single file, the path of that file.
+    to: PathBuf,
+    options: RestoreOptions,
+    progress: ProgressCounter,
+    changes: Changes,
+}
+
+impl<'a> Plan<'a> {
+    /// Implements [`crate::Repository::plan_restore`].
+    pub(super) fn new(
+        connection: &'a Connection,
         snapshot: &SnapshotInfo,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        let id = &snapshot.id;
-        check_manifest_ids(CONTEXT, std::slice::from_ref(id))?;
+    ) -> Result<Self, EngineError> {
+        check_manifest_ids(CONTEXT, std::slice::from_ref(&snapshot.id))?;
         let sizes = snapshot.sizes.unwrap_or_default();
-        let files = sizes.files_new.saturating_add(sizes.files_unchanged);
-        let bytes = sizes.size_bytes;
-
         let mut to = std::path::absolute(to).map_err(|cause| EngineError::target(to, cause))?;
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
-        let is_stream = options.delete_extra && root.is_some() && self.is_stream(root)?;
+        let is_stream = options.delete_extra && root.is_some() && connection.is_stream(root)?;
         options.check_deletion(root.is_some() && !is_stream)?;
-        if !options.paths.is_empty() {
-            let restored = self.restore_selected(id, root, &to, options, progress)?;
-            return options.sync(&to).map(|()| restored);
-        }
-        if !options.sparse {
-            self.check_symlinks(root, &to, options)?;
-        }
-        let mut access = Access::ReadOnly;
-        if !self.may_prefetch(files) && cache::should_bypass(&self.session.cache, sizes) {
-            access = Access::Uncached;
-            self.open(CONTEXT, access, CommandPhase::Working)?;
-        }
-        self.start_writing(root, &to, true, options, progress)?;
+        let mut source = RestoreSource {
+            name: snapshot.id.clone(),
+            root: root.map(str::to_owned),
+            files: sizes.files_new.saturating_add(sizes.files_unchanged),
+            bytes: sizes.size_bytes,
+            access: Access::ReadOnly,
+        };
+        let changes = if options.paths.is_empty() {
+            if !options.sparse {
+                connection.check_symlinks(root, &to, options)?;
+            }
+            if !connection.may_prefetch(source.files)
+                && cache::should_bypass(&connection.session.cache, sizes)
+            {
+                source.access = Access::Uncached;
+                connection.open(CONTEXT, source.access, CommandPhase::Working)?;
+            }
+            Changes::Whole(connection.find_extra(&source, &to, true, options)?)
+        } else {
+            Changes::Selected(connection.select(root, &to, options)?)
+        };
         if root.is_none() {
-            // For a snapshot of a single file, kopia expects the path of the file.
-            fs::create_dir_all(&to).map_err(|cause| EngineError::target(&to, cause))?;
             to.extend(Path::new(&snapshot.source.path).file_name());
         }
-        let source = RestoreSource {
-            name: id,
-            files,
-            bytes,
-            access,
+        Ok(Self {
+            connection,
+            source,
+            to,
+            options: options.clone(),
+            progress: progress.clone(),
+            changes,
+        })
+    }
+}
+
+impl RestorePlan for Plan<'_> {
+    fn execute(self: Box<Self>, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+        let Self {
+            connection,
+            source,
+            to,
+            options,
+            progress,
+            changes,
+        } = *self;
+        let restored = match changes {
+            Changes::Whole(extra) => {
+                let finished = connection.prepare_target(&source, extra, &to, &options)?;
+                options.become_resumable(&to, on_resumable)?;
+                connection.write(&source, finished, &to, &options, &progress)?
+            }
+            Changes::Selected(entries) => entries.restore(&to, &options, on_resumable, |path, entry| {
+                connection.restore_path(&source.name, path, entry, &to, &options, &progress)
+            })?,
         };
-        let restored = self.restore_entry(source, root, &to, options, progress)?;
         options.sync(&to).map(|()| restored)
     }
+}
 
+impl Connection {
     /// Fails if kopia would write through a symlink in the target.
     fn check_symlinks(
         &self,
@@ -261,23 +309,22 @@ impl Connection {
         ))
     }
 
-    /// Reports the start of writing and deletes the extra files of the directory `root`, if requested.
-    fn start_writing(
+    /// The entries of `to` that the restore of `source` deletes, if it deletes any.
+    fn find_extra(
         &self,
-        root: Option<&str>,
+        source: &RestoreSource,
         to: &Path,
         is_volume: bool,
         options: &RestoreOptions,
-        progress: &ProgressCounter,
-    ) -> Result<(), EngineError> {
-        if !options.delete_extra || root.is_none() {
-            progress.start_writing()?;
-            return Ok(());
+    ) -> Result<Option<Extra>, EngineError> {
+        if !options.delete_extra || source.root.is_none() {
+            return Ok(None);
         }
         let mut extra = Extra::new(to, is_volume, options)?;
-        self.walk_entries(root, |path, entry| extra.keep(path, entry.info().kind))?;
-        progress.start_writing()?;
-        extra.delete()
+        self.walk_entries(source.root.as_deref(), |path, entry| {
+            extra.keep(path, entry.info().kind)
+        })?;
+        Ok(Some(extra))
     }
 
     /// Like [`Self::walk`], but an unreadable directory is reported as an outage or as damage.
@@ -322,14 +369,12 @@ impl Connection {
         Ok(entries == [true])
     }
 
-    fn restore_selected(
+    fn select(
         &self,
-        id: &str,
         root: Option<&str>,
         to: &Path,
         options: &RestoreOptions,
-        progress: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
+    ) -> Result<SelectedEntries<Entry>, EngineError> {
         let selection = Selection::parse(&options.paths)?;
         let mut found = BTreeMap::new();
         let walked = self.walk(root, |path, entry| {
@@ -345,60 +390,84 @@ impl Connection {
                 self.check_symlinks(Some(&entry.obj), &to.join(path), options)?;
             }
         }
-        selection.restore(&found, to, options, progress, |path, entry| {
-            let name = format!("{id}/{}", path.display());
-            let target = to.join(path);
-            let source = RestoreSource {
-                name: &name,
-                files: entry.files(),
-                bytes: entry.bytes(),
-                access: Access::ReadOnly,
-            };
-            let directory = entry.is_directory().then_some(entry.obj.as_str());
-            self.start_writing(directory, &target, false, options, progress)?;
-            let mut restored = self
-                .restore_entry(source, directory, &target, options, progress)?
-                .under(path);
-            if directory.is_none() {
-                restored.mismatches = Some(Vec::new());
-            }
-            if let (Some(mismatches), Ok(metadata)) = (&mut restored.mismatches, target.symlink_metadata()) {
-                let differences = entry.differences(&metadata, options).into_iter();
-                mismatches.extend(differences.map(|attribute| Mismatch {
-                    path: path.display().to_string(),
-                    attribute,
-                }));
-            }
-            Ok(restored)
-        })
+        selection.plan(found, to, options)
     }
 
-    /// Restores `source`. `root` is its object id if it is a directory.
-    fn restore_entry(
+    /// Restores one selected `path` of the snapshot `id`.
+    fn restore_path(
         &self,
-        source: RestoreSource<'_>,
-        root: Option<&str>,
+        id: &str,
+        path: &Path,
+        entry: &Entry,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        if root.is_some() && options.existing == Existing::Replace {
-            self.unlock_target(root, to, options);
-        }
-        let finished = match root {
-            Some(root) => match self.prepare_directory(root, to, options) {
-                // kopia skips the unreadable directories, and writes all other files again.
-                Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => {
-                    Finished::default()
-                }
-                prepared => prepared?,
-            },
-            None => resume::prepare_file(to, options).map(|()| Finished::default())?,
+        let target = to.join(path);
+        let source = RestoreSource {
+            name: format!("{id}/{}", path.display()),
+            root: entry.is_directory().then(|| entry.obj.clone()),
+            files: entry.files(),
+            bytes: entry.bytes(),
+            access: Access::ReadOnly,
         };
-        progress.become_resumable(to, options)?;
+        let extra = self.find_extra(&source, &target, false, options)?;
+        let finished = self.prepare_target(&source, extra, &target, options)?;
+        let mut restored = self
+            .write(&source, finished, &target, options, progress)?
+            .under(path);
+        if source.root.is_none() {
+            restored.mismatches = Some(Vec::new());
+        }
+        if let (Some(mismatches), Ok(metadata)) = (&mut restored.mismatches, target.symlink_metadata()) {
+            let differences = entry.differences(&metadata, options).into_iter();
+            mismatches.extend(differences.map(|attribute| Mismatch {
+                path: path.display().to_string(),
+                attribute,
+            }));
+        }
+        Ok(restored)
+    }
+
+    /// Makes the changes to the target that precede kopia's. Returns the files that kopia need not write.
+    fn prepare_target(
+        &self,
+        source: &RestoreSource,
+        extra: Option<Extra>,
+        to: &Path,
+        options: &RestoreOptions,
+    ) -> Result<Finished, EngineError> {
+        extra.map_or(Ok(()), Extra::delete)?;
+        let Some(root) = source.root.as_deref() else {
+            let parent = to.parent().unwrap_or(to);
+            fs::create_dir_all(parent).map_err(|cause| EngineError::target(parent, cause))?;
+            return resume::prepare_file(to, options).map(|()| Finished::default());
+        };
+        if options.existing == Existing::Replace {
+            self.unlock_target(Some(root), to, options);
+        }
+        match self.prepare_directory(root, to, options) {
+            // kopia skips the unreadable directories, and writes all other files again.
+            Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => {
+                Ok(Finished::default())
+            }
+            prepared => prepared,
+        }
+    }
+
+    /// Writes the files of `source` that are not `finished`, and compares the metadata of all with the snapshot.
+    fn write(
+        &self,
+        source: &RestoreSource,
+        finished: Finished,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        let root = source.root.as_deref();
         progress.add_total(source.bytes);
         progress.add(finished.bytes);
-        let stderr = self.run_restore(source, root, finished, to, options, progress)?;
+        let stderr = self.run_restore(source, finished, to, options, progress)?;
         let skipped = skipped_entries(&stderr, to);
         let mismatches = if skipped.is_empty() {
             root.and_then(|_| self.metadata_mismatches(root, to, options))
@@ -444,8 +513,7 @@ impl Connection {
     /// Runs kopia for the files that are not `finished`, and returns its stderr.
     fn run_restore(
         &self,
-        source: RestoreSource<'_>,
-        root: Option<&str>,
+        source: &RestoreSource,
         finished: Finished,
         to: &Path,
         options: &RestoreOptions,
@@ -454,7 +522,7 @@ impl Connection {
         let files = source.files.saturating_sub(finished.files);
         let bytes = source.bytes.saturating_sub(finished.bytes);
         // Without `--mode`, a target named `*.tar` or `*.zip` makes kopia write an archive.
-        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", source.name]
+        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", source.name.as_str()]
             .map(Into::into)
             .into();
         arguments.push(to.into());
@@ -473,7 +541,7 @@ impl Connection {
             };
             !((finished.files > 0 || options.existing == Existing::Keep) && exists())
         };
-        let prefetcher = match root {
+        let prefetcher = match source.root.as_deref() {
             Some(root) if self.may_prefetch(files) => self.prefetcher(root, is_needed),
             Some(_) | None => None,
         };

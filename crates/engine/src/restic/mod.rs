@@ -28,7 +28,7 @@ mod writer;
 
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, KnownSnapshots, Listing, Location,
-    Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
+    Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, RestorePlan, SnapshotInfo,
     SourceId, request,
 };
 use convert::failed;
@@ -321,18 +321,29 @@ impl Connection {
         read: impl FnOnce() -> Result<T, EngineError>,
         is_complete: impl FnOnce(&T) -> bool,
     ) -> Result<T, EngineError> {
-        let index_files = || {
-            let ids = self.opened.list::<IndexId>();
-            ids.map(Iterator::collect::<BTreeSet<_>>)
-                .map_err(|e| failed(context, &e))
-        };
-        let before = index_files()?;
+        let before = self.index_files(context)?;
         let result = self.storage.with_cached_index(|| catch_panic(context, read));
+        self.unless_pruned(context, &before, result, is_complete)
+    }
+
+    fn index_files(&self, context: &str) -> Result<BTreeSet<IndexId>, EngineError> {
+        let ids = self.opened.list::<IndexId>();
+        ids.map(Iterator::collect).map_err(|e| failed(context, &e))
+    }
+
+    /// Returns `result`, unless it shows damage and one of the index files from `before` the read is gone.
+    fn unless_pruned<T>(
+        &self,
+        context: &str,
+        before: &BTreeSet<IndexId>,
+        result: Result<T, EngineError>,
+        is_complete: impl FnOnce(&T) -> bool,
+    ) -> Result<T, EngineError> {
         let found_damage = match &result {
             Ok(value) => !is_complete(value),
             Err(error) => error.class() == ErrorClass::Damaged,
         };
-        if found_damage && !before.is_subset(&index_files()?) {
+        if found_damage && !before.is_subset(&self.index_files(context)?) {
             let why = "the repository was pruned while the Job was reading it";
             return Err(EngineError::explained(
                 ErrorClass::Unreachable,
@@ -464,17 +475,20 @@ impl Repository for Connection {
         })
     }
 
-    fn restore(
+    fn plan_restore(
         &self,
-        id: &str,
+        snapshot: &SnapshotInfo,
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        const CONTEXT: &str = "cannot restore the backup";
-        let id = parse_id(CONTEXT, id)?;
-        let restore = || self.restore_to(id, to, options, meter);
-        self.without_lock(CONTEXT, restore, |restored| restored.skipped.is_empty())
+    ) -> Result<Box<dyn RestorePlan + '_>, EngineError> {
+        Ok(Box::new(restore::Plan::new(
+            self,
+            &snapshot.id,
+            to,
+            options,
+            meter,
+        )?))
     }
 
     fn track_backups(&mut self, counter: ProgressCounter) {

@@ -8,22 +8,22 @@ use super::convert::{self, failed};
 use super::memory_limit::{MemoryBudget, Throttled};
 use super::outage::Outage;
 use super::tree::{Indexed, Root, Walk};
-use super::{Connection, files, panic_text, root_dir};
+use super::{Connection, catch_panic, files, panic_text, parse_id, root_dir};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
 use crate::restore::{
-    Attempt, Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped, posix_mode,
-    whole_seconds,
+    Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
+    Restored, Skipped, posix_mode, whole_seconds,
 };
-use crate::selection::{Selectable, Selection, make_writable};
+use crate::selection::{Selectable, SelectedEntries, Selection, make_writable};
 use crate::{EngineError, ErrorClass};
-use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{BlobType, IndexId, Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
     Credentials, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
     RepositoryOptions, RusticError, RusticProgress, RusticResult,
 };
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -90,14 +90,91 @@ fn existing(path: &Path) -> Result<Option<Metadata>, EngineError> {
 
 type Entry = RusticResult<(PathBuf, Node)>;
 
+/// What a restore changes in the target.
+enum Changes {
+    Whole(Box<DirectoryPlan>),
+    Selected(SelectedEntries<Node>),
+}
+
+/// What a restore changes under one directory.
+struct DirectoryPlan {
+    root: Root,
+    /// The entries that cannot be read from the repository.
+    skipped: Vec<Skipped>,
+    /// The existing files that are not overwritten.
+    kept: Vec<PathBuf>,
+    extra: Option<Extra>,
+}
+
+/// A Restic restore that has passed its checks.
+pub(super) struct Plan<'a> {
+    reader: Reader<'a>,
+    /// The repository's index files from before `reader` loaded them.
+    index_files: BTreeSet<IndexId>,
+    to: PathBuf,
+    options: RestoreOptions,
+    progress: ProgressCounter,
+    changes: Changes,
+}
+
+impl<'a> Plan<'a> {
+    /// Implements [`crate::Repository::plan_restore`].
+    pub(super) fn new(
+        connection: &'a Connection,
+        id: &str,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Self, EngineError> {
+        let id = parse_id(CONTEXT, id)?;
+        let index_files = connection.index_files(CONTEXT)?;
+        let find = || catch_panic(CONTEXT, || connection.find_changes(id, to, options, progress));
+        let found = connection.storage.with_cached_index(find);
+        let (reader, changes) = connection.unless_pruned(CONTEXT, &index_files, found, |_| true)?;
+        Ok(Self {
+            reader,
+            index_files,
+            to: to.to_owned(),
+            options: options.clone(),
+            progress: progress.clone(),
+            changes,
+        })
+    }
+}
+
+impl RestorePlan for Plan<'_> {
+    fn execute(self: Box<Self>, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+        let Self {
+            reader,
+            index_files,
+            to,
+            options,
+            progress,
+            changes,
+        } = *self;
+        let restored = catch_panic(CONTEXT, || match changes {
+            Changes::Whole(plan) => reader.restore(*plan, &to, &options, &progress, on_resumable),
+            Changes::Selected(entries) => entries.restore(&to, &options, on_resumable, |path, node| {
+                reader.restore_path(path, node, &to, &options, &progress)
+            }),
+        });
+        let restored = restored.map_err(|error| reader.outage_or(error));
+        let is_complete = |restored: &Restored| restored.skipped.is_empty();
+        let restored = reader
+            .connection
+            .unless_pruned(CONTEXT, &index_files, restored, is_complete)?;
+        options.sync(&to).map(|()| restored)
+    }
+}
+
 impl Connection {
-    pub(super) fn restore_to(
+    fn find_changes(
         &self,
         id: SnapshotId,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
+    ) -> Result<(Reader<'_>, Changes), EngineError> {
         let name = super::hex(id);
         self.check_unique_id(CONTEXT)?;
         if !matches!(self.read(id), Some(Ok(_))) {
@@ -109,14 +186,13 @@ impl Connection {
         let reader = Reader::open(self, options, progress).map_err(|e| failed(CONTEXT, &e))?;
         let root = Root::find(&reader.indexed, &file, to).map_err(|e| reader.error(Path::new("/"), &e))?;
         options.check_deletion(root.is_volume)?;
-        let restored = if options.paths.is_empty() {
-            reader.restore(&root, to, options, progress)
+        let changes = if options.paths.is_empty() {
+            reader.plan(root, to, options).map(Box::new).map(Changes::Whole)
         } else {
-            reader.restore_selected(&root, to, options, progress)
+            reader.select(&root, to, options).map(Changes::Selected)
         };
-        // rustic replaces the error of a failed read.
-        let restored = restored.map_err(|error| reader.outage.error().unwrap_or(error))?;
-        options.sync(to).map(|()| restored)
+        let changes = changes.map_err(|error| reader.outage_or(error))?;
+        Ok((reader, changes))
     }
 }
 
@@ -175,39 +251,61 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn restore(
-        &self,
-        root: &Root,
-        to: &Path,
-        options: &RestoreOptions,
-        progress: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        let skipped = self.find_unreadable(root, options.ignore_errors)?;
+    /// rustic replaces the error of a failed read.
+    fn outage_or(&self, error: EngineError) -> EngineError {
+        self.outage.error().unwrap_or(error)
+    }
+
+    fn plan(&self, root: Root, to: &Path, options: &RestoreOptions) -> Result<DirectoryPlan, EngineError> {
+        let skipped = self.find_unreadable(&root, options.ignore_errors)?;
         let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
-        let nodes = entries(Walk::new(&self.indexed, root, &unreadable));
-        let mut untouched = unreadable.clone();
+        let nodes = entries(Walk::new(&self.indexed, &root, &unreadable));
+        let mut extra = None;
         if options.delete_extra {
-            let mut extra = Extra::new(to, root.is_volume, options)?;
+            let extra = extra.insert(Extra::new(to, root.is_volume, options)?);
             for entry in nodes.clone() {
                 let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
                 extra.keep(&path, files::info(&node).kind)?;
             }
-            progress.start_writing()?;
-            extra.delete()?;
         }
-        match options.existing {
-            Existing::Replace => {
-                progress.start_writing()?;
-                remove_conflicts(nodes.clone(), to, options.attempt, |node, path| {
-                    self.has_contents(node, path)
-                })?;
-            }
-            Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
-            Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
+        let kept = match options.existing {
+            Existing::Replace => Vec::new(),
+            Existing::Reject => check_no_conflicts(nodes, to).map(|()| Vec::new())?,
+            Existing::Keep => existing_files(nodes, to)?,
+        };
+        Ok(DirectoryPlan {
+            root,
+            skipped,
+            kept,
+            extra,
+        })
+    }
+
+    fn restore(
+        &self,
+        plan: DirectoryPlan,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+        on_resumable: OnResumable<'_>,
+    ) -> Result<Restored, EngineError> {
+        let DirectoryPlan {
+            root,
+            skipped,
+            kept,
+            extra,
+        } = plan;
+        let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
+        let nodes = entries(Walk::new(&self.indexed, &root, &unreadable));
+        extra.map_or(Ok(()), Extra::delete)?;
+        if options.existing == Existing::Replace {
+            remove_conflicts(nodes.clone(), to, options.attempt, |node, path| {
+                self.has_contents(node, path)
+            })?;
         }
-        progress.start_writing()?;
-        progress.become_resumable(to, options)?;
-        self.write(Walk::new(&self.indexed, root, &untouched), to, options, progress)?;
+        options.become_resumable(to, on_resumable)?;
+        let untouched = unreadable.iter().cloned().chain(kept).collect();
+        self.write(Walk::new(&self.indexed, &root, &untouched), to, options, progress)?;
         if let Some(directory) = &root.directory {
             root_dir::set(directory, to, options);
         }
@@ -217,63 +315,76 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn restore_selected(
-        &self,
-        root: &Root,
-        to: &Path,
-        options: &RestoreOptions,
-        progress: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        let selection = Selection::parse(&options.paths)?;
-        let children = |path: &Path, node: &Node| match node.subtree {
+    fn children(&self, path: &Path, node: &Node) -> Result<Vec<Node>, EngineError> {
+        match node.subtree {
             Some(id) if node.is_dir() => self
                 .indexed
                 .get_tree(&id)
                 .map(|tree| tree.nodes)
                 .map_err(|error| self.error(path, &error)),
             Some(_) | None => Ok(Vec::new()),
-        };
+        }
+    }
+
+    fn select(
+        &self,
+        root: &Root,
+        to: &Path,
+        options: &RestoreOptions,
+    ) -> Result<SelectedEntries<Node>, EngineError> {
+        let selection = Selection::parse(&options.paths)?;
         let mut found = BTreeMap::new();
         let mut pending = vec![(PathBuf::new(), root.children.clone())];
         while let Some((parent, nodes)) = pending.pop() {
             for node in nodes {
                 let path = parent.join(node.name());
                 if selection.leads_through(&path) && path.file_name() == Some(&*node.name()) {
-                    pending.push((path.clone(), children(&path, &node)?));
+                    pending.push((path.clone(), self.children(&path, &node)?));
                     found.insert(path, node);
                 }
             }
         }
+        selection.plan(found, to, options)
+    }
+
+    /// Restores one selected `path`.
+    fn restore_path(
+        &self,
+        path: &Path,
+        node: &Node,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
         let restore = |children, directory: &Path, options: &RestoreOptions| {
             let root = Root {
                 directory: None,
                 children,
                 is_volume: false,
             };
-            self.restore(&root, &to.join(directory), options, progress)
+            let to = to.join(directory);
+            self.restore(self.plan(root, &to, options)?, &to, options, progress, &|| Ok(()))
                 .map(|restored| restored.under(directory))
         };
         let keep_siblings = RestoreOptions {
             delete_extra: false,
             ..options.clone()
         };
-        selection.restore(&found, to, options, progress, |path, node| {
-            // A directory's contents come first, so that deletion stays inside it and its own metadata is set last.
-            let contents = node
-                .is_dir()
-                .then(|| {
-                    make_writable(&to.join(path));
-                    restore(children(path, node)?, path, options)
-                })
-                .transpose()?;
-            let mut itself = node.clone();
-            itself.subtree = None;
-            let mut restored = restore(vec![itself], path.parent().unwrap_or(path), &keep_siblings)?;
-            if let Some(contents) = contents {
-                restored.merge(contents);
-            }
-            Ok(restored)
-        })
+        // A directory's contents come first, so that deletion stays inside it and its own metadata is set last.
+        let contents = node
+            .is_dir()
+            .then(|| {
+                make_writable(&to.join(path));
+                restore(self.children(path, node)?, path, options)
+            })
+            .transpose()?;
+        let mut itself = node.clone();
+        itself.subtree = None;
+        let mut restored = restore(vec![itself], path.parent().unwrap_or(path), &keep_siblings)?;
+        if let Some(contents) = contents {
+            restored.merge(contents);
+        }
+        Ok(restored)
     }
 
     /// Checks the tree before anything is written. With `ignore_errors` it also reads all contents, because

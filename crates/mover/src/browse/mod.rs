@@ -4,9 +4,9 @@
 
 mod requests;
 mod search;
-pub(crate) mod tree;
 
-use crate::run::{Failed, failure, log};
+use crate::failure::{Failed, failure};
+use crate::log::log;
 use holdfast_engine::{EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::browse::{Request, Response, Session, digest, receive, send};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};

@@ -1,7 +1,8 @@
 //! Answers the requests of one connection to a browse session.
 
-use super::{search, tree};
+use super::search;
 use crate::resolve::resolve_in;
+use crate::tree;
 use holdfast_engine::files::{Entry, FileKind, Reader};
 use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
 use holdfast_protocol::browse::{

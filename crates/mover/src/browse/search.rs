@@ -14,7 +14,7 @@ type Level<'a> = BTreeMap<(PathBuf, OsString), (Entry, Vec<&'a SnapshotInfo>)>;
 /// literally, because file names can contain brackets.
 pub(super) fn compile(pattern: &str) -> Result<GlobSet, globset::Error> {
     let prefix = if pattern.contains('/') { "" } else { "**/" };
-    let relative = super::tree::relative(pattern).to_string_lossy().into_owned();
+    let relative = crate::tree::relative(pattern).to_string_lossy().into_owned();
     let glob = |text: &str| {
         GlobBuilder::new(&format!("{prefix}{text}"))
             .literal_separator(true)

@@ -4,9 +4,8 @@
 
 use super::room::Room;
 use crate::access;
+use crate::failure::{Failed, rejected};
 use crate::marker::Marker;
-use crate::restore::rejected;
-use crate::run::Failed;
 use holdfast_engine::files::{FileInfo, FileKind};
 use holdfast_engine::survey::{BLOCK, dense_size};
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem, WriteOptions};

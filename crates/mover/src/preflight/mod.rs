@@ -6,8 +6,9 @@ mod room;
 mod volume;
 
 use crate::access;
-use crate::restore::rejected;
-use crate::run::{Failed, log};
+use crate::failure::{Failed, rejected};
+use crate::log::log;
+use crate::method::Method;
 use compare::Comparison;
 use holdfast_core::units;
 use holdfast_engine::savings::Savings;
@@ -17,18 +18,8 @@ use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::restore::{DataCheck, Existing, Rejection, RestoreItem};
 use holdfast_protocol::work::EngineKind;
 use room::Room;
-use serde::{Deserialize, Serialize};
 use std::path::Path;
 use volume::{Compression, Volume};
-
-/// How a restore treats the files that it replaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Method {
-    /// Each file stays until the engine writes its replacement, which has no holes.
-    Overwrite,
-    /// All files are deleted before the first is written. This needs the least room, and allows sparse files.
-    DeleteFirst,
-}
 
 /// Compares the snapshot with the target, and returns a method that fits the volume.
 ///
@@ -114,7 +105,7 @@ pub(crate) fn check_data(
         .check_data(snapshot, &item.paths, read_all)
         .map_err(|error| {
             let mut failed = Failed::from(error);
-            crate::restore::reject_if_permanent(&mut failed);
+            crate::failure::reject_if_permanent(&mut failed);
             failed
         })
 }

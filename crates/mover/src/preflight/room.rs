@@ -1,6 +1,6 @@
 //! Adds up the bytes and inodes that a restore needs and frees.
 
-use super::Method;
+use crate::method::Method;
 use holdfast_engine::survey::allocated;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};

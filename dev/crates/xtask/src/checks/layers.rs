@@ -1,7 +1,7 @@
-//! Checks the dependency rules between the modules of the operator and of the kubectl plugin.
+//! Checks the dependency rules between the modules of the operator, of the mover and of the kubectl plugin.
 //!
 //! - Imports go one way: `controllers`, the features, `jobs`, `repository_state`. No feature imports another.
-//! - The modules of `restore` do not import each other in circles.
+//! - The modules of `restore`, and those of the mover, do not import each other in circles.
 //! - The backup code uses only `snapshot_quota` from `holdfast-quota`, which does not depend on the backup cache.
 //! - Only `holdfast-runtime` builds write requests, so that every write passes its leadership check.
 //! - The kubectl plugin does not depend on the operator crate. Its imports go one way, as [`PLUGIN_LAYERS`] lists.
@@ -119,6 +119,42 @@ const PLUGIN_LAYERS: &[&str] = &[
     "console",
     "main",
 ];
+/// The mover's modules, lowest first. Each may import those before it.
+const MOVER_LAYERS: &[&str] = &[
+    "log",
+    "settings",
+    "failure",
+    "job",
+    "post",
+    "progress",
+    "watchdog",
+    "privileged",
+    "location",
+    "access",
+    "tree",
+    "method",
+    "marker",
+    "preflight",
+    "plan",
+    "reread",
+    "unreadable",
+    "checked_backup",
+    "resolve",
+    "backup",
+    "block",
+    "bootstrap",
+    "browse",
+    "delete",
+    "list",
+    "maintain",
+    "pin",
+    "replicate",
+    "restore",
+    "serve",
+    "verify",
+    "run",
+    "lib",
+];
 /// The macros, functions and crates that write to the terminal.
 const PRINTERS: &[&str] = &[
     "print",
@@ -135,6 +171,7 @@ const PRINTERS: &[&str] = &[
 pub fn layers_are_respected(workspace: &Path) -> Result<()> {
     check_operator(workspace)?;
     check_plugin(workspace)?;
+    check_mover(workspace)?;
     no_such_dependency(workspace, "holdfast-quota", &["holdfast-cache"])?;
     no_such_dependency(workspace, "kubectl-holdfast", &["holdfast-operator"])
 }
@@ -159,20 +196,34 @@ fn check_operator(workspace: &Path) -> Result<()> {
 }
 
 fn check_plugin(workspace: &Path) -> Result<()> {
-    let root = workspace.join("crates/cli/src");
+    let advice = "move the plugin's shared code to a lower layer, or to `terminal` if it prints";
+    check_sources(&workspace.join("crates/cli/src"), plugin_violations, advice)
+}
+
+fn check_mover(workspace: &Path) -> Result<()> {
+    let advice = "move the mover's shared code to a lower module, and list each new module in MOVER_LAYERS";
+    check_sources(&workspace.join("crates/mover/src"), mover_violations, advice)
+}
+
+fn check_sources(root: &Path, violations: fn(&str, &str) -> Vec<String>, advice: &str) -> Result<()> {
     let mut files = Vec::new();
-    sources(&root, &mut files)?;
+    sources(root, &mut files)?;
     let mut found = Vec::new();
     for file in files {
-        let name = file.strip_prefix(&root)?.display().to_string();
-        found.extend(plugin_violations(&name, &fs::read_to_string(&file)?));
+        let name = file.strip_prefix(root)?.display().to_string();
+        found.extend(violations(&name, &fs::read_to_string(&file)?));
     }
-    ensure!(
-        found.is_empty(),
-        "move the plugin's shared code to a lower layer, or to `terminal` if it prints:\n{}",
-        found.join("\n")
-    );
+    ensure!(found.is_empty(), "{advice}:\n{}", found.join("\n"));
     Ok(())
+}
+
+fn mover_violations(file: &str, source: &str) -> Vec<String> {
+    let rank = |path: &[&str]| MOVER_LAYERS.iter().position(|layer| path.first() == Some(layer));
+    forbidden_paths(file, source, |module, path| {
+        let is_upward =
+            |target: Vec<&str>| rank(module).zip(rank(&target)).is_none_or(|(from, to)| to > from);
+        !module.contains(&"tests") && resolve(module, path).is_some_and(is_upward)
+    })
 }
 
 fn plugin_violations(file: &str, source: &str) -> Vec<String> {
@@ -291,6 +342,12 @@ mod tests {
     #[test]
     fn plugin_follows_the_rules() -> Result<()> {
         check_plugin(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
+    }
+
+    #[test]
+    fn mover_has_no_cycle() -> Result<()> {
+        assert_eq!(mover_violations("marker.rs", "use crate::{log, run};").len(), 1);
+        check_mover(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
     }
 
     #[test]

@@ -1,0 +1,93 @@
+//! The error type of every operation, and its constructors.
+
+use crate::log::log;
+use holdfast_engine::{EngineError, ErrorClass};
+use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
+use holdfast_protocol::restore::{Rejection, RestoreResult};
+
+/// A failure with the operation's partial result.
+pub(crate) struct Failed {
+    pub(crate) failure: Failure,
+    pub(crate) result: Box<OperationResult>,
+}
+
+impl From<Failure> for Failed {
+    fn from(failure: Failure) -> Self {
+        Self {
+            failure,
+            result: Box::new(OperationResult::None),
+        }
+    }
+}
+
+impl From<EngineError> for Failed {
+    fn from(error: EngineError) -> Self {
+        failure_of(&error).into()
+    }
+}
+
+/// The message never quotes the engine. The dispatcher adds the engine's words for the users who may read them.
+pub(crate) fn failure_of(error: &EngineError) -> Failure {
+    let class = match error.class() {
+        ErrorClass::InvalidPassword => FailureClass::InvalidPassword,
+        ErrorClass::NotInitialized => FailureClass::RepositoryNotInitialized,
+        ErrorClass::Replaced => FailureClass::RepositoryReplaced,
+        ErrorClass::CredentialsRefused => FailureClass::CredentialsRefused,
+        ErrorClass::Unreachable => FailureClass::BackendUnreachable,
+        ErrorClass::RepositoryFull => FailureClass::RepositoryFull,
+        ErrorClass::SourceUnreadable => FailureClass::SourceUnreadable,
+        ErrorClass::Damaged => FailureClass::SnapshotsDamaged,
+        ErrorClass::TargetUnwritable | ErrorClass::Killed | ErrorClass::Failed => {
+            FailureClass::OperationFailed
+        }
+    };
+    log(&format!("details: {error}"));
+    match error.plain() {
+        Some(plain) => failure(class, plain),
+        None => Failure {
+            class,
+            message: error.classified(),
+            details: Some(error.to_string()),
+        },
+    }
+}
+
+pub(crate) fn failure(class: FailureClass, message: impl Into<String>) -> Failure {
+    Failure {
+        class,
+        message: message.into(),
+        details: None,
+    }
+}
+
+/// A restore that has written nothing, and that a retry cannot fix.
+pub(crate) fn rejected(why: Rejection, message: String) -> Failed {
+    Failed {
+        failure: failure(FailureClass::OperationFailed, message),
+        result: Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),
+    }
+}
+
+/// Makes a failure that no retry can fix a rejection, and returns whether it is such a failure.
+pub(crate) fn reject_if_permanent(failed: &mut Failed) -> bool {
+    let is_permanent =
+        [FailureClass::OperationFailed, FailureClass::SnapshotsDamaged].contains(&failed.failure.class);
+    if is_permanent && *failed.result == OperationResult::None {
+        let why = Rejection::SourceUnusable;
+        *failed.result = OperationResult::Restore(RestoreResult::Rejected { why });
+    }
+    is_permanent
+}
+
+/// A failure that must not be retried, whatever its cause.
+pub(crate) fn incomplete(cause: Failure) -> Failed {
+    let class = if cause.class == FailureClass::SnapshotsDamaged {
+        cause.class
+    } else {
+        FailureClass::OperationFailed
+    };
+    Failed {
+        failure: Failure { class, ..cause },
+        result: Box::new(OperationResult::Restore(RestoreResult::Incomplete)),
+    }
+}

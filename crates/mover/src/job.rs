@@ -1,0 +1,84 @@
+//! Reads a Job's input, the job spec, and writes its output: the termination message and the exit code.
+
+use crate::failure::{Failed, failure};
+use crate::settings::Settings;
+use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
+use holdfast_protocol::restore::RestoreResult;
+use holdfast_protocol::result_codes;
+use holdfast_protocol::work::{MoverJobSpec, Operation};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
+    let rejected = |message: String| failure(FailureClass::InvalidWork, message);
+    let text = std::fs::read_to_string(path).map_err(|cause| {
+        let displayed = path.display();
+        rejected(format!(
+            "cannot read the job spec {displayed}: {cause}. The Job must mount it"
+        ))
+    })?;
+    let spec = MoverJobSpec::parse(&text).map_err(|e| rejected(e.to_string()))?;
+    let unique_id = spec.repository.unique_id.as_deref();
+    let problem = if matches!(spec.operation, Operation::Bootstrap { create: true }) && unique_id.is_some() {
+        "`create` must be false once the repository has a recorded unique id"
+    } else if !matches!(spec.operation, Operation::Bootstrap { .. }) && unique_id.is_none_or(str::is_empty) {
+        "every operation except bootstrap requires the repository's unique id"
+    } else {
+        return Ok(spec);
+    };
+    Err(rejected(format!("invalid job spec: {problem}")))
+}
+
+pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<String>) -> Outcome {
+    let (result, error) = match done {
+        Ok(result) => (result, None),
+        Err(failed) => (*failed.result, Some(failed.failure)),
+    };
+    Outcome {
+        version: holdfast_protocol::VERSION,
+        unique_id,
+        error,
+        result,
+    }
+}
+
+/// Whether to exit with 0 so that the Job does not retry: the operation is confirmed, or it failed
+/// in a way that a retry cannot fix or could make worse.
+pub(crate) fn confirmed(outcome: &Outcome) -> bool {
+    let batch = if let OperationResult::Batch { result_codes, .. } = &outcome.result {
+        result_codes::read(result_codes, result_codes.chars().count())
+            .is_some_and(|result_codes| result_codes.iter().all(|l| l.confirms()))
+    } else {
+        true
+    };
+    let is_final = matches!(
+        outcome.result,
+        OperationResult::Restore(RestoreResult::Restored { .. } | RestoreResult::Incomplete)
+            | OperationResult::Verified(_)
+            | OperationResult::NeedsUser { .. }
+    );
+    let class = outcome.error.as_ref().map(|error| error.class);
+    let is_beyond_repair = matches!(outcome.result, OperationResult::BackedUp { .. })
+        && class == Some(FailureClass::SnapshotsDamaged);
+    (class.is_none() && batch) || is_final || is_beyond_repair
+}
+
+/// Writes the outcome and turns it into an exit code. If the operation and the watchdog both call this, the second call
+/// blocks until the first caller has ended the process.
+pub(crate) fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
+    static IS_FINISHED: AtomicBool = AtomicBool::new(false);
+    while IS_FINISHED.swap(true, Ordering::Relaxed) {
+        std::thread::park();
+    }
+    if let Some(failure) = &outcome.error {
+        eprintln!("failed ({:?}): {}", failure.class, failure.message);
+    }
+    if let Err(cause) = std::fs::write(&settings.termination, outcome.encode()) {
+        eprintln!(
+            "cannot write the termination message to {}: {cause}",
+            settings.termination.display()
+        );
+        return 1;
+    }
+    u8::from(!confirmed(outcome))
+}

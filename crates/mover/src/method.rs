@@ -1,0 +1,12 @@
+//! The two ways to replace files. The checks of a restore choose one, and its marker records it for later attempts.
+
+use serde::{Deserialize, Serialize};
+
+/// How a restore treats the files that it replaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Method {
+    /// Each file stays until the engine writes its replacement, which has no holes.
+    Overwrite,
+    /// All files are deleted before the first is written. This needs the least room, and allows sparse files.
+    DeleteFirst,
+}
