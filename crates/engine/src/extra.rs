@@ -85,6 +85,11 @@ impl Extra {
         Ok(enter)
     }
 
+    /// Keeps a file that the restore does not write, also with [`RestoreOptions::delete_first`].
+    pub(crate) fn keep_unchanged(&mut self, path: &Path) {
+        self.paths.remove(path);
+    }
+
     /// Deletes the remaining entries. Call it only after a complete walk of the snapshot.
     pub(crate) fn delete(self) -> Result<(), EngineError> {
         for path in self.paths.iter().map(|path| self.to.join(path)) {

@@ -28,6 +28,7 @@ mod selection;
 pub mod survey;
 
 pub use backend::{Bucket, Location, S3Credentials, Service};
+pub use data_check::DataToRead;
 pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, KnownSnapshots, SourceId};
 pub use restore::{
@@ -60,6 +61,9 @@ pub const TAG_OMITTED: &str = "holdfast-omitted";
 
 /// Tag with the checksums of a few files of the source ([`sample::Sample::tag`]).
 pub const TAG_SAMPLE: &str = "holdfast-sample";
+
+/// Tag of a Kopia snapshot that has read every file, with a hash of the volume's state from before the first read.
+pub const TAG_VOLUME_STATE: &str = "holdfast-volume-state";
 
 /// Reserved tag prefix. User tags that start with it are rejected.
 pub const TAG_PREFIX: &str = "holdfast-";
@@ -398,8 +402,8 @@ pub trait Repository: Send {
     /// A backend failure is an error, never damage.
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError>;
 
-    /// Checks against the storage's listing that the data of `paths` exists, and reads up to 16 MiB of it, or everything
-    /// with `read_all`. No paths select the whole snapshot, and a path that the snapshot lacks is ignored.
+    /// Checks against the storage's listing that the data of `paths` exists, and reads a part of it. Paths that a
+    /// sample covers completely are only read. No paths select the whole snapshot, and an absent path is ignored.
     ///
     /// # Errors
     /// [`ErrorClass::Damaged`] if data is missing or corrupt. Otherwise as for a restore that reads the data.
@@ -407,7 +411,7 @@ pub trait Repository: Send {
         &self,
         _snapshot: &SnapshotInfo,
         _paths: &[String],
-        _read_all: bool,
+        _read: DataToRead<'_>,
     ) -> Result<(), EngineError> {
         Err(files::failed("the engine cannot check a backup's data"))
     }

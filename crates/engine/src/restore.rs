@@ -1,6 +1,6 @@
 //! Options, progress and results of a restore, shared by both engines.
 
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, SnapshotInfo};
 pub use holdfast_protocol::restore::Existing;
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};
@@ -76,6 +76,8 @@ pub struct RestoreOptions {
     pub atomic: bool,
     /// Files or directories to restore, relative to the snapshot's root. Empty restores everything.
     pub paths: Vec<String>,
+    /// A backup of the target. Kopia leaves the files alone that it proves to be unchanged. Restic compares files itself.
+    pub safety_backup: Option<SnapshotInfo>,
 }
 
 impl RestoreOptions {
@@ -146,6 +148,7 @@ impl Default for RestoreOptions {
             skip_permissions: false,
             atomic: false,
             paths: Vec::new(),
+            safety_backup: None,
         }
     }
 }

@@ -101,9 +101,13 @@ pub(crate) fn run(
         }
         for (number, request) in &to_check {
             let item = &items[*number];
+            let chosen = match &item.rollback_to {
+                Some(id) => crate::resolve::find_by_id(repository, &before, &item.source, id)?,
+                None => None,
+            };
             let reading = match &item.check {
                 Some(check) => Reading::AllExcept(check.intact.as_ref().and_then(|id| before.find(id))),
-                None if checked_backup::applies(item) => Reading::Sample,
+                None if checked_backup::applies(item) => Reading::BeforeRollback(chosen.as_ref()),
                 None => Reading::AllExcept(None),
             };
             on_taken(
@@ -360,6 +364,7 @@ mod tests {
         };
         let item = BackupItem {
             uid: "one".to_owned(),
+            rollback_to: None,
             read_from: "/".to_owned(),
             source: source("/data"),
             tags: BTreeMap::new(),
@@ -393,6 +398,7 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let item = |uid: &str| BackupItem {
             uid: uid.to_owned(),
+            rollback_to: None,
             read_from: volume.path().display().to_string(),
             source: source("/data"),
             tags: BTreeMap::new(),

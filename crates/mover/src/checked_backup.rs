@@ -5,7 +5,7 @@
 
 use crate::log::log;
 use holdfast_engine::survey::Survey;
-use holdfast_engine::{BackupRequest, Damage, EngineError, ErrorClass, Repository, SnapshotInfo};
+use holdfast_engine::{BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::BackupItem;
 
@@ -14,8 +14,8 @@ type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey);
 /// How much of the new snapshot is downloaded. All of its data must exist in either case.
 #[derive(Clone, Copy)]
 pub(crate) enum Reading<'a> {
-    /// A sample, and everything only if the sample is corrupt.
-    Sample,
+    /// Up to 1 GiB that the snapshot of a rollback, if it is known, lacks. Everything is read only if that part is corrupt.
+    BeforeRollback(Option<&'a SnapshotInfo>),
     /// Everything that this intact snapshot, if any, does not have.
     AllExcept(Option<&'a SnapshotInfo>),
 }
@@ -44,11 +44,13 @@ pub(crate) fn run(
     for reads_data in [false, true] {
         let intact = match reading {
             Reading::AllExcept(intact) => intact,
-            Reading::Sample => match repository.check_data(&snapshot, &[], false) {
-                Ok(()) => break,
-                Err(error) if error.class() == ErrorClass::Damaged => None,
-                Err(error) => return Err(error),
-            },
+            Reading::BeforeRollback(chosen) => {
+                match repository.check_data(&snapshot, &[], DataToRead::NotIn(chosen)) {
+                    Ok(()) => break,
+                    Err(error) if error.class() == ErrorClass::Damaged => None,
+                    Err(error) => return Err(error),
+                }
+            }
         };
         let Some(damage) = delete_if_damaged(repository, &snapshot, intact, reads_data)? else {
             continue;

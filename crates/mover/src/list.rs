@@ -7,6 +7,7 @@ use crate::backup::restore_needs_root;
 use crate::failure::{Failed, failure};
 use crate::log::log;
 use crate::post::ResultsClient;
+use crate::resolve::{describe, records_owners};
 use crate::settings::Settings;
 use holdfast_core::catalog::PROTECTION_LIMIT;
 use holdfast_engine::{Repository, SnapshotInfo};
@@ -20,25 +21,42 @@ use std::time::Duration;
 /// A third of the Job's deadline, so that a slow measurement does not fail the scan.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 
-/// How many snapshots of a source are listed with their policy's settings. The newest may be in the recycle bin.
-const WITH_PROTECTION: usize = 5;
+/// How many snapshots of a source are listed with their details. The newest may be in the recycle bin.
+const WITH_DETAILS: usize = 5;
 
-/// The IDs of the snapshots that are listed with their policy's settings. Older and larger settings are left out first, so
-/// that no tenant can make the listing exceed its limit. The newest settings of 1,024 sources fit at any size.
+/// The IDs of the snapshots that are listed with their policy's settings. The newest of 1,024 sources fit at any size.
 fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
+    newest_within(snapshots, chunks::SCAN_LIMIT / 6, |snapshot| {
+        let size = snapshot.tags.get(PROTECTION_TAG).map(String::len);
+        size.filter(|size| *size <= PROTECTION_LIMIT)
+    })
+}
+
+/// The IDs of the snapshots that are listed with what a lookup would find, so that their restores need only one Job.
+fn with_owners(snapshots: &[SnapshotInfo]) -> HashSet<String> {
+    newest_within(snapshots, chunks::SCAN_LIMIT / 16, |snapshot| {
+        records_owners(snapshot).then(|| serde_json::json!(describe(snapshot)).to_string().len())
+    })
+}
+
+/// The IDs of the newest snapshots of each source whose details, of `size` bytes, fit in `limit` bytes together. Older and
+/// larger details are left out first, so that no tenant can make the listing exceed its limit.
+fn newest_within(
+    snapshots: &[SnapshotInfo],
+    limit: usize,
+    size: impl Fn(&SnapshotInfo) -> Option<usize>,
+) -> HashSet<String> {
     let mut candidates = Vec::new();
     for group in groups(snapshots, MeasureBy::Source) {
-        for (rank, snapshot) in group.into_iter().take(WITH_PROTECTION).enumerate() {
-            let size = snapshot.tags.get(PROTECTION_TAG).map(String::len);
-            let size = size.filter(|size| *size <= PROTECTION_LIMIT);
-            candidates.extend(size.map(|size| (rank, size, &snapshot.id)));
+        for (rank, snapshot) in group.into_iter().take(WITH_DETAILS).enumerate() {
+            candidates.extend(size(snapshot).map(|size| (rank, size, &snapshot.id)));
         }
     }
     candidates.sort_unstable();
     let mut total = 0;
     let fitting = candidates.into_iter().take_while(|(rank, size, _)| {
         total += size;
-        total <= chunks::SCAN_LIMIT / if *rank == 0 { 6 } else { 12 }
+        total <= if *rank == 0 { limit } else { limit / 2 }
     });
     fitting.map(|(_, _, id)| id.clone()).collect()
 }
@@ -89,12 +107,14 @@ pub(crate) fn run(
         ));
     }
     let with_protection = with_protection(&listing.snapshots);
+    let with_owners = with_owners(&listing.snapshots);
     let row = |mut snapshot: SnapshotInfo| {
         if !with_protection.contains(&snapshot.id) {
             snapshot.tags.remove(PROTECTION_TAG);
         }
         row(
             stored.as_ref().and_then(|all| all.get(&snapshot.id).copied()),
+            with_owners.contains(&snapshot.id),
             snapshot,
         )
     };
@@ -126,10 +146,11 @@ pub(crate) fn run(
     })
 }
 
-fn row(stored_bytes: Option<u64>, mut snapshot: SnapshotInfo) -> ListedSnapshot {
+fn row(stored_bytes: Option<u64>, with_owners: bool, mut snapshot: SnapshotInfo) -> ListedSnapshot {
     let tag = BackupMetadata::from_tags(&snapshot.tags);
     let metadata = ListedMetadata {
         restore_needs_root: tag.clone().is_some_and(restore_needs_root),
+        resolved: with_owners.then(|| Box::new(describe(&snapshot))),
         protection: snapshot.tags.remove(PROTECTION_TAG),
         ..tag.map(Into::into).unwrap_or_default()
     };

@@ -64,6 +64,28 @@ pub(crate) fn list(repository: &dyn Repository, wanted: &SnapshotQuery) -> Resul
     })
 }
 
+/// Finds a snapshot that is probably of `source`. Reads the repository only if the snapshot is not among the `listed` ones.
+pub(crate) fn find_by_id(
+    repository: &dyn Repository,
+    listed: &Listing,
+    source: &SourceId,
+    id: &str,
+) -> Result<Option<SnapshotInfo>, EngineError> {
+    if let Some(snapshot) = listed.find(id) {
+        return Ok(Some(snapshot.clone()));
+    }
+    if let Some(snapshot) = repository.list_including(source, &[id])?.find(id) {
+        return Ok(Some(snapshot.clone()));
+    }
+    // A renamed policy has another source.
+    Ok(repository.list()?.find(id).cloned())
+}
+
+/// Whether the snapshot's tag has the owners of its files. Only Holdfast scans a source for them.
+pub(crate) fn records_owners(snapshot: &SnapshotInfo) -> bool {
+    BackupMetadata::from_tags(&snapshot.tags).is_some_and(|tag| tag.unallocated.is_some())
+}
+
 /// The owners of the selection, unless the snapshot's tag already has them or they are unknown.
 fn read_owners(
     repository: &dyn Repository,
@@ -71,7 +93,7 @@ fn read_owners(
     selection: &[String],
 ) -> Option<Vec<BackupUser>> {
     let selection: Vec<_> = selection.iter().map(|path| tree::relative(path)).collect();
-    let was_scanned = BackupMetadata::from_tags(&snapshot.tags).is_some_and(|tag| tag.unallocated.is_some());
+    let was_scanned = records_owners(snapshot);
     if selection.is_empty() || (was_scanned && selection.contains(&PathBuf::new())) {
         return None;
     }

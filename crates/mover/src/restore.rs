@@ -15,7 +15,7 @@ use crate::method::Method;
 use crate::post::ResultsClient;
 use crate::preflight;
 use crate::progress::with_progress;
-use crate::resolve::all_readable;
+use crate::resolve::{all_readable, find_by_id};
 use crate::settings::Settings;
 use crate::tree;
 use holdfast_core::units;
@@ -131,13 +131,17 @@ fn plan_files<'a>(
             recorded => recorded?,
         }
     }
-    let options = engine_options(item, earlier.is_some(), method, attempt);
+    let mut options = engine_options(item, earlier.is_some(), method, attempt);
     // The checks of a volume that has data can take long, and kopia would notice only after the deletions that the
     // snapshot is gone or has a new ID. Restic's plan reads the snapshot again.
     let changes_data =
         options.delete_extra || (item.paths.is_empty() && options.existing != Existing::Reject);
     let snapshot = if engine == EngineKind::Kopia && changes_data && !item.dry_run {
-        &pick(&repository.list_source(&item.source)?, item)?
+        let listing = repository.list_source(&item.source)?;
+        if let Some(id) = &item.safety_backup {
+            options.safety_backup = find_by_id(repository, &listing, &item.source, id)?;
+        }
+        &pick(&listing, item)?
     } else {
         snapshot
     };
@@ -351,6 +355,7 @@ fn engine_options(item: &RestoreItem, resumed: bool, method: Method, attempt: At
         skip_permissions: item.options.skip_permissions,
         atomic: item.options.atomic,
         paths: item.paths.clone(),
+        safety_backup: None,
     }
 }
 
@@ -592,6 +597,7 @@ mod tests {
             skip_target: false,
             data_check: None,
             exclusive: false,
+            safety_backup: None,
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
             source: SourceId {

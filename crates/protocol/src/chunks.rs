@@ -51,7 +51,7 @@ pub struct ListedSnapshot {
     pub metadata: ListedMetadata,
 }
 
-/// The part of a snapshot's [`BackupMetadata`] that is needed to choose a backup. A Restore reads the rest itself.
+/// The part of a snapshot's [`BackupMetadata`] that is needed to choose a backup and to start its restore.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -88,6 +88,8 @@ pub struct ListedMetadata {
     pub restore_needs_root: bool,
     /// The value of [`crate::metadata::PROTECTION_TAG`]. Only for the newest snapshots of each source.
     pub protection: Option<String>,
+    /// What a lookup Job would find. Only for the newest snapshots of each source, and only if they record their owners.
+    pub resolved: Option<Box<crate::restore::ResolvedSnapshot>>,
 }
 
 impl From<BackupMetadata> for ListedMetadata {
@@ -109,6 +111,7 @@ impl From<BackupMetadata> for ListedMetadata {
             provenance: tag.provenance.filter(|text| text.len() <= PROVENANCE_LIMIT),
             restore_needs_root: false,
             protection: None,
+            resolved: None,
         }
     }
 }

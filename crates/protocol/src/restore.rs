@@ -102,6 +102,9 @@ pub struct RestoreItem {
     /// own class instead of [`RestoreResult::Incomplete`]. All attempts must have the same `uid`, snapshot and options.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
+    /// The ID of the snapshot that a rollback has just taken of the target. The mover checks whether it still describes the
+    /// target (`docs/design/engines.md#unchanged-files`).
+    pub safety_backup: Option<String>,
 }
 
 /// An exception to the check of a snapshot's data (`docs/design/engines.md#data-check`).
@@ -109,6 +112,8 @@ pub struct RestoreItem {
 pub enum DataCheck {
     /// The target is a new block volume, whose bytes are not data.
     Skip,
+    /// A dry run has read the sample, so the data only has to exist.
+    Exists,
     /// A verification found the snapshot damaged, and a sample could miss that damage.
     ReadAll,
 }

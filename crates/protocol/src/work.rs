@@ -322,6 +322,9 @@ pub struct BackupItem {
     /// Free-form description stored with the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
+    /// For a safety backup: the ID of the snapshot that the rollback restores. The data that this snapshot lacks is read back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_to: Option<String>,
     /// How the source is read and stored.
     #[serde(default)]
     pub options: BackupOptions,

@@ -130,6 +130,20 @@ async fn pod_that_mounts_a_restored_path_with_sub_path_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn single_path_and_discovered_snapshot_need_no_lookup() {
+    let env = TestEnv::protected().await;
+    env.set_fault(Op::Lookup, Fault::Stall);
+    env.ok("restore wiki --path v1 --yes --timeout 1m").await;
+
+    let env = env.replace_cluster().await;
+    env.init("--existing").await;
+    env.settle().await;
+    env.set_fault(Op::Lookup, Fault::Stall);
+    env.ok("restore pvc/data --timeout 1m").await;
+    assert!(env.files("data").contains_key("v1"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_flags_name_the_user() {
     let env = TestEnv::protected().await;
     allow_root(&env, Some("true"));

@@ -41,6 +41,7 @@ mod source_check;
 mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
+mod unchanged;
 mod verify;
 
 use crate::survey::Survey;
@@ -412,6 +413,9 @@ impl Connection {
         };
         let (survey, omitted) = source_scan::scan(&check, files, &request.options, is_safety)?;
         prepare(&mut request, survey);
+        if is_safety {
+            unchanged::read_every_file(&mut request);
+        }
         let arguments = create_arguments(&request, &read_from, omitted);
         let result = self.run_backup(&context, arguments, BackupInput::Directory(&read_from))?;
         self.created_snapshot(&context, &request, &result)
@@ -746,10 +750,10 @@ impl Repository for Connection {
         &self,
         snapshot: &SnapshotInfo,
         paths: &[String],
-        read_all: bool,
+        read: crate::DataToRead<'_>,
     ) -> Result<(), EngineError> {
         let selection = crate::selection::Selection::parse(paths)?;
-        self.check_selected_data(snapshot, &selection, read_all)
+        self.check_selected_data(snapshot, &selection, read)
     }
 
     fn verify_changes(

@@ -64,6 +64,14 @@ impl Connection {
             && self.session.throttle.download.is_none()
     }
 
+    /// Downloads these contents into the cache, several at a time and in whole packs, if that is faster than reading each.
+    pub(super) fn prefetch_contents(&self, ids: &[&str]) {
+        if self.may_prefetch(ids.len() as u64) && memory::is_available(COMMAND_MEMORY) {
+            let call = Call::new(CONTEXT, Access::ReadOnly, ["cache", "prefetch"].iter().chain(ids));
+            let _ = self.session.run_checked(&call).inspect_err(report);
+        }
+    }
+
     fn content_cache_bytes(&self) -> u64 {
         let sizes = self.settings.cache.as_ref().map(|cache| cache.sizes);
         u64::from(sizes.unwrap_or_default().contents[1]) << 20
@@ -162,7 +170,7 @@ impl Connection {
 }
 
 fn report(error: &EngineError) {
-    eprintln!("{error}. The restore continues without prefetching");
+    eprintln!("{error}. The Job continues without prefetching");
 }
 
 /// A process that is stopped until this value is dropped.

@@ -7,6 +7,7 @@ use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::metadata_diff::Entry;
 use super::prefetch::Prefetcher;
 use super::resume::{self, Finished};
+use super::unchanged::KnownFiles;
 use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
@@ -177,6 +178,8 @@ struct RestoreSource {
     files: u64,
     bytes: u64,
     access: Access,
+    /// The entries that the target already has are not read.
+    known: KnownFiles,
 }
 
 /// What a restore changes in the target.
@@ -218,6 +221,7 @@ impl<'a> Plan<'a> {
             files: sizes.files_new.saturating_add(sizes.files_unchanged),
             bytes: sizes.size_bytes,
             access: Access::ReadOnly,
+            known: KnownFiles::default(),
         };
         let changes = if options.paths.is_empty() {
             if !options.sparse {
@@ -229,6 +233,7 @@ impl<'a> Plan<'a> {
                 source.access = Access::Uncached;
                 connection.open(CONTEXT, source.access, CommandPhase::Working)?;
             }
+            source.known = connection.known_files(root, &to, options)?;
             Changes::Whole(connection.find_extra(&source, &to, true, options)?)
         } else {
             Changes::Selected(connection.select(root, &to, options)?)
@@ -322,6 +327,9 @@ impl Connection {
         }
         let mut extra = Extra::new(to, is_volume, options)?;
         self.walk_entries(source.root.as_deref(), |path, entry| {
+            if source.known.contains(path, entry) {
+                extra.keep_unchanged(path);
+            }
             extra.keep(path, entry.info().kind)
         })?;
         Ok(Some(extra))
@@ -410,6 +418,7 @@ impl Connection {
             files: entry.files(),
             bytes: entry.bytes(),
             access: Access::ReadOnly,
+            known: KnownFiles::default(),
         };
         let extra = self.find_extra(&source, &target, false, options)?;
         let finished = self.prepare_target(&source, extra, &target, options)?;
@@ -446,7 +455,7 @@ impl Connection {
         if options.existing == Existing::Replace {
             self.unlock_target(Some(root), to, options);
         }
-        match self.prepare_directory(root, to, options) {
+        match self.prepare_directory(root, &source.known, to, options) {
             // kopia skips the unreadable directories, and writes all other files again.
             Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => {
                 Ok(Finished::default())
@@ -467,6 +476,9 @@ impl Connection {
         let root = source.root.as_deref();
         progress.add_total(source.bytes);
         progress.add(finished.bytes);
+        if finished.files > 0 {
+            eprintln!("{} files need not be written", finished.files);
+        }
         let stderr = self.run_restore(source, finished, to, options, progress)?;
         let skipped = skipped_entries(&stderr, to);
         let mismatches = if skipped.is_empty() {
@@ -659,6 +671,7 @@ mod tests {
             skip_permissions: false,
             atomic: false,
             paths: Vec::new(),
+            safety_backup: None,
         };
         assert_eq!(
             flags(&options),

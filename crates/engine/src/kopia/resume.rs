@@ -1,13 +1,14 @@
 //! Lets a Kopia restore continue after an interruption (`docs/design/engines.md#resuming-a-restore`).
 //!
 //! kopia cannot compare a file with a snapshot. It can only skip the files that have the snapshot's size and modification
-//! time, so this module ensures that every such file is one that the restore has finished:
+//! time, so this module ensures that every such file is finished, or [known](super::unchanged) to be unchanged:
 //!
-//! 1. The first attempt changes the time of the existing files that kopia would skip.
+//! 1. The first attempt changes the time of the other existing files that kopia would skip.
 //! 2. kopia flushes each file before it sets the time, so the time never survives a crash without the contents.
 
 use super::Connection;
 use super::metadata_diff::Entry;
+use super::unchanged::KnownFiles;
 use crate::files::{FileInfo, FileKind};
 use crate::{Attempt, Attribute, EngineError, Existing, RestoreOptions};
 use jiff::{SignedDuration, Timestamp};
@@ -25,7 +26,7 @@ const TIME_TOLERANCE: SignedDuration = SignedDuration::from_secs(2);
 /// The precisions, in nanoseconds, with which filesystems store times.
 const TIME_PRECISIONS: [i128; 5] = [1, 100, 1_000, 1_000_000, 1_000_000_000];
 
-/// The files that earlier attempts finished.
+/// The files that earlier attempts finished, or that are unchanged.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Finished {
     pub(super) files: u64,
@@ -164,26 +165,29 @@ pub(super) fn prepare_file(path: &Path, options: &RestoreOptions) -> Result<(), 
 }
 
 impl Connection {
-    /// Ensures that kopia skips only the finished files of the directory `root`, and removes the temporary files of
-    /// earlier attempts. The directories under `to` must be writable.
+    /// Ensures that kopia skips only the finished and `known` files of the directory `root`, and removes the temporary
+    /// files of earlier attempts. The directories under `to` must be writable.
     ///
     /// # Errors
     /// If the snapshot's directories cannot be read, or a file in the target cannot be removed.
     pub(super) fn prepare_directory(
         &self,
         root: &str,
+        known: &KnownFiles,
         to: &Path,
         options: &RestoreOptions,
     ) -> Result<Finished, EngineError> {
         let is_resumed = options.attempt.is_resumed();
+        let skips_files = is_resumed || !known.is_empty();
         let replaces_files = options.existing == Existing::Replace && !options.delete_first;
         let mut finished = Finished::default();
-        if options.attempt == Attempt::Single || !(is_resumed || replaces_files) {
+        if options.attempt == Attempt::Single || !(skips_files || replaces_files) {
             return Ok(finished);
         }
         let mut temporary = TemporaryFiles::new(options);
         temporary.scan(to);
         self.walk_entries(Some(root), |path, entry| {
+            let is_known = known.contains(path, entry);
             let path = to.join(path);
             let info = entry.info();
             temporary.visit(&path);
@@ -200,13 +204,18 @@ impl Connection {
                 } else {
                     Ok(())
                 }
-            } else if is_resumed && is_finished(&found, info) {
+            } else if is_known && found.is_symlink() {
+                Ok(())
+            } else if (is_resumed || is_known) && is_finished(&found, info) {
                 reset_access(&path, &found, entry, options);
                 finished.files += 1;
                 finished.bytes += found.len();
                 Ok(())
-            } else if options.sparse || (is_resumed && found.is_symlink()) {
+            } else if options.sparse || (skips_files && found.is_symlink()) {
                 // A sparse restore finds only its own files. kopia would skip a symlink whatever its target.
+                fs::remove_file(&path)
+            } else if is_skipped(&found, info) && found.nlink() > 1 {
+                // A new time would also apply to the file's other names, which may have been checked already.
                 fs::remove_file(&path)
             } else if is_skipped(&found, info) {
                 invalidate(&path, info)

@@ -8,12 +8,14 @@
 
 use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
+use super::metadata_diff::Entry;
 use super::{Connection, IDS_PER_CALL, output};
 use crate::{Damage, EngineError, ErrorClass, SnapshotInfo};
 use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher as _;
+use std::path::Path;
 
 const CONTEXT: &str = "cannot verify backups";
 
@@ -38,6 +40,17 @@ pub(super) struct Chunk {
     pub(super) object: String,
     #[serde(rename = "l", default)]
     pub(super) bytes: u64,
+}
+
+/// A set of object IDs. It stores hashes, which need a tenth of the memory.
+#[derive(Default)]
+pub(super) struct SeenObjects(HashSet<u64>);
+
+impl SeenObjects {
+    /// Returns whether the ID is new.
+    pub(super) fn insert(&mut self, id: &str) -> bool {
+        self.0.insert(self.0.hasher().hash_one(id))
+    }
 }
 
 /// What is wrong with each damaged object, by ID.
@@ -141,8 +154,13 @@ impl Connection {
         snapshot: &SnapshotInfo,
         intact: &SnapshotInfo,
     ) -> Result<Option<Damage>, EngineError> {
-        let is_intact = match self.changed_files(snapshot, intact) {
-            Ok(changed) => self.are_readable(&changed)?,
+        let mut changed = Vec::new();
+        let mut seen = SeenObjects::default();
+        let walked = self.visit_new_files(intact, &mut seen, |_, _| {}).and_then(|()| {
+            self.visit_new_files(snapshot, &mut seen, |_, file| changed.push(file.obj.clone()))
+        });
+        let is_intact = match walked {
+            Ok(()) => self.are_readable(&changed)?,
             Err(error) if error.class() == ErrorClass::Damaged => false,
             Err(error) => return Err(error),
         };
@@ -153,27 +171,20 @@ impl Connection {
         Ok(self.find_damage(std::slice::from_ref(snapshot), 100)?.pop())
     }
 
-    /// The object IDs of the files in `snapshot` that `earlier` does not have.
-    fn changed_files(
+    /// Visits the files and symlinks of `snapshot` whose objects are not in `seen`, and adds all its objects.
+    pub(super) fn visit_new_files(
         &self,
         snapshot: &SnapshotInfo,
-        earlier: &SnapshotInfo,
-    ) -> Result<Vec<String>, EngineError> {
-        // Hashes need a tenth of the memory of IDs.
-        let hasher = RandomState::new();
-        let mut seen = HashSet::new();
-        self.walk_entries(earlier.root.as_deref(), |_, entry| {
-            Ok(seen.insert(hasher.hash_one(&entry.obj)))
-        })?;
-        let mut changed = Vec::new();
-        self.walk_entries(snapshot.root.as_deref(), |_, entry| {
-            let is_new = seen.insert(hasher.hash_one(&entry.obj));
+        seen: &mut SeenObjects,
+        mut visit: impl FnMut(&Path, &Entry),
+    ) -> Result<(), EngineError> {
+        self.walk_entries(snapshot.root.as_deref(), |path, entry| {
+            let is_new = seen.insert(&entry.obj);
             if is_new && !entry.obj.is_empty() && !output::is_directory_id(&entry.obj) {
-                changed.push(entry.obj.clone());
+                visit(path, entry);
             }
             Ok(is_new)
-        })?;
-        Ok(changed)
+        })
     }
 
     fn are_readable(&self, files: &[String]) -> Result<bool, EngineError> {

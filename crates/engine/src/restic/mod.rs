@@ -528,10 +528,10 @@ impl Repository for Connection {
         &self,
         snapshot: &SnapshotInfo,
         paths: &[String],
-        read_all: bool,
+        read: crate::DataToRead<'_>,
     ) -> Result<(), EngineError> {
         let selection = crate::selection::Selection::parse(paths)?;
-        let check = || self.check_selected_data(snapshot, &selection, read_all);
+        let check = || self.check_selected_data(snapshot, &selection, read);
         self.without_lock(crate::data_check::CONTEXT, check, |()| true)
     }
 

@@ -5,9 +5,10 @@
 use super::convert::{self, failed};
 use super::tree::{Indexed, Root};
 use super::{Connection, parse_id};
-use crate::data_check::{self, ChunkSample};
+use crate::data_check::{self, ChunkSample, DataToRead};
 use crate::selection::Selection;
 use crate::{Damage, EngineError, SnapshotInfo};
+use rayon::prelude::*;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
 use rustic_core::{DataId, Id, RusticError, RusticResult, TreeId};
 use std::collections::BTreeMap;
@@ -16,13 +17,16 @@ use std::path::Path;
 
 pub(super) const CONTEXT: &str = "cannot verify backups";
 
+/// The number of blobs, of up to 8 MiB, that a check downloads at the same time.
+const PARALLEL_READS: usize = 8;
+
 /// The first problem found, as `/<path>: <reason>`. Backend failures are errors.
 type Finding = RusticResult<Option<String>>;
 
 struct Verifier {
     indexed: Indexed,
-    /// Sizes of the packs in storage.
-    packs: BTreeMap<Id, u64>,
+    /// Sizes of the packs in storage. Until they are listed, every pack is assumed to exist.
+    packs: Option<BTreeMap<Id, u64>>,
     read_percent: u8,
     /// Whether blobs count as read without a request.
     assumes_readable: bool,
@@ -30,7 +34,7 @@ struct Verifier {
     sampler: RandomState,
     trees: BTreeMap<TreeId, Option<String>>,
     sampled: BTreeMap<DataId, Option<String>>,
-    /// A few of the blobs that exist and were not read.
+    /// A sample of the blobs that exist and were not read.
     unread: ChunkSample<DataId>,
 }
 
@@ -44,15 +48,10 @@ impl Connection {
     ) -> Result<Vec<Damage>, EngineError> {
         let mut verifier =
             Verifier::new(self, read_percent).map_err(|e| convert::index_failed(CONTEXT, &e))?;
-        if let Some(intact) = intact
-            && let Ok(file) = self
-                .opened
-                .get_file::<SnapshotFile>(&parse_id(CONTEXT, &intact.id)?)
-        {
-            verifier.assumes_readable = true;
-            verifier.tree(file.tree).map_err(|e| failed(CONTEXT, &e))?;
-            verifier.assumes_readable = false;
-        }
+        verifier.list_packs(self).map_err(|e| failed(CONTEXT, &e))?;
+        verifier
+            .assume_readable(self, intact)
+            .map_err(|e| failed(CONTEXT, &e))?;
         let mut damage = Vec::new();
         for snapshot in snapshots {
             let file = match self
@@ -80,14 +79,13 @@ impl Connection {
         &self,
         snapshot: &SnapshotInfo,
         selection: &Selection,
-        read_all: bool,
+        read: DataToRead<'_>,
     ) -> Result<(), EngineError> {
         use data_check::CONTEXT;
         let id = parse_id(CONTEXT, &snapshot.id)?;
         let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
-        let read_percent = if read_all { 100 } else { 0 };
-        let verifier = Verifier::new(self, read_percent).map_err(|e| convert::index_failed(CONTEXT, &e))?;
-        let found = verifier.check_selection(&file, selection).or_else(finding);
+        let verifier = Verifier::new(self, read.percent()).map_err(|e| convert::index_failed(CONTEXT, &e))?;
+        let found = verifier.check(self, &file, selection, read).or_else(finding);
         let Some(reason) = found.map_err(|e| failed(CONTEXT, &e))? else {
             return Ok(());
         };
@@ -105,23 +103,92 @@ fn finding(error: Box<RusticError>) -> Finding {
     }
 }
 
+fn read_blob(indexed: &Indexed, id: &DataId) -> Finding {
+    match indexed.cat_blob(BlobType::Data, id.to_hex().as_str()) {
+        Err(error) if convert::is_damage(&error) => {
+            let pack: Id = *indexed.get_index_entry(id)?.pack;
+            Ok(Some(format!("pack {pack} is missing or corrupt")))
+        }
+        read => read.map(|_| None),
+    }
+}
+
 impl Verifier {
     fn new(connection: &Connection, read_percent: u8) -> RusticResult<Self> {
-        // The index is read first, so that packs written meanwhile cannot appear to be missing.
-        let indexed = connection.indexed()?;
         Ok(Self {
-            indexed,
-            packs: connection.packs()?,
+            indexed: connection.indexed()?,
+            packs: None,
             read_percent,
             assumes_readable: false,
             sampler: RandomState::new(),
             trees: BTreeMap::new(),
             sampled: BTreeMap::new(),
-            unread: ChunkSample::new(),
+            unread: ChunkSample::new(DataToRead::Nothing),
         })
     }
 
-    fn check_selection(mut self, snapshot: &SnapshotFile, selection: &Selection) -> Finding {
+    /// The index was read first, so packs that were written meanwhile cannot appear to be missing.
+    fn list_packs(&mut self, connection: &Connection) -> RusticResult<()> {
+        self.packs = Some(connection.packs()?);
+        self.trees.clear();
+        Ok(())
+    }
+
+    /// Keeps the blobs of `snapshot` from being read, unless that snapshot is gone.
+    fn assume_readable(
+        &mut self,
+        connection: &Connection,
+        snapshot: Option<&SnapshotInfo>,
+    ) -> RusticResult<()> {
+        if let Some(snapshot) = snapshot
+            && let Ok(id) = parse_id(CONTEXT, &snapshot.id)
+            && let Ok(file) = connection.opened.get_file::<SnapshotFile>(&id)
+        {
+            self.assumes_readable = true;
+            self.tree(file.tree)?;
+            self.assumes_readable = false;
+        }
+        Ok(())
+    }
+
+    fn check(
+        mut self,
+        connection: &Connection,
+        snapshot: &SnapshotFile,
+        selection: &Selection,
+        read: DataToRead<'_>,
+    ) -> Finding {
+        self.unread = ChunkSample::new(read);
+        let is_fully_read = read == DataToRead::Sample
+            && !selection.is_everything()
+            && self.selection(snapshot, selection)?.is_none()
+            && self.unread.is_complete();
+        if !is_fully_read {
+            self.list_packs(connection)?;
+            if let DataToRead::NotIn(other) = read {
+                self.assume_readable(connection, other)?;
+            }
+            if let Some(problem) = self.selection(snapshot, selection)? {
+                return Ok(Some(problem));
+            }
+        }
+        let ids: Vec<_> = self.unread.within_budget().map(|(id, _)| id).collect();
+        let read_all = || {
+            ids.par_iter()
+                .find_map_any(|id| read_blob(&self.indexed, id).transpose())
+                .transpose()
+        };
+        // The global pool has one thread for each CPU, but these threads wait for the storage.
+        match rayon::ThreadPoolBuilder::new()
+            .num_threads(PARALLEL_READS)
+            .build()
+        {
+            Ok(pool) => pool.install(read_all),
+            Err(_) => read_all(),
+        }
+    }
+
+    fn selection(&mut self, snapshot: &SnapshotFile, selection: &Selection) -> Finding {
         let top = Path::new("");
         let mut pending = vec![(top.to_owned(), Root::find(&self.indexed, snapshot, top)?.children)];
         while let Some((parent, nodes)) = pending.pop() {
@@ -137,14 +204,6 @@ impl Verifier {
                     pending.push((path, self.indexed.get_tree(&tree)?.nodes));
                 }
             }
-        }
-        for id in self.unread.within_budget() {
-            let read = self.indexed.cat_blob(BlobType::Data, id.to_hex().as_str());
-            if read.as_ref().is_err_and(|error| convert::is_damage(error)) {
-                let pack: Id = *self.indexed.get_index_entry(&id)?.pack;
-                return Ok(Some(format!("pack {pack} is corrupt")));
-            }
-            read?;
         }
         Ok(None)
     }
@@ -185,16 +244,19 @@ impl Verifier {
         };
         let end = u64::from(entry.location.offset) + u64::from(entry.location.length);
         let pack: Id = *entry.pack;
-        if self.packs.get(&pack).is_none_or(|size| *size < end) {
+        if let Some(packs) = &self.packs
+            && packs.get(&pack).is_none_or(|size| *size < end)
+        {
             return Ok(Some(format!(": pack {pack} is missing or truncated")));
-        }
-        let hex = id.to_hex();
-        if self.sampler.hash_one(hex.as_str()) % 100 >= u64::from(self.read_percent) {
-            self.unread.offer(id, entry.location.length.into());
-            return Ok(None);
         }
         if let Some(known) = self.sampled.get(&id) {
             return Ok(known.clone());
+        }
+        let hex = id.to_hex();
+        if !self.assumes_readable && self.sampler.hash_one(hex.as_str()) % 100 >= u64::from(self.read_percent)
+        {
+            self.unread.offer(id, entry.location.length.into());
+            return Ok(None);
         }
         let found = if self.assumes_readable {
             None

@@ -13,7 +13,7 @@ use compare::Comparison;
 use holdfast_core::units;
 use holdfast_engine::savings::Savings;
 use holdfast_engine::survey::BLOCK;
-use holdfast_engine::{Repository, SnapshotInfo};
+use holdfast_engine::{DataToRead, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::restore::{DataCheck, Existing, Rejection, RestoreItem};
 use holdfast_protocol::work::EngineKind;
@@ -95,14 +95,18 @@ pub(crate) fn check_data(
     item: &RestoreItem,
     target_has_data: bool,
 ) -> Result<(), Failed> {
-    let is_exempt = item.options.ignore_errors || item.data_check == Some(DataCheck::Skip);
-    if is_exempt || !(target_has_data || item.dry_run) {
+    let read = match item.data_check {
+        Some(DataCheck::Skip) => return Ok(()),
+        Some(DataCheck::Exists) => DataToRead::Nothing,
+        Some(DataCheck::ReadAll) => DataToRead::All,
+        None => DataToRead::Sample,
+    };
+    if item.options.ignore_errors || !(target_has_data || item.dry_run) {
         return Ok(());
     }
     log("checking the backup's data");
-    let read_all = item.data_check == Some(DataCheck::ReadAll);
     repository
-        .check_data(snapshot, &item.paths, read_all)
+        .check_data(snapshot, &item.paths, read)
         .map_err(|error| {
             let mut failed = Failed::from(error);
             crate::failure::reject_if_permanent(&mut failed);

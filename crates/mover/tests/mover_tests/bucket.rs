@@ -5,10 +5,13 @@ use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
 use holdfast_testkit::s3;
 use std::fs;
-use std::net::SocketAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
@@ -63,6 +66,20 @@ impl State {
 fn is_download(root: &Path, path: &str) -> bool {
     let object = root.join(path.trim_start_matches('/')).metadata();
     object.is_ok_and(|object| object.is_file() && object.len() > 50_000)
+}
+
+/// Copies and counts bytes in the background, until either side closes.
+fn relay(from: &TcpStream, to: &TcpStream, counter: Arc<AtomicUsize>) {
+    let [mut from, mut to] = [from, to].map(|stream| stream.try_clone().unwrap());
+    to.set_nodelay(true).unwrap();
+    thread::spawn(move || {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = from.read(&mut buffer) {
+            counter.fetch_add(length, Ordering::Relaxed);
+            to.write_all(&buffer[..length])?;
+        }
+        to.shutdown(Shutdown::Write)
+    });
 }
 
 impl Bucket {
@@ -120,6 +137,22 @@ impl Bucket {
         let run = self.fixture.finish(self.command(self.fixture.spec(operation)));
         assert_eq!(run.class(), None, "{}", run.message);
         run
+    }
+
+    /// Sends later requests through a relay. The returned function gives the bytes of all responses so far.
+    pub fn count_downloaded_bytes(&mut self) -> impl Fn() -> usize + use<> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = std::mem::replace(&mut self.address, listener.local_addr().unwrap());
+        let total = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&total);
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let server = TcpStream::connect(server).unwrap();
+                relay(&client, &server, Arc::default());
+                relay(&server, &client, Arc::clone(&counter));
+            }
+        });
+        move || total.load(Ordering::Relaxed)
     }
 
     /// The path of each request that `work` sends.

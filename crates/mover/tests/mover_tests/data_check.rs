@@ -50,9 +50,9 @@ fn assert_refused(fixture: &Fixture, run: &Run, class: FailureClass) {
 fn missing_pack_refuses_the_rollback_and_is_not_reused_by_the_safety_backup(engine: EngineKind) {
     let (fixture, taken, pack) = with_large_file(engine);
     fs::remove_file(pack).unwrap();
-    let run = fixture.run(Operation::Restore {
-        item: rollback(&fixture, &taken),
-    });
+    let mut item = rollback(&fixture, &taken);
+    item.data_check = Some(DataCheck::Exists);
+    let run = fixture.run(Operation::Restore { item });
     assert_refused(&fixture, &run, FailureClass::SnapshotsDamaged);
     assert_restorable(&fixture, &fixture.run(safety_backup(&fixture)));
 }
@@ -135,14 +135,12 @@ fn checks_download_only_a_sample(engine: EngineKind) {
     let (bucket, mut item) = bucket_with_file(engine, 80 << 20);
     let downloads = |operation| bucket.downloads_of(|| bucket.run(operation));
     item.dry_run = true;
-    let samples = [
-        downloads(Operation::Restore { item: item.clone() }),
-        downloads(safety_backup(&bucket.fixture)),
-    ];
-    item.data_check = Some(DataCheck::ReadAll);
-    let all = downloads(Operation::Restore { item });
+    let [none, sample, all] = [Some(DataCheck::Exists), None, Some(DataCheck::ReadAll)].map(|check| {
+        item.data_check = check;
+        downloads(Operation::Restore { item: item.clone() })
+    });
     assert!(
-        samples.iter().all(|sample| (1..=all / 2).contains(sample)),
-        "{samples:?} of {all}"
+        none == 0 && (1..=all / 2).contains(&sample),
+        "{none} and {sample} of {all}"
     );
 }

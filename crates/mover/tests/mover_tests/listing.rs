@@ -170,6 +170,28 @@ fn posts_complete_listing() {
 }
 
 #[test]
+fn newest_backups_that_record_their_owners_are_listed_with_them() {
+    let fixture = Fixture::new();
+    let tagged = (0..5).map(|number| crate::rollback::backup_item(&fixture, &number.to_string(), false));
+    let items = tagged.chain([fixture.item("untagged")]).collect();
+    fixture.run(Operation::Backup { items });
+    let server = Server::start(&[]);
+    let list = Operation::List {
+        measure: None,
+        size: false,
+    };
+    fixture.run_spec(&fixture.with_results(list, server.endpoint()));
+    let body = server.requests.try_recv().unwrap().body;
+    let mut rows: Vec<holdfast_protocol::chunks::ListedSnapshot> = serde_json::from_slice(&body).unwrap();
+    rows.sort_by_key(|row| row.start_time);
+    let owners: Vec<_> = rows
+        .into_iter()
+        .map(|row| Some(row.metadata.resolved?.owners.len()))
+        .collect();
+    assert_eq!(owners, [None, Some(1), Some(1), Some(1), Some(1), None]);
+}
+
+#[test]
 fn posts_large_listing_in_chunks() {
     let fixture = Fixture::new();
     let path = format!("/pvc/{}", "a folder with a long name/".repeat(120));

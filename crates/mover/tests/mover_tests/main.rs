@@ -22,6 +22,7 @@ mod restic_key;
 mod restic_locks;
 mod restores;
 mod resume;
+mod rollback;
 mod source_scan;
 mod stalls;
 mod support;

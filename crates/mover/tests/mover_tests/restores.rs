@@ -52,6 +52,7 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
         skip_target: false,
         data_check: None,
         exclusive: false,
+        safety_backup: None,
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),
         source: source(),

@@ -293,6 +293,7 @@ impl Fixture {
     pub fn item(&self, uid: &str) -> BackupItem {
         BackupItem {
             uid: uid.to_owned(),
+            rollback_to: None,
             read_from: self.path("source").to_str().unwrap().to_owned(),
             source: source(),
             tags: BTreeMap::new(),

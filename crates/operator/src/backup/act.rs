@@ -359,6 +359,7 @@ async fn start(
     let own_tags = std::iter::once(metadata.tag()).chain(protection);
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
+        rollback_to: super::safety::rollback_to(view).map(str::to_owned),
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
         check: damage::backup_check(ctx, repository, view, &source),
         known: super::known::snapshots(ctx, repository, view, &source),

@@ -170,7 +170,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         policy.spec.credential_projection.as_ref(),
     )
     .await?;
-    let source = BackupVolume::from_policy(&policy.spec);
+    let source = super::safety::volume(view, &policy.spec, repository.central);
     source.check(ctx, &view.key()).await?;
     if repository.central {
         Box::pin(jobs::central::source::check(ctx, &namespace, source.pvc())).await?;

@@ -1,16 +1,33 @@
-//! Provides the settings of a safety backup whose SnapshotPolicy does not exist, as during a recovery
-//! (`docs/design/plugin.md#recovery`).
+//! Provides the settings in which a safety backup departs from its SnapshotPolicy, and all settings if that policy does
+//! not exist, as during a recovery (`docs/design/plugin.md#recovery`).
 
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
-use crate::jobs::{StartError, Workloads};
+use crate::jobs::{BackupVolume, StartError, Workloads};
 use crate::repository_state::access;
 use holdfast_api::policy::{CopyMethod, PolicySource};
-use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec};
+use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
 use holdfast_core::restore::FileAccess;
 use std::sync::Arc;
+
+/// The ID of the snapshot that a rollback restores after this backup. `None` unless the annotation has the form of an ID.
+pub fn rollback_to(view: &SnapshotView) -> Option<&str> {
+    let is_id = |id: &&str| (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    view.annotation(names::SAFETY_BACKUP).filter(is_id)
+}
+
+/// The volume that a backup reads. A rollback has stopped the application, so a copy would only add downtime, and would not
+/// prove which files are unchanged. Central movers still need one, and so does a policy that applies `fsGroup` to it.
+pub fn volume(view: &SnapshotView, policy: &SnapshotPolicySpec, is_central: bool) -> BackupVolume {
+    match BackupVolume::from_policy(policy) {
+        BackupVolume::Copy(copy) if copy.read_only && !is_central && rollback_to(view).is_some() => {
+            BackupVolume::Direct(copy.pvc)
+        }
+        volume @ (BackupVolume::Copy(_) | BackupVolume::Direct(_)) => volume,
+    }
+}
 
 /// The policy that takes the place of the missing one. It is never stored, and has no UID. It passes the same checks as a
 /// policy that the namespace could create. Returns `None` unless the Snapshot is a safety backup that names its PVC and

@@ -175,6 +175,9 @@ pub fn ready_patch(
     if listed.metadata.incomplete {
         patch["stats"]["incomplete"] = json!(true);
     }
+    if let Some(resolved) = &listed.metadata.resolved {
+        patch["source"] = json!(crate::jobs::volumes::recorded::source(resolved));
+    }
     // The listing has no file counts.
     let size = listed
         .size_bytes

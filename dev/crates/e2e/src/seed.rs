@@ -224,6 +224,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                 .iter()
                 .map(|m| BackupItem {
                     uid: m.uid.clone(),
+                    rollback_to: None,
                     read_from: read_from.clone(),
                     source: set.source(),
                     tags: BTreeMap::new(),

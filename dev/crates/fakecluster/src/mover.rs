@@ -125,6 +125,9 @@ impl StoredBackup {
     /// As a [`chunks::ListedSnapshot`].
     fn listed(&self) -> Value {
         let metadata = ListedMetadata {
+            resolved: self
+                .metadata()
+                .map(|_| serde_json::from_value(self.resolved()).unwrap()),
             protection: self.tags.get(PROTECTION_TAG).cloned(),
             ..self.metadata().map(Into::into).unwrap_or_default()
         };

@@ -129,6 +129,12 @@ impl VolumePlan {
             return Err(failure(Code::NotConfirmed, message));
         }
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
+        if let (Some(snapshot), Some(id)) = (&mut self.safety_backup, &resolved.kopia_snapshot_id) {
+            // The safety backup reads back the data that this snapshot lacks.
+            snapshot
+                .annotations_mut()
+                .insert(names::SAFETY_BACKUP.to_owned(), id.clone());
+        }
         let source = &mut self.volume.source;
         source.keep_choice(connection, &resolved).await?;
         self.restore.spec.source = source.spec.source.clone();

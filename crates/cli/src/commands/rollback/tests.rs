@@ -90,6 +90,37 @@ async fn rollback_asks_first_and_can_be_undone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn safety_backup_reads_the_live_volume_and_each_job_knows_the_other_backup() {
+    let env = changed().await;
+    // The cluster has no VolumeSnapshots, so a backup that needs a copy would not start.
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "copyMethod": "Snapshot" } }),
+    );
+    let running = async |step| {
+        env.reached(step).await;
+        let pods = env.list("pods");
+        let spec = pods
+            .iter()
+            .rev()
+            .find_map(|pod| pod["metadata"]["annotations"][holdfast_protocol::JOB_SPEC_ANNOTATION].as_str());
+        serde_json::from_str::<Value>(spec.unwrap()).unwrap()["operation"].take()
+    };
+    let (_, [check, backup, restore]) = tokio::join!(env.ok("rollback wiki --yes"), async {
+        [
+            running("check").await,
+            running("backup").await,
+            running("restore").await,
+        ]
+    });
+    let id = |index: usize| env.list("snapshots")[index]["status"]["snapshot"]["kopiaSnapshotID"].clone();
+    assert_eq!(check["restore"]["item"]["dataCheck"], Value::Null);
+    assert_eq!(backup["backup"]["items"][0]["rollbackTo"], id(0));
+    assert_eq!(restore["restore"]["item"]["dataCheck"], "Exists");
+    assert_eq!(restore["restore"]["item"]["safetyBackup"], id(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn backup_that_the_check_looked_up_is_the_one_restored() {
     let env = changed().await;
     let backup = env.list("snapshots").remove(0);

@@ -132,8 +132,10 @@ fn complete_or_look_up(
     let target = Target::of(&facts.restore);
     // Without a restore Job, only a lookup shows that the repository can be read.
     if target.runs_job(facts) {
-        // The recorded owners are those of the whole volume.
-        if let (Some(recorded), None) = (recorded, &spec.selection) {
+        // The recorded owners are those of the whole volume. If there are several, the selected paths may have fewer.
+        if let Some(recorded) = recorded
+            && (spec.selection.is_none() || recorded.owners.len() <= 1)
+        {
             return SourceLookup::Known(Box::new(snapshot.with_source(*recorded)));
         }
         let mover = spec.mover.as_ref();

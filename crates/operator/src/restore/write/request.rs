@@ -1,5 +1,6 @@
 //! Describes the Job that writes the files.
 
+use crate::cache::Term;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, Mover, short_hash};
@@ -25,6 +26,13 @@ pub fn mover(
 ) -> Mover {
     let target = Target::of(&facts.restore);
     let mut item = item(facts, snapshot);
+    if let Some(run) = facts.restore.labels().get(names::ROLLBACK)
+        && !item.dry_run
+    {
+        // A rollback creates its Restore only after the dry run has passed.
+        item.data_check = Some(DataCheck::Exists);
+        item.safety_backup = safety_backup(ctx, facts, run, repository);
+    }
     if damage::was_found_in(ctx, &repository.key, facts.source_namespace(), &item.snapshot_id) {
         item.data_check = Some(DataCheck::ReadAll);
     }
@@ -37,6 +45,24 @@ pub fn mover(
         jobs::volumes::block::write_device(&mut mover, target.uses_prime());
     }
     mover
+}
+
+/// The ID of the backup that the rollback `run` has taken of the target PVC, if it is in `repository`.
+fn safety_backup(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    run: &str,
+    repository: &RepositoryView,
+) -> Option<String> {
+    let pvc = facts.restore.spec.target.pvc_ref.as_ref()?;
+    let snapshots = ctx
+        .cache
+        .snapshots_with([Term::Pvc(facts.namespace(), &pvc.name)]);
+    let safety = snapshots.iter().find(|snapshot| {
+        snapshot.label(names::ROLLBACK) == Some(run)
+            && snapshot.recorded_unique_id() == repository.unique_id()
+    })?;
+    safety.snapshot_id().map(str::to_owned)
 }
 
 /// Whether Kubernetes must not replace a failed pod of the Job, because a second pod could overwrite what an application
@@ -85,6 +111,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         check_repository: false,
         skip_target: false,
         data_check: None,
+        safety_backup: None,
         dry_run: restore.spec.dry_run,
         check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),
         exclusive: Target::of(restore).is_exclusive(restore),

@@ -8,15 +8,13 @@ use crate::catalog::reappeared::scan_after;
 use crate::fake_api::objects::Objects;
 use crate::fixture::{Fixture, settle, snapshot_path};
 use holdfast_engine::{
-    BackupRequest, Effort, EngineError, ErrorClass, Listing, Maintainer, ProgressCounter, Reclaimed,
-    Repository, RestoreOptions, Restored, SnapshotInfo,
+    BackupRequest, Effort, EngineError, ErrorClass, Listing, Maintainer, Reclaimed, Repository, SnapshotInfo,
 };
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 /// A fake engine that loses deletions deterministically.
@@ -97,16 +95,6 @@ impl Repository for Kopia {
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
         panic!("unexpected call: pin {id}: {on}");
-    }
-
-    fn restore(
-        &self,
-        id: &str,
-        _: &Path,
-        _: &RestoreOptions,
-        _: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        panic!("unexpected call: restore {id}");
     }
 
     fn walk_files(

@@ -1,4 +1,4 @@
-//! Tests that the whole volume of a Snapshot that this operator recorded is restored without a lookup Job.
+//! Tests that a Snapshot whose owners are known is restored without a lookup Job.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, snapshot_path};
@@ -39,14 +39,14 @@ async fn first_job(fixture: &Fixture, extra: Value) -> Option<Value> {
 }
 
 #[tokio::test]
-async fn only_a_whole_volume_that_a_job_mounts_needs_no_lookup() {
+async fn volume_that_a_job_mounts_needs_no_lookup() {
     let new_pvc = json!({ "pvc": { "name": "lost" } });
     for (spec, operation) in [
         (json!({}), names::OP_RESTORE),
         (json!({ "dryRun": true }), names::OP_RESTORE),
         (json!({ "target": new_pvc }), names::OP_RESTORE),
         (json!({ "target": new_pvc, "dryRun": true }), names::OP_RESOLVE),
-        (json!({ "selection": { "paths": ["a"] } }), names::OP_RESOLVE),
+        (json!({ "selection": { "paths": ["a"] } }), names::OP_RESTORE),
     ] {
         let fixture = backed_up(json!([{ "uid": 1234, "gid": 1234 }])).await;
         let job = first_job(&fixture, spec.clone()).await.unwrap();
@@ -57,6 +57,16 @@ async fn only_a_whole_volume_that_a_job_mounts_needs_no_lookup() {
             assert_eq!(status["resolved"]["volume"]["labels"]["app"], "wiki");
         }
     }
+}
+
+#[tokio::test]
+async fn path_among_files_of_several_owners_is_looked_up() {
+    let fixture = backed_up(json!([{ "uid": 7, "gid": 7 }, { "uid": 8, "gid": 7 }])).await;
+    let job = first_job(&fixture, json!({ "selection": { "paths": ["a"] } })).await;
+    assert_eq!(
+        job.unwrap()["metadata"]["labels"][names::OP_LABEL],
+        names::OP_RESOLVE
+    );
 }
 
 #[tokio::test]

@@ -22,8 +22,7 @@ use crate::progress::print_line;
 use crate::s3_proxy::{LARGE_BYTES, Mode};
 use crate::sh;
 
-/// Every other file is large enough for the proxy to stall its download. There must be more of those than the 32 chunks
-/// that a rollback reads into kopia's cache before it writes (`docs/design/engines.md#data-check`).
+/// Every other file is large enough for the proxy to stall its download.
 const FILES: u64 = 100;
 /// A rollback and a restore into a new PVC for each engine.
 const RESTORES: usize = 2 * ACTIVE.len();

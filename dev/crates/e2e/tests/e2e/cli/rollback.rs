@@ -376,6 +376,25 @@ async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
+async fn rollback_writes_only_the_file_that_differs_although_its_size_and_time_are_the_same() -> Result<()> {
+    let app = App::new("only-changes", &["wiki"]).await?;
+    let write = |text| format!("echo {text} > wiki/page && touch -t 202001010000 wiki/page");
+    let inode = app
+        .exec("echo same > wiki/other && stat -c %i wiki/other")
+        .await?;
+    app.exec(&write("old")).await?;
+    app.back_up().await?;
+    app.exec(&write("new")).await?;
+    let output = app.tenant.expect(ROLL_BACK, 0, "To undo").await?;
+    assert_eq!(app.exec("cat wiki/page").await?, "old\n");
+    assert_eq!(app.exec("stat -c %i wiki/other").await?, inode);
+    app.undo(&output, "To undo").await?;
+    assert_eq!(app.exec("cat wiki/page").await?, "new\n");
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn missing_pack_neither_breaks_the_undo_nor_stops_the_application() -> Result<()> {
     let app = App::new("missing-pack", &["wiki"]).await?;
     app.exec("echo old > wiki/page").await?;

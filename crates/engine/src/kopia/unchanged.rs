@@ -1,0 +1,201 @@
+//! Proves which files of a volume a Kopia rollback need not write (`docs/design/engines.md#unchanged-files`).
+//!
+//! kopia cannot compare a file with a snapshot, but two snapshots can be compared. A safety backup therefore reads every
+//! file and records the volume's state. While that state is the same, the safety backup describes the volume's contents.
+
+use super::Connection;
+use super::metadata_diff::Entry;
+use crate::selection::Selectable as _;
+use crate::survey::{BLOCK, dense_size};
+use crate::{Attempt, BackupRequest, EngineError, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE};
+use rayon::prelude::*;
+use rustix::process::{getegid, geteuid, getgroups};
+use rustix::thread::{CapabilitySet, capabilities};
+use sha2::{Digest as _, Sha256};
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::fmt::Display;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// Makes a backup read every file, and records that together with the state of its source.
+pub(super) fn read_every_file(request: &mut BackupRequest) {
+    request.options.force_hash_percent = Some(100);
+    if let Ok(state) = volume_state(&request.read_from) {
+        request.tags.insert(TAG_VOLUME_STATE.to_owned(), state);
+    }
+}
+
+/// A hash of every entry under `root`, except the system directories. It includes each ctime, which the kernel updates
+/// with every change and which no process can set.
+fn volume_state(root: &Path) -> io::Result<String> {
+    let mut state = 0;
+    // One level at a time, because recursion could overflow the stack.
+    let mut level = vec![PathBuf::new()];
+    while !level.is_empty() {
+        let scanned: io::Result<Vec<_>> = level
+            .par_drain(..)
+            .map(|path| directory_state(root, &path))
+            .collect();
+        for (entries, subdirectories) in scanned? {
+            state ^= entries;
+            level.extend(subdirectories);
+        }
+    }
+    Ok(format!("{state:032x}"))
+}
+
+/// The hash of the entries of one directory, in any order, and its subdirectories. Paths are relative to `root`.
+fn directory_state(root: &Path, directory: &Path) -> io::Result<(u128, Vec<PathBuf>)> {
+    let mut state = 0;
+    let mut subdirectories = Vec::new();
+    for entry in fs::read_dir(root.join(directory))? {
+        let entry = entry?;
+        let path = directory.join(entry.file_name());
+        if is_system_directory(&path) {
+            continue;
+        }
+        let found = entry.metadata()?;
+        let times = [
+            found.ctime(),
+            found.ctime_nsec(),
+            found.mtime(),
+            found.mtime_nsec(),
+        ];
+        state ^= hash(&path, format_args!("{} {} {times:?}", found.ino(), found.len()));
+        if found.is_dir() {
+            subdirectories.push(path);
+        }
+    }
+    Ok((state, subdirectories))
+}
+
+fn is_system_directory(path: &Path) -> bool {
+    SYSTEM_DIRECTORIES.iter().any(|name| path == Path::new(name))
+}
+
+fn hash(path: &Path, details: impl Display) -> u128 {
+    let digest = Sha256::digest(
+        [
+            path.as_os_str().as_encoded_bytes(),
+            format!("\0{details}").as_bytes(),
+        ]
+        .concat(),
+    );
+    digest[..16]
+        .iter()
+        .fold(0, |hash, byte| (hash << 8) | u128::from(*byte))
+}
+
+/// The files and symlinks of a target whose contents are known, and that writing the same entry again would not change.
+#[derive(Default)]
+pub(super) struct KnownFiles(HashSet<u128>);
+
+impl KnownFiles {
+    /// Covers the path, the contents, and all metadata that kopia records.
+    fn key(path: &Path, entry: &Entry) -> u128 {
+        hash(path, format_args!("{} {:?}", entry.obj, entry.info()))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the target already has this entry of a snapshot, at the relative `path`.
+    pub(super) fn contains(&self, path: &Path, entry: &Entry) -> bool {
+        !self.is_empty() && self.0.contains(&Self::key(path, entry))
+    }
+}
+
+impl Connection {
+    /// The files of `to` that [`RestoreOptions::safety_backup`] describes, for a restore of the whole directory `root`.
+    /// Empty without proof.
+    ///
+    /// # Errors
+    /// If the directories of either snapshot cannot be read.
+    pub(super) fn known_files(
+        &self,
+        root: Option<&str>,
+        to: &Path,
+        options: &RestoreOptions,
+    ) -> Result<KnownFiles, EngineError> {
+        let mut known = KnownFiles::default();
+        // Only a first attempt keeps kopia from skipping other files. Later attempts take the known files for finished ones.
+        let applies = options.attempt == Attempt::First
+            && options.delete_extra
+            && options.owners
+            && !options.skip_times
+            && !options.skip_permissions;
+        let (true, Some(safety)) = (applies, &options.safety_backup) else {
+            return Ok(known);
+        };
+        let recorded = safety.tags.get(TAG_VOLUME_STATE);
+        if !recorded.is_some_and(|recorded| volume_state(to).is_ok_and(|state| state == *recorded)) {
+            eprintln!("restoring every file, because the volume may differ from its safety backup");
+            return Ok(known);
+        }
+        self.walk_entries(safety.root.as_deref(), |path, entry| {
+            // The volume's state does not cover these.
+            if is_system_directory(path) {
+                return Ok(false);
+            }
+            if !entry.is_directory() && equals_restored_file(&to.join(path), entry, options) {
+                known.0.insert(KnownFiles::key(path, entry));
+            }
+            Ok(true)
+        })?;
+        if options.delete_first && !self.fits_beside(&known, root, to)? {
+            eprintln!("restoring every file, because the changed files may not fit beside the others");
+            return Ok(KnownFiles::default());
+        }
+        Ok(known)
+    }
+
+    /// Whether the other entries of `root` fit in the free room, without holes. The checks of a restore that deletes files
+    /// first count on the room that it frees, and a known file can be larger than its sparse copy would be.
+    fn fits_beside(&self, known: &KnownFiles, root: Option<&str>, to: &Path) -> Result<bool, EngineError> {
+        let mut needed = 0_u64;
+        self.walk_entries(root, |path, entry| {
+            if !known.contains(path, entry) {
+                needed = needed.saturating_add(if entry.is_directory() {
+                    BLOCK
+                } else {
+                    dense_size(entry.bytes())
+                });
+            }
+            Ok(true)
+        })?;
+        Ok(rustix::fs::statvfs(to)
+            .is_ok_and(|volume| needed <= volume.f_bavail.saturating_mul(volume.f_frsize)))
+    }
+}
+
+/// Whether the file at `path` has the metadata that kopia would give a new file for `entry`. A new file has no hard links
+/// and no extended attributes, except the ACL that it inherits and the SELinux label of the volume.
+fn equals_restored_file(path: &Path, entry: &Entry, options: &RestoreOptions) -> bool {
+    let is_plain = path.symlink_metadata().is_ok_and(|found| {
+        found.nlink() == 1
+            && entry.differences(&found, options).is_empty()
+            && can_set_owner(found.uid(), found.gid())
+    });
+    is_plain
+        && !may_have_attribute(path, |name| name != "security.selinux")
+        && !may_have_attribute(path.parent().unwrap_or(path), |name| {
+            name == "system.posix_acl_default"
+        })
+}
+
+/// If this process cannot set the owner, a restored file belongs to the Job's user, which `--user` relies on.
+fn can_set_owner(uid: u32, gid: u32) -> bool {
+    let mut groups = getgroups().into_iter().flatten().chain([getegid()]);
+    (uid == geteuid().as_raw() && groups.any(|group| group.as_raw() == gid))
+        || capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::CHOWN))
+}
+
+fn may_have_attribute(path: &Path, matches: impl Fn(&OsStr) -> bool) -> bool {
+    match xattr::list(path) {
+        Ok(mut names) => names.any(|name| matches(&name)),
+        Err(cause) => cause.kind() != io::ErrorKind::Unsupported,
+    }
+}

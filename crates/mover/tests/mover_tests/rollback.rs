@@ -1,0 +1,284 @@
+//! Tests that a rollback writes only what differs, and that neither it nor its undo loses a file. The volume is the
+//! fixture's directory `source`.
+
+mod properties;
+
+use crate::bucket::Bucket;
+use crate::known_damage::{assert_restorable, corrupt};
+use crate::privileged::walk;
+use crate::restores::restore_item;
+use crate::support::{Fixture, Run, on_both_engines, random_bytes};
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
+use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
+use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem};
+use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
+use rustix::fs::{XattrFlags, getxattr, setxattr};
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, chown};
+use std::path::Path;
+
+on_both_engines! {
+    |engine| engine;
+    corrupt_data_that_only_the_safety_backup_needs_is_found, "needs kopia";
+    edit_that_keeps_size_and_time_is_rolled_back_and_can_be_undone, "needs kopia";
+    rollback_of_one_file_downloads_a_small_part_of_the_volume: "slow", "slow, needs kopia";
+    safety_backup_reads_only_the_changed_chunks_of_a_large_file: "slow", "slow, needs kopia";
+}
+
+/// A backup with the tag that the operator adds.
+pub fn backup_item(fixture: &Fixture, uid: &str, is_safety: bool) -> BackupItem {
+    let mut metadata = BackupMetadata::new("data", BackupUser::default(), false);
+    metadata.safety = is_safety;
+    BackupItem {
+        tags: [metadata.tag()].into(),
+        ..fixture.item(uid)
+    }
+}
+
+fn backup(fixture: &Fixture, uid: &str) -> Operation {
+    Operation::Backup {
+        items: vec![backup_item(fixture, uid, false)],
+    }
+}
+
+/// The safety backup of a rollback to `chosen`.
+fn safety_backup(fixture: &Fixture, chosen: &TakenSnapshot) -> Operation {
+    let mut item = backup_item(fixture, &format!("safety-{}", chosen.uid), true);
+    item.rollback_to = Some(chosen.snapshot_id.clone());
+    Operation::Backup { items: vec![item] }
+}
+
+/// The restore of a rollback whose dry run has passed.
+fn restore(fixture: &Fixture, chosen: &TakenSnapshot, safety: &TakenSnapshot) -> Operation {
+    let mut item = replace_volume(fixture, chosen);
+    item.exclusive = true;
+    item.data_check = Some(DataCheck::Exists);
+    item.safety_backup = Some(safety.snapshot_id.clone());
+    Operation::Restore { item }
+}
+
+fn replace_volume(fixture: &Fixture, chosen: &TakenSnapshot) -> RestoreItem {
+    let mut item = restore_item(fixture, chosen, Existing::Replace);
+    item.to = fixture.path("source").display().to_string();
+    item.options.delete_extra = true;
+    item
+}
+
+#[track_caller]
+fn succeeded(run: Run) -> Run {
+    assert_eq!(run.class(), None, "{}", run.message);
+    run
+}
+
+#[track_caller]
+fn take(fixture: &Fixture, backup: Operation) -> TakenSnapshot {
+    succeeded(fixture.run(backup)).taken().remove(0)
+}
+
+/// Returns the safety backup.
+fn roll_back(fixture: &Fixture, chosen: &TakenSnapshot) -> TakenSnapshot {
+    let safety = take(fixture, safety_backup(fixture, chosen));
+    succeeded(fixture.run(restore(fixture, chosen, &safety)));
+    safety
+}
+
+/// Replaces the first byte of a file, and keeps its size and modification time.
+fn edit_in_place(path: &Path, byte: u8) -> std::io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    let modified = file.metadata()?.modified()?;
+    file.write_all_at(&[byte], 0)?;
+    file.set_modified(modified)
+}
+
+fn first_byte(fixture: &Fixture, path: &str) -> char {
+    fs::read(fixture.path(path)).unwrap()[0].into()
+}
+
+/// Differs after any change to the file or its metadata.
+fn change_time(fixture: &Fixture, path: &str) -> (i64, i64) {
+    let found = fixture.path(path).metadata().unwrap();
+    (found.ctime(), found.ctime_nsec())
+}
+
+fn corrupt_data_that_only_the_safety_backup_needs_is_found(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    for number in 0..60 {
+        fs::write(fixture.path(&format!("source/{number}")), random_bytes(20_000)).unwrap();
+    }
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    let packs = fixture.path(match engine {
+        EngineKind::Kopia => "repository/p",
+        EngineKind::Restic => "repository/data",
+    });
+    let earlier = walk(&packs);
+    fs::write(fixture.path("source/added"), random_bytes(200)).unwrap();
+    take(&fixture, backup(&fixture, "second"));
+    let new = walk(&packs)
+        .into_iter()
+        .filter(|path| path.is_file() && !earlier.contains(path));
+    corrupt(
+        &new.min_by_key(|pack| pack.metadata().unwrap().len()).unwrap(),
+        100,
+    );
+
+    let safety = fixture.run(safety_backup(&fixture, &chosen));
+    match engine {
+        EngineKind::Kopia => drop(assert_restorable(&fixture, &safety)),
+        // Restic cannot replace a corrupt pack, so the rollback ends before it deletes the file.
+        EngineKind::Restic => assert_eq!(safety.class(), Some(FailureClass::SnapshotsDamaged)),
+    }
+}
+
+fn edit_that_keeps_size_and_time_is_rolled_back_and_can_be_undone(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    edit_in_place(&fixture.path("source/a"), b'x').unwrap();
+    let safety = roll_back(&fixture, &chosen);
+    assert_eq!(first_byte(&fixture, "source/a"), 'a');
+    // The next backup must not take the file from the safety backup, where it has the same size and time.
+    assert_restorable(&fixture, &fixture.run(backup(&fixture, "next")));
+    roll_back(&fixture, &safety);
+    assert_eq!(first_byte(&fixture, "source/a"), 'x');
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn interrupted_rollback_writes_the_changed_file_and_leaves_the_other_alone() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    edit_in_place(&fixture.path("source/a"), b'x').unwrap();
+    let before = change_time(&fixture, "source/sub/b");
+    let safety = take(&fixture, safety_backup(&fixture, &chosen));
+    let fail = "case \"$*\" in *'snapshot restore'*) exit 1;; esac";
+    assert!(
+        fixture
+            .run_wrapped(fail, restore(&fixture, &chosen, &safety))
+            .class()
+            .is_some()
+    );
+    succeeded(fixture.run(restore(&fixture, &chosen, &safety)));
+    assert_eq!(first_byte(&fixture, "source/a"), 'a');
+    assert_eq!(change_time(&fixture, "source/sub/b"), before);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn rollback_without_proof_writes_every_file() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    let assert_full_restore = |safety: &TakenSnapshot| {
+        let before = change_time(&fixture, "source/sub/b");
+        succeeded(fixture.run(restore(&fixture, &chosen, safety)));
+        assert_eq!(first_byte(&fixture, "source/a"), 'a');
+        assert_ne!(change_time(&fixture, "source/sub/b"), before);
+    };
+    // An ordinary backup does not read this edit.
+    edit_in_place(&fixture.path("source/a"), b'x').unwrap();
+    assert_full_restore(&take(&fixture, backup(&fixture, "ordinary")));
+    // A pod writes after the safety backup.
+    let safety = take(&fixture, safety_backup(&fixture, &chosen));
+    edit_in_place(&fixture.path("source/a"), b'x').unwrap();
+    assert_full_restore(&safety);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    for name in ["source/changed", "source/unchanged"] {
+        File::create(fixture.path(name))
+            .unwrap()
+            .set_len(8 << 20)
+            .unwrap();
+    }
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    edit_in_place(&fixture.path("source/changed"), b'x').unwrap();
+    let before = change_time(&fixture, "source/unchanged");
+    roll_back(&fixture, &chosen);
+    assert_eq!(first_byte(&fixture, "source/changed"), '\0');
+    assert_eq!(fixture.path("source/changed").metadata().unwrap().blocks(), 0);
+    assert_eq!(change_time(&fixture, "source/unchanged"), before);
+}
+
+#[test]
+#[ignore = "slow, needs kopia, root"]
+fn unchanged_files_get_the_owner_and_the_acl_that_a_full_restore_gives_them() {
+    let (fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
+    for path in ["source", "source/sub", "source/sub/b"] {
+        chown(fixture.path(path), Some(1050), Some(2000)).unwrap();
+    }
+    let run = |operation| succeeded(fixture.run_as(1050, operation));
+    let chosen = run(backup(&fixture, "first")).taken().remove(0);
+    // Version 2, with entries for the owner, user 7, the group, the mask and others.
+    let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 7, 0, 7, 0, 0, 0]);
+    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+    setxattr(
+        fixture.path("source/sub"),
+        "system.posix_acl_default",
+        &acl,
+        XattrFlags::empty(),
+    )
+    .unwrap();
+    let safety = run(safety_backup(&fixture, &chosen)).taken().remove(0);
+    run(restore(&fixture, &chosen, &safety));
+    assert_eq!(fixture.path("source/a").metadata().unwrap().uid(), 1050);
+    getxattr(
+        fixture.path("source/sub/b"),
+        "system.posix_acl_access",
+        &mut [0_u8; 100][..],
+    )
+    .unwrap();
+}
+
+fn rollback_of_one_file_downloads_a_small_part_of_the_volume(engine: EngineKind) {
+    const FILES: usize = 5_000;
+    const FILE_BYTES: usize = 20_000;
+    let mut bucket = Bucket::new(engine);
+    let downloaded = bucket.count_downloaded_bytes();
+    let fixture = &bucket.fixture;
+    for number in 0..FILES {
+        let directory = fixture.path(&format!("source/{}", number / 100));
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(number.to_string()), random_bytes(FILE_BYTES)).unwrap();
+    }
+    let chosen = bucket.run(backup(fixture, "first")).taken().remove(0);
+    let file = fixture.path("source/0/0");
+    let original = fs::read(&file).unwrap();
+    fs::write(&file, random_bytes(FILE_BYTES)).unwrap();
+
+    let before = downloaded();
+    let mut item = replace_volume(fixture, &chosen);
+    (item.dry_run, item.check_safety_backup) = (true, true);
+    let mut safety = Vec::new();
+    let requests = [
+        bucket.requests_of(|| bucket.run(Operation::Restore { item })),
+        bucket.requests_of(|| safety = bucket.run(safety_backup(fixture, &chosen)).taken()),
+        bucket.requests_of(|| bucket.run(restore(fixture, &chosen, &safety[0]))),
+    ];
+    let bytes = downloaded() - before;
+    println!(
+        "{engine:?}: {bytes} bytes, {:?} requests",
+        requests.map(|paths| paths.len())
+    );
+    assert!(fs::read(&file).unwrap() == original);
+    assert!(bytes <= FILES * FILE_BYTES / 10, "{bytes}");
+}
+
+fn safety_backup_reads_only_the_changed_chunks_of_a_large_file(engine: EngineKind) {
+    let mut bucket = Bucket::new(engine);
+    let downloaded = bucket.count_downloaded_bytes();
+    let fixture = &bucket.fixture;
+    let mut contents = random_bytes(48 << 20);
+    fs::write(fixture.path("source/large"), &contents).unwrap();
+    let chosen = bucket.run(backup(fixture, "first")).taken().remove(0);
+    // Both the new bytes and the new files exceed a restore's sample.
+    contents.extend(random_bytes(20 << 20));
+    fs::write(fixture.path("source/large"), &contents).unwrap();
+    for number in 0..300 {
+        fs::write(fixture.path(&format!("source/{number}")), random_bytes(100)).unwrap();
+    }
+    let before = downloaded();
+    bucket.run(safety_backup(fixture, &chosen));
+    let mebibytes = (downloaded() - before) >> 20;
+    assert!((20..48).contains(&mebibytes), "{mebibytes}");
+}
