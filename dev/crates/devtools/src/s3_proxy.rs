@@ -1,11 +1,11 @@
-//! An HTTP proxy in front of an S3 server that delays, breaks or rejects requests.
+//! An HTTP proxy in front of an S3 server that counts, delays, breaks or rejects requests.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -71,6 +71,17 @@ struct State {
     stalls_bucket: Option<BucketFilter>,
     affected: BTreeSet<Request>,
     latency: Duration,
+    traffic: Traffic,
+    /// The bytes per second that all responses share, and the time at which the bytes so far have been sent.
+    link: Option<(f64, Instant)>,
+}
+
+/// What the proxy has forwarded.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    pub requests: u32,
+    /// The bytes of the responses, with their headers.
+    pub downloaded_bytes: usize,
 }
 
 /// A handle to a proxy that runs until the process exits.
@@ -99,6 +110,28 @@ impl Proxy {
         Ok(address)
     }
 
+    /// Limits the total rate of all responses.
+    pub fn limit_downloads(&self, bytes_per_second: f64) {
+        self.state().link = Some((bytes_per_second, Instant::now()));
+    }
+
+    /// Returns the traffic since the last call.
+    pub fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.state().traffic)
+    }
+
+    /// Counts a part of a response, and returns how long it must wait for the link.
+    fn reserve_download(&self, bytes: usize) -> Duration {
+        let mut state = self.state();
+        state.traffic.downloaded_bytes += bytes;
+        let Some((bytes_per_second, busy_until)) = &mut state.link else {
+            return Duration::ZERO;
+        };
+        let now = Instant::now();
+        *busy_until = now.max(*busy_until) + Duration::from_secs_f64(bytes as f64 / *bytes_per_second);
+        busy_until.duration_since(now)
+    }
+
     pub fn set(&self, mode: Mode) {
         let mut state = self.state();
         state.mode = mode;
@@ -122,6 +155,7 @@ impl Proxy {
 
     /// Waits while the request is stalled, and returns the mode that then applies to the request.
     fn admit(&self, request: &Request) -> Mode {
+        self.state().traffic.requests += 1;
         let latency = self.state().latency;
         thread::sleep(latency);
         loop {
@@ -220,6 +254,7 @@ impl Proxy {
             if self.state().mode == Mode::Dropping {
                 return client.write_all(&buffer[..length / 2]);
             }
+            thread::sleep(self.reserve_download(length));
             client.write_all(&buffer[..length])?;
         }
         Ok(())

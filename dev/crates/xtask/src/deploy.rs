@@ -93,13 +93,7 @@ pub fn install_rootless(running: &mut Running, operator: &Path, mover: &Path, se
     let images = [rootless::OPERATOR_IMAGE, rootless::MOVER_IMAGE];
     let set = [set, &["replicaCount=1".to_owned()]].concat();
     let workspace = &running.paths.workspace;
-    install_chart(
-        workspace,
-        &workspace.join(CHART),
-        &running.kubeconfig(),
-        images,
-        &set,
-    )?;
+    install_chart(workspace, &running.kubeconfig(), images, &set)?;
     rootless::start(running, NAMESPACE, operator, mover)
 }
 
@@ -237,13 +231,12 @@ pub fn load(running: &Running, images: &Images) -> Result<()> {
 /// Installs or upgrades the chart and waits until the operator is ready.
 pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[String]) -> Result<()> {
     let references = [&images.operator, &images.mover].map(|image| image.reference.as_str());
-    install_chart(workspace, &workspace.join(CHART), kubeconfig, references, set)
+    install_chart(workspace, kubeconfig, references, set)
 }
 
-/// Like [`install`], for any chart directory and the references of the two images.
-pub fn install_chart(
+/// Like [`install`], for the references of the two images.
+fn install_chart(
     workspace: &Path,
-    chart: &Path,
     kubeconfig: &Path,
     [operator, mover]: [&str; 2],
     set: &[String],
@@ -252,7 +245,7 @@ pub fn install_chart(
     let step = ProgressStep::start("installing the chart");
     let mut command = cmd(&helm, ["upgrade", "--install", "holdfast"]);
     command
-        .arg(chart)
+        .arg(workspace.join(CHART))
         .arg(format!("--kubeconfig={}", kubeconfig.display()))
         .args(["--namespace", NAMESPACE, "--create-namespace"])
         .arg(format!("--set-string=image.operator={operator}"))

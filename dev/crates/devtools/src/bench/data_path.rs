@@ -8,6 +8,7 @@ mod many_snapshots;
 mod new_pvc;
 pub mod process;
 mod repository;
+mod rollback;
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
@@ -38,12 +39,13 @@ pub struct Limits {
     seconds_ratio: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     prefetched_restore_ratio: f64,
-    /// Time of `backup` or `restore --path` of a tiny volume, relative to an empty Job.
-    command_ratio: f64,
-    /// CPU time and memory of a one-file Kopia backup beside 30,000 snapshots, relative to the CLI.
-    many_snapshots_ratio: f64,
-    /// Time of `init` and of a restore into a new PVC, relative to the build of `--earlier`.
-    earlier_build_ratio: f64,
+    /// The download of a rollback of one file, in percent of the volume's size.
+    rollback_download_percent: f64,
+    /// The S3 requests of that rollback with each engine.
+    rollback_requests_kopia: f64,
+    rollback_requests_restic: f64,
+    /// The downtime of a rollback of one small file, relative to one that restores every file.
+    rollback_downtime_ratio: f64,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -59,9 +61,6 @@ pub struct Args {
     /// For `data-path`: directory for the small files and their repositories. Needs 5 GiB.
     #[arg(long, default_value = "/dev/shm")]
     scratch: PathBuf,
-    /// For `data-path/new-pvc`: directory with the three binaries and `charts/holdfast` of a build to compare with.
-    #[arg(long)]
-    earlier: Option<PathBuf>,
 }
 
 /// Runs the selected parts. The Kopia parts need kopia.
@@ -95,20 +94,21 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         restore_memory(&fixtures.in_scratch(kopia)?, args.files)
     });
     part("many-snapshots-kopia", kopia, &|| {
-        many_snapshots::measure(&fixtures.in_scratch(kopia)?, runs, limits)
+        many_snapshots::measure(&fixtures.in_scratch(kopia)?, runs)
     });
     let runtime = tokio::runtime::Runtime::new()?;
     part("new-pvc-kopia", kopia, &|| {
-        let earlier = args.earlier.as_ref().map(std::path::absolute).transpose()?;
-        let server = fixtures.s3()?.address;
-        runtime.block_on(Box::pin(new_pvc::measure(
-            harness,
-            earlier.as_deref(),
-            server,
-            limits,
-        )))
+        runtime.block_on(Box::pin(new_pvc::measure(harness, fixtures.s3()?.address)))
     });
-    runtime.block_on(Box::pin(commands::run(&fixtures, limits)))
+    for (name, engine) in ENGINES {
+        part(&format!("rollback-{name}"), engine, &|| {
+            runtime.block_on(Box::pin(rollback::traffic(&fixtures, engine, limits)))
+        });
+        part(&format!("downtime-{name}"), engine, &|| {
+            runtime.block_on(Box::pin(rollback::downtime(&fixtures, engine, limits)))
+        });
+    }
+    runtime.block_on(Box::pin(commands::run(&fixtures)))
 }
 
 /// Provides each part with its programs and storage.

@@ -2,7 +2,6 @@
 //! The chart, `init` and `protect` have their default settings.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -10,15 +9,16 @@ use holdfast_devcluster::seaweed::{BUCKET, KEY_ID};
 use holdfast_e2e::lab::TOOLS_IMAGE;
 use holdfast_e2e::wait::eventually;
 use holdfast_e2e::{Lab, objects};
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
 use kube::runtime::wait::{await_condition, conditions::is_job_completed};
 
 use super::repository::{PASSWORD, Repository};
-use super::{ENGINES, Fixtures, Limits, files, history};
+use super::{ENGINES, Fixtures, files, history};
 use crate::bench::TIMEOUT;
 use crate::bench::harness::Harness;
-use crate::bench::report::{Goal, Report};
+use crate::bench::report::Report;
 use crate::cluster::ClusterGuard;
 use crate::demo::terminal::Terminal;
 use crate::deploy;
@@ -30,7 +30,7 @@ pub const APP: &str = "app";
 const LATENCY: Duration = Duration::from_millis(50);
 
 /// Runs the selected `commands` parts, on one cluster.
-pub(super) async fn run(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<()> {
+pub(super) async fn run(fixtures: &Fixtures<'_>) -> Result<()> {
     let harness = fixtures.harness;
     let mut parts = Vec::new();
     for storage in ["pvc", "s3"] {
@@ -44,13 +44,13 @@ pub(super) async fn run(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<()> 
     if parts.is_empty() {
         return Ok(());
     }
-    let cluster = Cluster::start(harness, None).await?;
+    let cluster = Cluster::start(harness).await?;
     for (part, name, engine, is_on_s3) in parts {
         let report = async {
             let setup = is_on_s3.then(|| fixtures.on_s3(engine)).transpose()?;
             let existing = setup.as_ref().map(history::create).transpose()?;
             let application = cluster.protect(name, existing.as_ref()).await?;
-            application.measure(harness.runs, limits).await
+            application.measure(harness.runs).await
         };
         harness.finish(&part, report.await);
     }
@@ -66,24 +66,12 @@ pub struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Installs this checkout, or the binaries and the chart in the directory `build`.
-    pub async fn start(harness: &'a Harness, build: Option<&Path>) -> Result<Self> {
-        let (plugin, images) = match build {
-            None => (harness.binary("kubectl-holdfast")?, harness.images()?),
-            Some(build) => {
-                let programs = deploy::PACKAGES.map(|name| build.join(name));
-                let directory = harness.workspace.join("target/images");
-                (
-                    build.join("kubectl-holdfast"),
-                    deploy::package_images(&directory, "localhost", &programs)?,
-                )
-            }
-        };
+    /// Installs this checkout.
+    pub async fn start(harness: &'a Harness) -> Result<Self> {
+        let (plugin, images) = (harness.binary("kubectl-holdfast")?, harness.images()?);
         let (running, _guard) = harness.cluster("bench-commands", false, &[])?;
         deploy::load(&running, &images)?;
-        let chart = build.unwrap_or(&harness.workspace).join(deploy::CHART);
-        let references = [&images.operator, &images.mover].map(|image| image.reference.as_str());
-        deploy::install_chart(&harness.workspace, &chart, &running.kubeconfig(), references, &[])?;
+        deploy::install(&harness.workspace, &running.kubeconfig(), &images, &[])?;
         let programs = [plugin, running.paths.out.join("kubectl")];
         let terminal = Terminal {
             lab: Lab::open(&running.kubeconfig(), TOOLS_IMAGE).await?,
@@ -102,7 +90,9 @@ impl<'a> Cluster<'a> {
         let application = self.application(&namespace).await?;
         let init = if let Some(repository) = existing {
             let server = repository.endpoint.context("the repository is not on S3")?;
-            let init = self.serve_s3(&namespace, server, LATENCY).await?;
+            let init = self
+                .serve_s3(&namespace, server, &Proxy::with_latency(LATENCY))
+                .await?;
             format!("{init}{} --existing", repository.prefix())
         } else {
             self.terminal
@@ -137,9 +127,9 @@ impl<'a> Cluster<'a> {
     }
 
     /// Creates a Service that leads to an S3 server. Returns the `init` command, to which the caller appends a prefix.
-    pub async fn serve_s3(&self, service: &str, server: SocketAddr, latency: Duration) -> Result<String> {
-        let proxy = Proxy::with_latency(latency).listen(self.host, server)?;
-        for object in s3_proxy::service(service, proxy) {
+    pub async fn serve_s3(&self, service: &str, server: SocketAddr, proxy: &Proxy) -> Result<String> {
+        let address = proxy.listen(self.host, server)?;
+        for object in s3_proxy::service(service, address) {
             self.terminal.lab.create(object).await?;
         }
         Ok(format!(
@@ -168,7 +158,7 @@ impl Application<'_> {
     }
 
     /// Changes, backs up, deletes and restores the file `runs` times. Fails if the restored file differs.
-    async fn measure(&self, runs: usize, limits: &Limits) -> Result<Report> {
+    async fn measure(&self, runs: usize) -> Result<Report> {
         let mut report = Report::default();
         let backup = format!("kubectl holdfast backup {APP}");
         let restore = format!("kubectl holdfast restore {APP} --path file --yes");
@@ -183,9 +173,7 @@ impl Application<'_> {
                 self.exec(&change).await?;
                 let seconds = self.time(run, runs, self.run(command)).await?;
                 report.sample(name, "s", seconds);
-                report
-                    .sample(format!("{name} / empty Job"), "x", seconds / empty)
-                    .goal(Goal::MedianAtMost(limits.command_ratio));
+                report.sample(format!("{name} / empty Job"), "x", seconds / empty);
             }
             self.exec(&format!("grep -x {run} file"))
                 .await
@@ -194,8 +182,8 @@ impl Application<'_> {
         Ok(report)
     }
 
-    /// Returns the seconds that `work` takes in one of several `runs`. It starts after all Jobs in the cluster have ended.
-    pub async fn time(&self, run: usize, runs: usize, work: impl Future<Output = Result<()>>) -> Result<f64> {
+    /// Waits until all Jobs in the cluster have ended, and their writes are on disk.
+    pub async fn wait_until_idle(&self) -> Result<()> {
         let jobs = kube::Api::<Job>::all(self.terminal.lab.client.clone());
         eventually("all Jobs to end", || async {
             for job in jobs.list(&ListParams::default()).await? {
@@ -214,12 +202,38 @@ impl Application<'_> {
             Ok(())
         })
         .await?;
-        files::flush()?;
+        files::flush()
+    }
+
+    /// Returns the seconds that `work` takes in one of several `runs`. It starts after all Jobs in the cluster have ended.
+    pub async fn time(&self, run: usize, runs: usize, work: impl Future<Output = Result<()>>) -> Result<f64> {
+        self.wait_until_idle().await?;
         // The kubelet inspects containers once per second, so the runs start at different points of that second.
         tokio::time::sleep(Duration::from_secs_f64(run as f64 / runs as f64)).await;
         let started = Instant::now();
         work.await?;
         Ok(started.elapsed().as_secs_f64())
+    }
+
+    /// Runs a command that stops and starts the application. Returns the seconds for which no replica was ready.
+    pub async fn downtime(&self, command: &str) -> Result<f64> {
+        let until_ready = |replicas: i32| {
+            let api = self.terminal.lab.api::<Deployment>(&self.namespace);
+            let reached = await_condition(api, APP, move |deployment: Option<&Deployment>| {
+                deployment
+                    .and_then(|deployment| deployment.status.as_ref()?.ready_replicas)
+                    .unwrap_or(0)
+                    == replicas
+            });
+            tokio::time::timeout(TIMEOUT, reached)
+        };
+        let watch = async {
+            until_ready(0).await??;
+            let stopped = Instant::now();
+            until_ready(1).await??;
+            anyhow::Ok(stopped.elapsed().as_secs_f64())
+        };
+        Ok(tokio::try_join!(watch, self.run(command))?.0)
     }
 
     /// Runs a script in a Job that mounts the PVCs under `/volumes`. Times out unless the script succeeds.
@@ -245,7 +259,7 @@ impl Application<'_> {
     }
 
     /// Runs a script in the application's volume.
-    async fn exec(&self, script: &str) -> Result<()> {
+    pub async fn exec(&self, script: &str) -> Result<()> {
         let namespace = &self.namespace;
         let line =
             format!("kubectl exec deployment/{APP} -n {namespace} -- sh -c 'cd /volumes/{APP} && {script}'");

@@ -30,6 +30,14 @@ pub fn write_many(root: &Path, numbers: Range<u32>, length: impl Fn(usize) -> us
     Ok(())
 }
 
+/// A shell script that writes `count` files of `bytes` each, 100 per directory. The first file is `0/0`.
+pub fn fill_script(count: u32, bytes: u32) -> String {
+    format!(
+        "for n in $(seq 0 {}); do mkdir -p $((n / 100)); head -c {bytes} {RANDOM} > $((n / 100))/$n; done",
+        count - 1
+    )
+}
+
 /// Gives one file in the directory `root` 2 KiB of new contents.
 pub fn write_changing(root: &Path) -> Result<()> {
     fs::create_dir_all(root)?;

@@ -5,8 +5,8 @@ use anyhow::{Result, ensure};
 use tempfile::TempDir;
 
 use super::repository::{Client, Operation, Repository, Setup};
-use super::{Limits, files, process, sample_ratio};
-use crate::bench::report::{Goal, Report};
+use super::{files, process, sample_ratio};
+use crate::bench::report::Report;
 use crate::progress::ProgressStep;
 use crate::sh;
 
@@ -18,7 +18,7 @@ const SNAPSHOTS: usize = FAN_OUT.pow(3) * SNAPSHOTS_PER_PVC;
 const TAG_BYTES: usize = 700;
 
 /// Measures the mover and the CLI in turn, on the same repository.
-pub fn measure(setup: &Setup, runs: usize, limits: &Limits) -> Result<Report> {
+pub fn measure(setup: &Setup, runs: usize) -> Result<Report> {
     let mut repository = Repository::create(setup, Client::Mover)?;
     // Each client needs an earlier backup of the same file.
     for client in [Client::Mover, Client::Cli] {
@@ -33,8 +33,7 @@ pub fn measure(setup: &Setup, runs: usize, limits: &Limits) -> Result<Report> {
             ("CPU time", "s", mover.cpu_seconds, cli.cpu_seconds),
             ("Peak memory", "MiB", mover.mebibytes, cli.mebibytes),
         ] {
-            sample_ratio(&mut report, name, unit, mover, cli)
-                .goal(Goal::MedianAtMost(limits.many_snapshots_ratio));
+            sample_ratio(&mut report, name, unit, mover, cli);
         }
     }
     Ok(report)

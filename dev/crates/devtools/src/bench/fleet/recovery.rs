@@ -213,7 +213,10 @@ impl Benchmark<'_> {
                 .iter()
                 .all(|schedule| schedule.metadata.namespace.as_ref() != Some(*name))
         });
-        report.sample("Lookup and restore Jobs", "", jobs.all().len() as f64);
+        let jobs_per_pvc = jobs.all().len() as f64 / (self.namespaces.len() * PVCS.len()) as f64;
+        report
+            .sample("Lookup and restore Jobs for each PVC", "", jobs_per_pvc)
+            .goal(Goal::AtMost(1.0));
         for (name, value, limit) in [
             (
                 "Most of those Jobs at once",
