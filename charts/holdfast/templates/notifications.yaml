@@ -46,7 +46,7 @@ spec:
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               command: [/usr/bin/kubectl-holdfast, notify]
               env:
-                {{- range list "WEBHOOK_URL" "HEARTBEAT_URL" "CA_BUNDLE" }}
+                {{- range list "WEBHOOK_URL" "SLACK_WEBHOOK_URL" "HEARTBEAT_URL" "CA_BUNDLE" }}
                 - name: {{ . }}
                   valueFrom:
                     secretKeyRef: {name: {{ $.Values.notifications.secretName | quote }}, key: {{ . }}, optional: true}

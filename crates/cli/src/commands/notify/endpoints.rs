@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_core::command::Command;
 use http::header::CONTENT_TYPE;
 use reqwest::{Certificate, Client, RequestBuilder, redirect};
 use url::Url;
@@ -10,9 +11,12 @@ use url::Url;
 use crate::client::MANAGER;
 
 const WEBHOOK_URL: &str = "WEBHOOK_URL";
+const SLACK_WEBHOOK_URL: &str = "SLACK_WEBHOOK_URL";
 const HEARTBEAT_URL: &str = "HEARTBEAT_URL";
 const CA_BUNDLE: &str = "CA_BUNDLE";
 
+/// Maximum bytes of the text of a chat message. Discord rejects more than 2,000 characters.
+const MAX_CHAT_BYTES: usize = 1900;
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -20,6 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub struct Endpoints {
     client: Client,
     webhook: Option<Url>,
+    slack: Option<Url>,
     heartbeat: Option<Url>,
 }
 
@@ -27,16 +32,17 @@ impl Endpoints {
     /// Reads the URLs and the CA bundle through `variable`, which returns the value of an environment variable.
     ///
     /// # Errors
-    /// If neither URL is set, or a URL or the CA bundle is invalid.
+    /// If no URL is set, or a URL or the CA bundle is invalid.
     pub fn new(variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
         let setting = |name| variable(name).filter(|value| !value.trim().is_empty());
         let url = |name| setting(name).map(|text| parse(name, &text)).transpose();
         let webhook = url(WEBHOOK_URL)?;
+        let slack = url(SLACK_WEBHOOK_URL)?;
         let heartbeat = url(HEARTBEAT_URL)?;
         ensure!(
-            webhook.is_some() || heartbeat.is_some(),
-            "neither {WEBHOOK_URL} nor {HEARTBEAT_URL} is set: create the Secret that the Helm value \
-             notifications.secretName names, with at least one of these keys"
+            webhook.is_some() || slack.is_some() || heartbeat.is_some(),
+            "none of {WEBHOOK_URL}, {SLACK_WEBHOOK_URL} and {HEARTBEAT_URL} is set: create the Secret that the \
+             Helm value notifications.secretName names, with at least one of these keys"
         );
         // A redirect, such as one to a login page, would drop the message and still end in success.
         let mut client = Client::builder()
@@ -55,19 +61,39 @@ impl Endpoints {
         Ok(Self {
             client,
             webhook,
+            slack,
             heartbeat,
         })
     }
 
-    /// Posts plain text to the webhook, if there is one. Fails if neither of two attempts gets a 2xx status.
+    /// Posts the text to each webhook. Fails if neither of two attempts at one of them gets a 2xx status.
     pub async fn send(&self, text: &str) -> Result<()> {
-        let Some(url) = &self.webhook else { return Ok(()) };
-        let request = || {
-            let post = self.client.post(url.clone());
-            post.header(CONTENT_TYPE, "text/plain; charset=utf-8")
-                .body(text.to_owned())
-        };
-        deliver(WEBHOOK_URL, url, request).await
+        let mut result = Ok(());
+        for (name, url, content_type, body) in [
+            (
+                WEBHOOK_URL,
+                &self.webhook,
+                "text/plain; charset=utf-8",
+                text.to_owned(),
+            ),
+            (
+                SLACK_WEBHOOK_URL,
+                &self.slack,
+                "application/json",
+                slack_body(text),
+            ),
+        ] {
+            if let Some(url) = url {
+                let request = || {
+                    self.client
+                        .post(url.clone())
+                        .header(CONTENT_TYPE, content_type)
+                        .body(body.clone())
+                };
+                result = result.and(deliver(name, url, request).await);
+            }
+        }
+        result
     }
 
     /// Gets the heartbeat URL, if there is one. Fails if neither of two attempts gets a 2xx status.
@@ -75,6 +101,19 @@ impl Endpoints {
         let Some(url) = &self.heartbeat else { return Ok(()) };
         deliver(HEARTBEAT_URL, url, || self.client.get(url.clone())).await
     }
+}
+
+/// The JSON that Slack, Mattermost and Discord accept. The text is a code block without the characters that end it or
+/// start Slack's markup, so that a tenant's text can neither mention users nor disguise a link.
+fn slack_body(text: &str) -> String {
+    let text = text.replace('`', "'").replace('<', "‹");
+    let (shown, rest) = text.split_at(text.floor_char_boundary(MAX_CHAT_BYTES));
+    let end = if rest.is_empty() {
+        String::new()
+    } else {
+        format!("…\nFor the rest: {}", Command::new("doctor").all_namespaces())
+    };
+    serde_json::json!({ "text": format!("```\n{}{end}\n```", shown.trim_end()) }).to_string()
 }
 
 fn parse(name: &str, text: &str) -> Result<Url> {

@@ -25,7 +25,7 @@ use crate::terminal::output::print;
 /// Minutes between the runs of the chart's CronJob.
 const INTERVAL_MINUTES: i64 = 10;
 
-const HELP: &str = "Reads the environment variables WEBHOOK_URL, HEARTBEAT_URL and CA_BUNDLE. Set -n to the operator's namespace.
+const HELP: &str = "Reads the environment variables WEBHOOK_URL, SLACK_WEBHOOK_URL, HEARTBEAT_URL and CA_BUNDLE. Set -n to the operator's namespace.
 To set up notifications, set the Helm value notifications.secretName instead of running this command.";
 
 #[derive(Debug, clap::Args)]

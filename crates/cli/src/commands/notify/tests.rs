@@ -282,6 +282,23 @@ async fn page_of_large_objects_is_requested_again_with_fewer() {
 }
 
 #[tokio::test]
+async fn chat_webhook_gets_short_json_without_markup() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, bodies) = std::sync::mpsc::channel();
+    let chat = axum::Router::new().fallback(move |body: String| async move { sender.send(body).unwrap() });
+    tokio::spawn(axum::serve(listener, chat).into_future());
+    let endpoints = Endpoints::new(|name| (name == "SLACK_WEBHOOK_URL").then(|| url.clone())).unwrap();
+    endpoints.send(&"NEW ``` <!channel>\n".repeat(200)).await.unwrap();
+    let body: serde_json::Value = serde_json::from_str(&bodies.try_recv().unwrap()).unwrap();
+    let text = body["text"].as_str().unwrap();
+    assert!(
+        text.starts_with("```\nNEW ''' ‹!channel>\n") && text.len() < 2000,
+        "{text}"
+    );
+}
+
+#[tokio::test]
 async fn failed_delivery_is_an_error_without_the_url() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
