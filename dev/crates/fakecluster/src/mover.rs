@@ -173,7 +173,7 @@ fn id_of(value: &impl ToString) -> String {
 
 impl Mover<'_> {
     pub fn run(mut self, storage: &mut Storage) -> Outcome {
-        let location = json!(self.spec.repository.backend).to_string();
+        let location = json!([self.spec.repository.backend, self.spec.repository.engine]).to_string();
         let [unique_id, id] = [location.replace(REPLICA_SUFFIX, ""), location].map(|text| id_of(&text));
         if !storage.contains_key(&id)
             && let Some(original) = storage.get(&unique_id)

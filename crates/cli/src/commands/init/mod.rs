@@ -78,7 +78,7 @@ Examples:
 pub struct Args {
     /// Where to store the backups, such as s3://BUCKET/PREFIX.
     url: String,
-    /// Repository format. Defaults to kopia.
+    /// Repository format. Defaults to kopia, or with --existing to the format that the storage has.
     #[arg(long, value_parser = ["kopia", "restic"], ignore_case = true)]
     engine: Option<String>,
     #[command(flatten)]
@@ -194,16 +194,17 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if let Some(secret) = &replaced {
         unused_password::delete(connection, secret, &repository).await?;
     }
-    report(connection, &target, flags, repository).await
+    report(connection, &target, args, repository).await
 }
 
 /// Waits for the connection and for the list of backups, and says what to do next.
 async fn report(
     connection: &Connection,
     target: &Target,
-    flags: &Flags,
+    args: &Args,
     mut repository: Repository,
 ) -> Result<String> {
+    let flags = &args.flags;
     let deadline = flags.deadline();
     if flags.wait {
         // The operator would report this only at the deadline of its Job.
@@ -213,6 +214,9 @@ async fn report(
         repository = target
             .wait_unless(connection, repository, deadline, violates_quota)
             .await?;
+        if args.existing && args.engine.is_none() {
+            repository = Box::pin(try_other_engine(connection, target, repository, deadline)).await?;
+        }
         if repository.outcome() != Some(true) {
             let quotas = objects::list(connection, Some(&connection.namespace), None).await;
             bail!("{}", failure(&repository, &quotas.unwrap_or_default()));
@@ -228,7 +232,10 @@ async fn report(
         flags.say(&note)?;
     }
     let namespace = connection.namespace.as_str();
-    flags.say(&summary(&repository, namespace))?;
+    flags.say(&summary(&repository))?;
+    if !args.existing || args.password_file.is_none() {
+        flags.say(&password_advice(&repository, namespace))?;
+    }
     flags.say(&match target {
         Target::Namespaced => {
             let snapshots: Vec<Snapshot> = objects::list(connection, Some(namespace), None).await?;
@@ -250,6 +257,41 @@ async fn report(
         return flags.output.serialize(&target.object(&repository)?);
     }
     Ok(String::new())
+}
+
+/// Whether the storage has no repository in the format of `spec.engine`, and never had one.
+fn is_absent(repository: &Repository) -> bool {
+    let obstacle = runs::obstacle(repository.conditions());
+    !has_connected(repository)
+        && obstacle.is_some_and(|ready| ready.reason == Reason::RepositoryNotInitialized)
+}
+
+/// Connects with the other engine if the `first` has found no repository.
+async fn try_other_engine(
+    connection: &Connection,
+    target: &Target,
+    first: Repository,
+    deadline: Option<tokio::time::Instant>,
+) -> Result<Repository> {
+    let mut other = first.clone();
+    other.spec.engine = if first.spec.engine == Engine::Kopia {
+        Engine::Restic
+    } else {
+        Engine::Kopia
+    };
+    other.spec.create = None;
+    if !is_absent(&first) || target.validate(&other).is_err() {
+        return Ok(first);
+    }
+    let other = retry(connection, target, &first, &other, true).await?;
+    let other = target.wait_unless(connection, other, deadline, |_| false).await?;
+    if !is_absent(&other) {
+        return Ok(other);
+    }
+    // A later `init` creates a repository with the object's engine.
+    let undo = MergePatch::of_spec(&other.spec, |spec| spec.engine = first.spec.engine);
+    target.patch(connection, &other.name_any(), &undo).await?;
+    Ok(first)
 }
 
 /// Names the other client that owns the maintenance of `repository`.
@@ -575,7 +617,7 @@ fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
              repository, choose another URL."
         );
     }
-    if reason == Some(Reason::RepositoryNotInitialized) && !has_connected(repository) {
+    if is_absent(repository) {
         return format!(
             "there is no repository at {at}. Check the URL and --engine. A new repository needs an empty location and no --existing."
         );
@@ -629,22 +671,27 @@ fn next_step(repository: &Repository, missing: &[String]) -> String {
     }
 }
 
-/// `namespace` holds the Secrets.
-fn summary(repository: &Repository, namespace: &str) -> String {
+fn summary(repository: &Repository) -> String {
     let name = repository.name_any();
     let state = if repository.outcome() == Some(true) {
         "is ready"
     } else {
         "is connecting"
     };
+    format!(
+        "{} {name} {state}: {}.\n",
+        target::kind(repository),
+        address(&repository.spec)
+    )
+}
+
+/// `namespace` holds the Secrets.
+fn password_advice(repository: &Repository, namespace: &str) -> String {
     let password = &repository.spec.encryption.password_secret_ref;
     format!(
-        "{} {name} {state}: {}.\n\nStore the password outside this cluster. Without it, no backup can be \
+        "Store the password outside this cluster. Without it, no backup can be \
          restored. To show it:\n    kubectl get secret {} -n {namespace} -o go-template='{{{{index .data \"{}\" | base64decode}}}}'\n",
-        target::kind(repository),
-        address(&repository.spec),
-        password.name,
-        password.key,
+        password.name, password.key,
     )
 }
 
@@ -665,6 +712,15 @@ mod tests {
         let repository = super::repository(&args, "shop", "backups", None).unwrap();
         runs::validate(&repository).unwrap();
         repository
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn format_of_an_existing_repository_is_detected() {
+        let env = crate::testing::TestEnv::new().await;
+        env.init("--engine restic").await;
+        let env = env.replace_cluster().await;
+        let output = env.init("--existing").await;
+        assert!(!output.assert_has("Restic").text.contains("Store the password"));
     }
 
     #[test]
