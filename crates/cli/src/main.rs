@@ -169,7 +169,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Deletions(args) => deletions::run(&connect()?, args, style).await,
         Command::Forecast(command) => forecast::run(&connect()?, command).await,
         Command::Approve(args) => approve::run(&connect()?, args, style).await,
-        Command::Undelete(args) => undelete::run(&connect()?, args).await,
+        Command::Undelete(args) => undelete::run(&connect()?, args, cli.connection.namespace.is_some()).await,
         Command::Purge(args) => purge::run(&connect()?, args).await,
         Command::Quota(args) => quota::run(&connect()?, args, style).await,
         Command::Resume(args) => suspend::run(&connect()?, args, false).await,

@@ -138,10 +138,13 @@ fn list(
     fitted_table(columns, optional, wide, rows) + &legend(all) + &commands(all, namespace, style)
 }
 
-/// Explains the causes and states in the table that are not self-explanatory.
+/// Explains the causes and states in the table that are not self-explanatory. [`commands`] explains a held wave.
 fn legend(all: &[Deletion]) -> String {
     let has_state = |state: State| all.iter().any(|one| one.state == state);
-    let has_cause = |cause: Cause| all.iter().any(|one| one.cause == cause.as_str());
+    let has_cause = |cause: Cause| {
+        all.iter()
+            .any(|deletion| deletion.cause == cause.as_str() && deletion.state != State::Held)
+    };
     let terms = [
         (
             has_cause(Cause::External),
@@ -151,10 +154,6 @@ fn legend(all: &[Deletion]) -> String {
         (
             has_cause(Cause::Flood),
             "Flood: many new backups displaced much of the PVC's history.",
-        ),
-        (
-            has_state(State::Held),
-            "Held: so many backups were deleted at once that an approver must confirm it.",
         ),
         (
             has_state(State::ExpiryHeld),
@@ -168,10 +167,17 @@ fn legend(all: &[Deletion]) -> String {
 
 fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
     let command = |command: Command| style.strong(&command.to_string());
-    let mut text = format!(
-        "\nTo get back the backups of a policy, except routine prunes, which you can undelete by name:\n    {}\n",
-        command(Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE")))
-    );
+    let mut text = String::new();
+    if all
+        .iter()
+        .any(|deletion| !deletion.state.is_held() && !deletion.is_routine())
+        || all.iter().all(|deletion| !deletion.state.is_held())
+    {
+        text = format!(
+            "\nTo get back the backups of a policy, except routine prunes, which you can undelete by name:\n    {}\n",
+            command(Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE")))
+        );
+    }
     if all.iter().any(|one| one.cause == Cause::RetentionChange.as_str()) {
         text.push_str("Correct the policy's retention first. Otherwise its backups come back pinned.\n");
     }
@@ -181,9 +187,14 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         .collect::<BTreeSet<_>>()
     {
         text.push_str(&format!(
-            "\n{} To get only the held backups back, or to review and approve their deletion:\n    {}\n    {}\n",
+            "\n{} Get the backups back, or review and approve their deletion:\n    {}\n    {}\n",
             style.bad(&format!("Deletions are held on {key}.")),
-            command(Command::new("undelete").object(key)),
+            command(
+                namespace
+                    .into_iter()
+                    .fold(Command::new("undelete"), Command::namespace)
+                    .object(key)
+            ),
             command(Command::new("approve").object(key)),
         ));
     }

@@ -160,13 +160,14 @@ fn quota_warnings(limits: &[Limit], selected: &[&Deletion]) -> Vec<String> {
     warnings.collect()
 }
 
-/// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again.
+/// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again. `has_namespace`
+/// says whether the user gave `-n`.
 ///
 /// # Errors
 /// Requests nothing if a name is unknown or ambiguous, or the user declines to exceed the quota.
 /// Fails with [`Code::Partial`] if a snapshot did not come back.
-pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let (namespace, listing) = read(connection, args).await?;
+pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> Result<String> {
+    let (namespace, listing) = read(connection, args, has_namespace).await?;
     let all = listing.deletions();
     let mut selected = BTreeMap::new();
     for object in &args.object {
@@ -256,12 +257,20 @@ async fn request(connection: &Connection, one: &Deletion) -> Result<()> {
     }
 }
 
-/// Lists the objects, and returns the namespace that was read. A ClusterRepository spans all that the user may read.
-async fn read<'a>(connection: &'a Connection, args: &Args) -> Result<(Option<&'a str>, Listing)> {
+/// Lists the objects, and returns the namespace that was read. Without `-n`, a ClusterRepository spans all that the
+/// user may read.
+async fn read<'a>(
+    connection: &'a Connection,
+    args: &Args,
+    has_namespace: bool,
+) -> Result<(Option<&'a str>, Listing)> {
     let here = connection.namespace.as_str();
     let is_shared =
         |object: &String| arguments::repository(object, here).is_ok_and(|key| key.namespace().is_none());
-    if args.all_namespaces || args.object.iter().any(is_shared) {
+    let names_shared = args.object.iter().any(is_shared);
+    if names_shared && has_namespace && !args.all_namespaces {
+        eprintln!("note: only namespace {here} is included; add -A for all namespaces");
+    } else if args.all_namespaces || names_shared {
         match Listing::read(connection, None).await {
             Err(error) if is_forbidden(&error) && !args.all_namespaces => {
                 eprintln!("note: only namespace {here} is included: {error}");

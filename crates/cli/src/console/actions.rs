@@ -67,7 +67,7 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
         Command::Protect(args) => Box::pin(protect::run(connection, &args)).await,
         Command::Restore(args) => Box::pin(restore::run(connection, &args)).await,
         Command::Rollback(args) => Box::pin(rollback::run(connection, &args)).await,
-        Command::Undelete(args) => Box::pin(undelete::run(connection, &args)).await,
+        Command::Undelete(args) => Box::pin(undelete::run(connection, &args, true)).await,
         Command::Quota(args) => Box::pin(quota::run(connection, &args, Style::of(&std::io::stdout()))).await,
     }
 }

@@ -10,6 +10,7 @@ use holdfast_api::restore::RestorePhase;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, conditions as c};
 use holdfast_cache::health::PvcState;
+use holdfast_cache::keys::RepositoryKey;
 use holdfast_core::health::MAX_WAIT;
 use holdfast_core::reasons::{self, Reason, Remedy};
 use jiff::{SignedDuration, Timestamp};
@@ -17,6 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Resource as _;
 
 use super::{GRACE, pvcs};
+use crate::backups::deletions::{Deletion, State};
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
 use crate::client::text::first_sentence;
@@ -221,10 +223,38 @@ impl<'a> Relevance<'a> {
         }
     }
 
+    /// False for a ClusterRepository in which the selected namespace has no deletion with this state, or (`None`) any.
+    fn concerns_selection(&self, repository: &AnyObject, state: Option<State>) -> bool {
+        let inventory = self.index.inventory;
+        if repository.kind.namespaced || inventory.namespace.is_none() {
+            return true;
+        }
+        let terminating = inventory
+            .iter::<Snapshot>()
+            .filter(|snapshot| snapshot.metadata.deletion_timestamp.is_some());
+        let mut deletions = terminating
+            .map(Deletion::of_snapshot)
+            .chain(inventory.iter().map(Deletion::of_entry));
+        let key = RepositoryKey::ClusterRepository {
+            name: repository.object_name().name,
+        };
+        deletions.any(|deletion| {
+            deletion.repository.as_ref() == Some(&key) && state.is_none_or(|state| state == deletion.state)
+        })
+    }
+
     /// Whether the condition repeats other findings, or reports something that the object does not need.
     fn is_redundant(&self, object: &AnyObject, condition: &Condition) -> bool {
         if condition.type_ == c::DAMAGE_FOUND {
             remedies::unverified_policies(self.index.inventory, object).is_empty()
+        } else if condition.type_ == c::MASS_DELETION_HELD {
+            !self.concerns_selection(object, Some(State::Held))
+        } else if condition.type_ == c::EXPIRY_HELD {
+            !self.concerns_selection(object, Some(State::ExpiryHeld))
+        } else if condition.type_ == c::HISTORY_AT_RISK {
+            let is_held = c::is_true(object.conditions(), c::EXPIRY_HELD)
+                && self.concerns_selection(object, Some(State::ExpiryHeld));
+            is_held || !self.concerns_selection(object, None)
         } else if condition.type_ == c::MAINTENANCE_CONFIGURED {
             object
                 .repository_spec()
