@@ -10,6 +10,7 @@ use super::read::{self, HttpRequest};
 use holdfast_api::conditions::HasConditions;
 use holdfast_api::decode::Decoded;
 use holdfast_api::names;
+use jiff::Timestamp;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions, PropagationPolicy};
 use kube::core::{NamespaceResourceScope, Request};
 use kube::{Client, Resource, ResourceExt};
@@ -121,13 +122,30 @@ impl Writer {
     }
 
     /// Merge-patches a status, provided that the object's resourceVersion is still `version`. `status` has the fields
-    /// that change.
+    /// that change. If the API server rejects the patch, it is repeated with the Unix epoch for each time before year 0.
     pub async fn patch_status<K: Object>(
         &self,
         api: &Api<K>,
         name: &str,
         version: &str,
-        status: Value,
+        mut status: Value,
+    ) -> Result<K> {
+        loop {
+            let result = self.send_status(api, name, version, &status).await;
+            let is_invalid =
+                matches!(&result, Err(WriteError::Api(kube::Error::Api(error))) if error.code == 422);
+            if !is_invalid || bound_times(&mut status) == 0 {
+                return result;
+            }
+        }
+    }
+
+    async fn send_status<K: Object>(
+        &self,
+        api: &Api<K>,
+        name: &str,
+        version: &str,
+        status: &Value,
     ) -> Result<K> {
         let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
         let params = PatchParams::apply(names::STATUS_MANAGER);
@@ -137,7 +155,7 @@ impl Writer {
                 url.patch_subresource("status", name, &params, &patch)
             })
             .await?;
-        log::Object::new(api, name).phase(&status);
+        log::Object::new(api, name).phase(status);
         Ok(updated)
     }
 
@@ -262,6 +280,20 @@ impl Writer {
         let api = Api::namespaced(self.client.clone(), &object.namespace().unwrap_or_default());
         let version = object.resource_version().unwrap_or_default();
         (api, object.name_any(), version)
+    }
+}
+
+/// Replaces the times that RFC 3339 cannot express, and returns their number. A tenant can put such a time in an
+/// annotation, a Job's result or a repository, from where it reaches a status that other tenants depend on.
+fn bound_times(value: &mut Value) -> usize {
+    match value {
+        Value::Object(fields) => fields.values_mut().map(bound_times).sum(),
+        Value::Array(items) => items.iter_mut().map(bound_times).sum(),
+        Value::String(text) if text.starts_with('-') && text.parse::<Timestamp>().is_ok() => {
+            *text = Timestamp::UNIX_EPOCH.to_string();
+            1
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     }
 }
 

@@ -52,18 +52,19 @@ spec:
         + request.namespace + '/' + object.metadata.name
         + ': the label kopiur.home-operations.com/op is reserved for Jobs that Holdfast manages. To create or delete'
         + ' backups, use Snapshot objects. To stop this Job, delete it. For your own Job, omit the label.'
-    # A pin Job runs in a tenant's namespace and blocks the repository's deletions until its deadline, even after the
-    # namespace has lost access. Suspending a Job stops that clock.
+    # An unfinished Job counts toward concurrency limits that namespaces share, and a pin Job blocks the repository's
+    # deletions. These fields could keep it unfinished for good. The Job controller and the garbage collector change none.
     - expression: >-
         oldObject == null
-        || oldObject.metadata.?labels[?'kopiur.home-operations.com/op'].orValue('') != 'snapshot-pin'
         || (object.spec.?activeDeadlineSeconds.orValue(0) == oldObject.spec.?activeDeadlineSeconds.orValue(0)
+        && object.spec.?parallelism.orValue(1) == oldObject.spec.?parallelism.orValue(1)
+        && object.spec.?backoffLimit.orValue(0) == oldObject.spec.?backoffLimit.orValue(0)
         && (!object.spec.?suspend.orValue(false) || oldObject.spec.?suspend.orValue(false)))
       reason: Forbidden
-      message: the deadline of a pin Job cannot be postponed
+      message: only the operator may suspend or prolong a mover Job
       messageExpression: >-
         request.userInfo.username + ' may not suspend Job ' + request.namespace + '/' + object.metadata.name
-        + ' or change its deadline: deletions in the repository wait for this pin Job. To stop it, delete it.'
+        + ' or change its deadline, parallelism or backoffLimit: other Jobs can wait for it. To stop it, delete it.'
 {{ include "holdfast.binding" (list . "holdfast-mover-jobs") }}
 ---
 # Results are read from the pods of those Jobs. Only the Job controller may create such a pod. It is recognized by its

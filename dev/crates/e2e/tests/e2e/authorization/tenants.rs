@@ -69,23 +69,28 @@ async fn tenant_cannot_forge_mover_jobs_or_pods() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs cluster"]
-async fn tenant_cannot_postpone_the_deadline_of_a_pin_job() -> Result<()> {
-    with("pin-job", async |fixture| {
+async fn tenant_cannot_suspend_or_prolong_a_mover_job() -> Result<()> {
+    with("mover-job", async |fixture| {
         let tenant = user_with(fixture, "edit").await?;
-        let mut pin = fixture.mover_job("pin").await?;
-        pin["metadata"]["labels"][names::OP_LABEL] = json!(names::OP_PIN);
-        pin["spec"]["suspend"] = json!(false);
-        pin["spec"]["parallelism"] = json!(0);
-        pin["spec"]["activeDeadlineSeconds"] = json!(600);
-        fixture.operator.create(pin).await?;
+        let mut mover = fixture.mover_job("mover").await?;
+        mover["metadata"]["labels"][names::OP_LABEL] = json!(names::OP_RESTORE);
+        mover["spec"]["suspend"] = json!(false);
+        mover["spec"]["parallelism"] = json!(0);
+        mover["spec"]["activeDeadlineSeconds"] = json!(600);
+        fixture.operator.create(mover).await?;
         for spec in [
             json!({ "suspend": true }),
             json!({ "activeDeadlineSeconds": null }),
+            json!({ "parallelism": 1 }),
+            json!({ "backoffLimit": 1000 }),
         ] {
-            let response = tenant.patch("Job", "pin", json!({ "spec": spec })).await;
-            rejected(&spec.to_string(), response, &["wait for this pin Job"])?;
+            let response = tenant.patch("Job", "mover", json!({ "spec": spec })).await;
+            rejected(&spec.to_string(), response, &["may not suspend Job"])?;
         }
-        allowed("a note", tenant.annotate("Job", "pin", "note", json!("x")).await)?;
+        allowed(
+            "a note",
+            tenant.annotate("Job", "mover", "note", json!("x")).await,
+        )?;
         Ok(())
     })
     .await
