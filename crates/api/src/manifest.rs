@@ -83,6 +83,7 @@ fn read<K: DeserializeOwned + kube::CustomResourceExt>(
     let shape = |error: serde_json::Error| ManifestError::Malformed(error.to_string());
     let typed: K = serde_json::from_value(object.clone()).map_err(shape)?;
     let mut violations = validate(&typed);
+    check_schedules(object, &mut violations);
     let mut schemas = SCHEMAS.lock();
     let schema = schemas
         .entry(K::crd_name())
@@ -96,6 +97,30 @@ fn read<K: DeserializeOwned + kube::CustomResourceExt>(
         violations.push(Violation(format!("{path} is not a field of {kind}")));
     }
     Ok(violations)
+}
+
+/// Parses each cron expression and time zone, which the CRDs cannot do. Skips a schedule that already has a violation.
+fn check_schedules(object: &Value, violations: &mut Vec<Violation>) {
+    for path in [
+        "spec.schedule",
+        "spec.schedule.quick",
+        "spec.schedule.full",
+        "spec.scheduleDefaults",
+        "spec.maintenance.schedule",
+        "spec.maintenance.schedule.quick",
+        "spec.maintenance.schedule.full",
+        "spec.verification.quick.schedule",
+        "spec.verification.deep.schedule",
+    ] {
+        let schedule = path.split('.').fold(object, |value, field| &value[field]);
+        if schedule.is_null() || violations.iter().any(|violation| violation.0.starts_with(path)) {
+            continue;
+        }
+        let [cron, timezone, jitter] = ["cron", "timezone", "jitter"].map(|field| schedule[field].as_str());
+        let first_run = crate::shared::timetable(cron.unwrap_or("@daily"), timezone, jitter, "")
+            .and_then(|timetable| timetable.next_after(jiff::Timestamp::UNIX_EPOCH));
+        violations.extend(first_run.err().map(|error| Violation(error.at(path))));
+    }
 }
 
 fn unknown_fields(value: &Value, schema: &Value, path: &str) -> Vec<String> {

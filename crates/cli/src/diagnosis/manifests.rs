@@ -215,6 +215,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn schedules_are_parsed() {
+        for (cron, timezone, expected) in [
+            ("0 0/2 * * *", "UTC", None),
+            ("5/15 H ? * MON-FRI", "Europe/Oslo", None),
+            ("0 25 * * *", "UTC", Some("spec.schedule.cron")),
+            ("0 0 30 2 *", "UTC", Some("spec.schedule.cron")),
+            ("@daily", "Oslo", Some("spec.schedule.timezone")),
+        ] {
+            let spec = serde_json::json!({ "policyRef": { "name": "p" }, "schedule": { "cron": cron, "timezone": timezone } });
+            let object = serde_json::json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotSchedule", "metadata": {}, "spec": spec });
+            let mut checker = Checker::default();
+            checker.object("a.yaml", &object);
+            let field = checker
+                .findings
+                .first()
+                .and_then(|finding| finding.message.split(' ').nth(2));
+            assert_eq!(field, expected, "{cron}");
+        }
+    }
+
+    #[test]
     fn documents_and_lists_are_checked() {
         let object = |kind: &str, spec: &str| {
             format!(

@@ -124,6 +124,8 @@ pub fn parse(pattern: &str, uid: &str) -> Result<Cron, ScheduleError> {
     CronParser::builder()
         .seconds(Seconds::Disallowed)
         .year(Year::Disallowed)
+        // Kopiur and Kubernetes accept a step after a single value, as in `0/2`.
+        .sloppy_ranges(true)
         .build()
         .parse(&plain)
         .map_err(|error| ScheduleError::Cron {
