@@ -24,6 +24,7 @@ podDisruptionBudget.minAvailable: the budget always allows one unavailable pod.
 rbac.browseRole: browsing backups needs no separate role.
 readinessProbe: the probes are fixed.
 secretProjection.enabled: use features.credentialProjection.enabled.
+serviceAccount.automount: the operator always needs its token, and movers never get one for the Kubernetes API.
 ui: the web console needs no server in the cluster; run kubectl holdfast ui.
 webhook.affinity: Holdfast has no separate webhook pod.
 webhook.certManager.enabled: use webhook.tls.mode.

@@ -118,6 +118,15 @@
       summary: Namespace {{ $labels.namespace }} was deleted
       description: A namespace whose PVCs have backups in a ClusterRepository no longer exists.
       runbook_url: docs/runbooks/data-lost.md
+  - alert: BackupsStopped
+    expr: max by (namespace, pvc) (kopiur_pvc_problem{reason="BackupsStopped", level="error"})
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: Scheduled backups of PVC {{ $labels.namespace }}/{{ $labels.pvc }} have stopped
+      description: A PVC that is in use has had no schedule or policy for 15 minutes, or suspended backups for a week.
+      runbook_url: docs/runbooks/backups-stopped.md
   - alert: RestoreIncomplete
     expr: max by (namespace, pvc) (kopiur_pvc_problem{reason="RestoreIncomplete"})
     for: 15m
@@ -166,7 +175,7 @@
       description: A PVC of a policy has had no successful backup for two scheduled runs, or has no backup.
       runbook_url: docs/runbooks/snapshots-failing.md
   - alert: KopiurSnapshotsGated
-    expr: max by (namespace, policy) (kopiur_pvc_problem{reason="BackupBlocked"})
+    expr: max by (namespace, policy) (kopiur_pvc_problem{reason="BackupBlocked", level="error"})
     for: 30m
     labels:
       severity: warning

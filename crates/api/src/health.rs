@@ -22,6 +22,9 @@ pub struct PolicyHealth {
     pub pvcs: Vec<PvcHealth>,
     /// Number of former PVCs with a problem that `pvcs` has no room for.
     pub omitted_pvcs: Option<u32>,
+    /// Settings of at most 8 schedules that run the policy or, if none does, that last ran it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<crate::protection::RecordedSchedule>,
     /// Generation of the policy that was evaluated.
     pub observed_generation: Option<i64>,
 }
@@ -64,6 +67,8 @@ pub struct PvcHealth {
     /// The PVC does not exist, and a user has accepted that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retired: bool,
+    /// Since when the policy has been suspended or without its schedule. Also set if a user has accepted that.
+    pub stopped_since: Option<Timestamp>,
     /// Open problems, most urgent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<Problem>,
@@ -88,7 +93,7 @@ pub struct GoodBackup {
 #[serde(rename_all = "camelCase")]
 pub struct Problem {
     /// PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank, SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked,
-    /// BackupFailed, BackupsOverdue, NoBackup or RestoreTestFailed. Later versions can add reasons.
+    /// BackupFailed, BackupsOverdue, NoBackup, RestoreTestFailed or BackupsStopped. Later versions can add reasons.
     pub reason: String,
     /// Error or Warning.
     pub severity: ProblemSeverity,
@@ -155,7 +160,7 @@ pub fn namespace_key(namespace: &str) -> String {
     format!("{}{namespace}", names::NAMESPACE_LOSS_ACCEPTED_PREFIX)
 }
 
-/// The value of [`names::LOSS_ACCEPTED`] on a PVC or Snapshot, if it is a valid time.
+/// The value of [`names::LOSS_ACCEPTED`] on a PVC or Snapshot, if it is a valid time since 1970.
 #[must_use]
 pub fn accepted_before(metadata: &ObjectMeta) -> Option<Timestamp> {
     metadata
@@ -164,6 +169,7 @@ pub fn accepted_before(metadata: &ObjectMeta) -> Option<Timestamp> {
         .get(names::LOSS_ACCEPTED)?
         .parse()
         .ok()
+        .filter(|time| *time >= Timestamp::UNIX_EPOCH)
 }
 
 /// A restore that began to overwrite a whole PVC. Its JSON is the value of [`names::RESTORE_UNFINISHED`].
@@ -191,11 +197,11 @@ impl UnfinishedRestore {
     }
 }
 
-impl PvcHealth {
-    /// Converts the result of [`health::evaluate`].
+impl Problem {
+    /// Converts a problem of the PVC named `pvc`.
     #[must_use]
-    pub fn new(namespace: &str, pvc: &str, repository: &str, health: &Health) -> Self {
-        let problems = health.problems.iter().map(|problem| Problem {
+    pub fn new(pvc: &str, problem: &health::Problem) -> Self {
+        Self {
             reason: problem.kind.reason().to_string(),
             severity: problem.severity.into(),
             since: problem.evidence.since,
@@ -204,7 +210,15 @@ impl PvcHealth {
             snapshot: problem.evidence.snapshot.clone(),
             restore: problem.evidence.restore.clone(),
             accept_with: problem.accept_with,
-        });
+        }
+    }
+}
+
+impl PvcHealth {
+    /// Converts the result of [`health::evaluate`].
+    #[must_use]
+    pub fn new(namespace: &str, pvc: &str, repository: &str, health: &Health) -> Self {
+        let problems = health.problems.iter().map(|problem| Problem::new(pvc, problem));
         Self {
             namespace: namespace.to_owned(),
             pvc: pvc.to_owned(),
@@ -215,6 +229,7 @@ impl PvcHealth {
                 size_bytes: backup.bytes.and_then(|bytes| bytes.try_into().ok()),
             }),
             retired: health.is_retired,
+            stopped_since: None,
             problems: problems.collect(),
         }
     }

@@ -86,7 +86,9 @@ pub enum ColocationMode {
     Auto,
     /// Leave placement to the scheduler.
     Disabled,
-    /// The unsupported `Required`, or a value from a newer release.
+    /// Not supported.
+    Required,
+    /// A value from a newer release.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
@@ -106,11 +108,47 @@ pub struct MoverCache {
     /// Size of the metadata cache in MiB. Defaults to 512.
     #[schemars(range(min = 1, max = 1_048_576))]
     pub metadata_cache_size_mb: Option<u32>,
+    /// `contentCacheSizeMb` as a size, such as 1Gi.
+    #[schemars(length(max = 32))]
+    pub content_cache_size: Option<String>,
+    /// `metadataCacheSizeMb` as a size, such as 1Gi.
+    #[schemars(length(max = 32))]
+    pub metadata_cache_size: Option<String>,
     /// Lifetime of the cache. Defaults to Ephemeral.
     pub mode: Option<CacheMode>,
     /// StorageClass of the cache volume. Defaults to an emptyDir, or to the default class if Persistent.
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
+}
+
+impl MoverCache {
+    /// The configured size of the content cache in MiB.
+    #[must_use]
+    pub fn content_mib(&self) -> Option<u32> {
+        self.content_cache_size_mb
+            .or_else(|| mebibytes(self.content_cache_size.as_ref()?))
+    }
+
+    /// The configured size of the metadata cache in MiB.
+    #[must_use]
+    pub fn metadata_mib(&self) -> Option<u32> {
+        self.metadata_cache_size_mb
+            .or_else(|| mebibytes(self.metadata_cache_size.as_ref()?))
+    }
+}
+
+/// Converts a size that the CRDs accept for a cache, rounding up.
+fn mebibytes(size: &str) -> Option<u32> {
+    let units = [
+        ("Mi", 1 << 20),
+        ("Gi", 1 << 30),
+        ("M", 1_000_000),
+        ("G", 1_000_000_000),
+    ];
+    units.into_iter().find_map(|(suffix, bytes)| {
+        let count: u64 = size.strip_suffix(suffix)?.parse().ok()?;
+        count.checked_mul(bytes)?.div_ceil(1 << 20).try_into().ok()
+    })
 }
 
 /// Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
@@ -260,7 +298,13 @@ impl MoverDefaults {
     #[must_use]
     pub fn over(&self, defaults: &Self) -> Self {
         let mut merged = serde_json::to_value(defaults).unwrap_or_default();
-        let own = serde_json::to_value(self).unwrap_or_default();
+        let mut own = self.clone();
+        // A cache size overrides the default in either notation.
+        if let Some(cache) = &mut own.cache {
+            (cache.content_cache_size_mb, cache.metadata_cache_size_mb) =
+                (cache.content_mib(), cache.metadata_mib());
+        }
+        let own = serde_json::to_value(own).unwrap_or_default();
         merge(&mut merged, &own);
         serde_json::from_value(merged).unwrap_or_default()
     }

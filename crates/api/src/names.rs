@@ -216,6 +216,9 @@ pub const PRIME_PREFIX: &str = "holdfast-prime-";
 pub const RESTORE_TEST_LABEL: &str = "kopiur.home-operations.com/restore-test";
 /// Annotation on a SnapshotPolicy: its restore test as JSON, which each backup records for a recovery.
 pub const RESTORE_TEST_SETTINGS: &str = "kopiur.home-operations.com/restore-test-settings";
+/// Annotation on a SnapshotPolicy: the user accepts the suspension or the lack of a schedule that had begun by this
+/// time, RFC 3339 (`docs/design/health.md#stopped-backups`).
+pub const STOP_ACCEPTED: &str = "kopiur.home-operations.com/stop-accepted";
 /// Annotation on a SnapshotPolicy: `"true"` if `restore --all` created it. A repeated command may add the PVCs and the
 /// recorded settings that were left out.
 pub const RECOVERED: &str = "kopiur.home-operations.com/recovered";

@@ -10,6 +10,7 @@ use crate::shared::{AdoptionMode, DeletionPolicy, LabelSelector};
 use crate::source_options::Files;
 use k8s_openapi::api::core::v1::PodSpec;
 use kube::core::ObjectMeta;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
@@ -28,7 +29,7 @@ const MANAGER_KEYS: [(&str, Manager); 5] = [
 ];
 
 /// A deployment tool that creates objects from its own manifests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Manager {
     /// A Kustomization or HelmRelease of Flux.
     Flux,
@@ -70,7 +71,7 @@ pub struct RecordedProtection {
     pub managed_by: Option<Manager>,
     /// The selector that matched the PVC, unless the policy named the PVC.
     pub selector: Option<LabelSelector>,
-    /// At most [`SCHEDULES_LIMIT`] schedules that ran the policy.
+    /// At most [`SCHEDULES_LIMIT`] schedules that ran the policy, with what they inherited from the repository.
     pub schedules: Vec<RecordedSchedule>,
     /// `spec.retention`.
     pub retention: Option<Retention>,
@@ -96,9 +97,9 @@ pub struct RecordedProtection {
     pub truncated: bool,
 }
 
-/// The recorded settings of a SnapshotSchedule, including those that it inherited from the repository.
+/// The recorded settings of a SnapshotSchedule.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RecordedSchedule {
     /// `spec.schedule.cron`.
@@ -112,6 +113,21 @@ pub struct RecordedSchedule {
     pub suspend: bool,
     /// The tool that managed the schedule.
     pub managed_by: Option<Manager>,
+}
+
+impl RecordedSchedule {
+    /// The schedule's own settings.
+    #[must_use]
+    pub fn of(schedule: &crate::SnapshotSchedule) -> Self {
+        let times = &schedule.spec.schedule;
+        Self {
+            cron: times.cron.clone(),
+            timezone: times.timezone.clone(),
+            jitter: times.jitter.clone(),
+            suspend: times.suspend,
+            managed_by: Manager::of(&schedule.metadata),
+        }
+    }
 }
 
 /// A policy's restore test, which is also the value of the annotation [`crate::names::RESTORE_TEST_SETTINGS`].

@@ -119,15 +119,17 @@ pub struct ClusterRepositorySpec {
 /// The placement of a ClusterRepository's Jobs (`docs/central-movers.md`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Execution {
-    /// By default, Jobs run in the namespace of their PVC. Central runs them in the operator's namespace, so that no
+    /// InNamespace (default) runs Jobs in the namespace of their PVC. Central runs them in the operator's namespace, so that no
     /// other namespace needs the repository's Secrets. It requires the Helm value `features.centralMovers.enabled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<ExecutionMode>,
 }
 
-/// A placement other than the default.
+/// Where Jobs run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ExecutionMode {
+    /// Jobs run in the namespace of their PVC.
+    InNamespace,
     /// All Jobs run in the operator's namespace.
     Central,
     /// Written by a newer version.
@@ -261,6 +263,9 @@ pub struct Concurrency {
     /// unlimited.
     #[schemars(range(max = 100_000))]
     pub max_concurrent_verifications: Option<u32>,
+    /// Always met, because a repository runs one delete Job at a time.
+    #[schemars(range(max = 100_000))]
+    pub max_concurrent_delete_jobs: Option<u32>,
 }
 
 impl Concurrency {

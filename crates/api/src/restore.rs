@@ -61,6 +61,15 @@ pub struct RestoreSpec {
 }
 
 impl Restore {
+    /// The namespace that `spec.source` names, if any.
+    #[must_use]
+    pub fn source_namespace(&self) -> Option<&str> {
+        let source = &self.spec.source;
+        let of_snapshot = source.snapshot_ref.as_ref().map(|snapshot| &snapshot.namespace);
+        let named = of_snapshot.or(source.from_policy.as_ref().map(|policy| &policy.namespace));
+        named?.as_deref().filter(|name| !name.is_empty())
+    }
+
     /// The name of the PVC that the Restore fills with a whole backup, once it has selected the backup. `None` for a dry
     /// run, a restore test and a restore of some paths.
     #[must_use]

@@ -1,6 +1,8 @@
 //! The Snapshot resource, which requests one backup and then represents its data in the repository.
 
-use crate::shared::{CascadePolicy, DeletionPolicy, Identity, LocalRef, Origin, PolicyRef, RepositoryRef};
+use crate::shared::{
+    CascadePolicy, DeletionPolicy, Identity, LocalRef, Origin, PolicyRef, RepositoryRef, UnsupportedValue,
+};
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use jiff::Timestamp;
@@ -63,6 +65,10 @@ pub struct SnapshotSpec {
     /// Selects one of the policy's sources. If unset, the operator selects the first and creates Snapshots for
     /// the others.
     pub pvc: Option<LocalRef>,
+    /// Not supported yet.
+    pub mover: Option<UnsupportedValue>,
+    /// Not supported yet.
+    pub source: Option<UnsupportedValue>,
 }
 
 /// Retry limit and deadlines of the Job.
@@ -209,6 +215,9 @@ pub struct Discovered {
     /// A pod restarted between the hooks, so the backup is restored only by name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+    /// The settings in `protection` include a schedule.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scheduled: bool,
 }
 
 /// Start and end of a backup or restore.

@@ -163,7 +163,12 @@ pub const POLICY: &[Unsupported] = fields! {
 pub const SCHEDULE: &[Unsupported] = &[];
 
 /// Unsupported fields of Snapshot.
-pub const SNAPSHOT: &[Unsupported] = &[];
+pub const SNAPSHOT: &[Unsupported] = fields! {
+    "spec" {
+        mover: Object => "set spec.mover in the SnapshotPolicy",
+        source: Object => "name one of the policy's PVCs in spec.pvc",
+    }
+};
 
 /// Unsupported fields of Maintenance.
 pub const MAINTENANCE: &[Unsupported] = fields! {

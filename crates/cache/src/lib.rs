@@ -16,6 +16,7 @@ pub mod recycle_bin;
 pub mod retention;
 mod selection;
 mod state;
+pub mod stopped;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -6,8 +6,8 @@ use holdfast_api::backend::Storage;
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::repository::{
-    AllowedNamespaces, ClusterRepository, DeletionProtectionStatus, Engine, Mode, Repository, RepositorySpec,
-    RepositoryStatus,
+    AllowedNamespaces, ClusterRepository, DeletionProtectionStatus, Engine, ExecutionMode, Mode, Repository,
+    RepositorySpec, RepositoryStatus,
 };
 use holdfast_api::schedule::ScheduleDeletion;
 use holdfast_api::shared::{CascadePolicy, DeletionPolicy, LocalRef, Origin, PolicyRef, RepositoryRef};
@@ -115,6 +115,7 @@ pub struct SnapshotStatusView {
 pub struct DiscoveredView {
     pub other_cluster: Option<String>,
     pub inconsistent: bool,
+    pub scheduled: bool,
 }
 
 /// The fields of a SnapshotSchedule that affect the deletion of its Snapshots.
@@ -529,7 +530,9 @@ impl RepositoryView {
             spec: repository,
             allowed: Some(allowed_namespaces),
             // A mode from a newer version must not put the keys into a tenant's namespace either.
-            central: execution.is_some_and(|holdfast_api::repository::Execution { mode }| mode.is_some()),
+            central: execution.is_some_and(|holdfast_api::repository::Execution { mode }| {
+                mode.is_some_and(|mode| mode != ExecutionMode::InNamespace)
+            }),
             allows_projection: credential_projection
                 .is_some_and(|holdfast_api::repository::ProjectionGrant { allowed }| allowed),
             spec_errors,

@@ -287,6 +287,27 @@ fn shorten_repeated_descriptions(schema: &mut Value) {
             shorten_descriptions(children);
         }
     }
+    for path in [
+        "spec.maintenance.mover.cache",
+        "spec.maintenance.mover.podSecurityContext",
+        "spec.maintenance.mover.securityContext",
+        "spec.maintenance.mover.tolerations[]",
+        "spec.server.podSecurityContext",
+        "spec.server.securityContext",
+    ] {
+        if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) {
+            refer_to_mover_defaults(children);
+        }
+    }
+}
+
+fn refer_to_mover_defaults(schema: &mut Value) {
+    if let Some(map) = schema.as_object_mut() {
+        if let Some(Value::String(text)) = map.get_mut("description") {
+            "See spec.moverDefaults.".clone_into(text);
+        }
+        map.values_mut().for_each(refer_to_mover_defaults);
+    }
 }
 
 fn shorten_descriptions(schema: &mut Value) {

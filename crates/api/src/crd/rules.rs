@@ -49,6 +49,7 @@ const ENDPOINT: &str = "!has(self.endpoint) || (self.endpoint.matches('^(https?:
 const CLEAN_PREFIX: &str = "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))";
 const ONE_TLS_OPTION: &str = "(has(self.disableTls) && self.disableTls ? 1 : 0) + (has(self.insecureSkipVerify) && self.insecureSkipVerify ? 1 : 0) + (has(self.caBundleRef) ? 1 : 0) <= 1";
 const PLAIN_URL: &str = "self.url.matches('^https?://[^/@?# ]+(/[^?#]*)?$')";
+const COLOCATION: &str = "!has(self.mode) || self.mode != 'Required'";
 const ONE_VOLUME: &str = "has(self.pvc) != has(self.nfs)";
 
 macro_rules! reserved_key_message {
@@ -69,6 +70,32 @@ macro_rules! no_reserved_keys {
     };
 }
 
+/// Accepts the sizes that convert to the field with the suffix `Mb`, unless that is set too.
+macro_rules! cache_size {
+    ($at:literal, $field:literal) => {
+        rule(
+            concat!($at, ".cache"),
+            concat!(
+                "!has(self.",
+                $field,
+                ") || (!has(self.",
+                $field,
+                "Mb) && self.",
+                $field,
+                ".matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+            ),
+            concat!(
+                $at,
+                ".cache.",
+                $field,
+                " must be a size such as 512Mi or 2Gi: correct it, or set only ",
+                $field,
+                "Mb"
+            ),
+        )
+    };
+}
+
 /// Lists rules by the path of their object, as `expression => message`. `mover:` adds the common rules for the mover
 /// settings at the given paths.
 macro_rules! rules {
@@ -82,6 +109,8 @@ macro_rules! rules {
                 r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')",
                 concat!($at, ".cache.capacity must be a size such as 5Gi"),
             ),
+            cache_size!($at, "contentCacheSize"),
+            cache_size!($at, "metadataCacheSize"),
         )+)?
         ]
     };
@@ -100,6 +129,9 @@ pub const REPOSITORY: &[Rule] = rules! {
     "spec.deletionProtection" {
         r"!has(self.recoveryWindow) || self.recoveryWindow == 0 || self.recoveryWindow.matches('^(0|([0-9]{1,5}(h|m|s)){1,3})$')"
             => "spec.deletionProtection.recoveryWindow must be 0 or a duration in h, m and s, such as 168h for 7 days",
+    }
+    "spec.moverDefaults.sourceColocation" {
+        COLOCATION => "spec.moverDefaults.sourceColocation.mode: Required is not supported by this release: use Auto",
     }
     "spec.moverDefaults.securityContext" {
         NOT_ROOT => ROOT_IN_MOVER_DEFAULTS,
@@ -277,6 +309,9 @@ const KEEPS_SOMETHING: &str = "(!has(self.keepLatest) && !has(self.keepHourly) &
 /// Rules for SnapshotPolicy.
 pub const POLICY: &[Rule] = rules! {
     mover: "spec.mover";
+    "spec.mover.sourceColocation" {
+        COLOCATION => "spec.mover.sourceColocation.mode: Required is not supported by this release: use Auto",
+    }
     "spec" {
         "has(self.repository) != has(self.repositories)" => "spec needs exactly one of repository and repositories",
         "!has(self.repositories) || self.repositories.all(a, self.repositories.exists_one(b, a.kind == b.kind && a.name == b.name))"

@@ -155,6 +155,9 @@ pub fn snapshot(spec: &SnapshotSpec, namespace: Option<&str>) -> Vec<Violation> 
         // Read by the deletion controller.
         deletion_policy: _,
         on_schedule_delete: _,
+        // Unsupported.
+        mover: _,
+        source: _,
     } = spec;
     if let Some(policy) = policy_ref {
         violations.check_namespace("spec.policyRef", policy.namespace.as_deref(), namespace);

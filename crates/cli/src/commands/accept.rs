@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::health::{ProblemSeverity, PvcHealth};
-use holdfast_api::{Snapshot, names};
+use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
@@ -36,12 +36,13 @@ Examples:
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
+  kubectl holdfast accept policy/wiki         # is suspended or has no schedule on purpose
   kubectl holdfast accept namespace/staging   # was deleted; needs write access to the ClusterRepository";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A PVC as NAME or pvc/NAME, or a deleted namespace as namespace/NAME.
+    /// A PVC as NAME or pvc/NAME, a policy as policy/NAME, or a deleted namespace as namespace/NAME.
     object: String,
     /// Also accept every later drop in the PVC's size. Re-creating the PVC is still an error.
     #[arg(long)]
@@ -60,11 +61,50 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             ensure!(!args.always, "--always applies only to a PVC: remove it");
             accept_namespace(connection, name).await
         }
+        (kind, name) if Kind::named(kind).is_ok_and(|kind| kind.is::<SnapshotPolicy>()) => {
+            ensure!(!args.always, "--always applies only to a PVC: remove it");
+            accept_stop(connection, name).await
+        }
         _ => bail!(
-            "cannot accept {}: name a pvc/NAME or a namespace/NAME",
+            "cannot accept {}: name a pvc/NAME, a policy/NAME or a namespace/NAME",
             args.object
         ),
     }
+}
+
+/// The health of the policy's PVCs that get no scheduled backups from it.
+fn stopped_pvcs(policy: &SnapshotPolicy) -> impl Iterator<Item = &PvcHealth> {
+    let health = policy.status.iter().flat_map(|status| &status.health);
+    health
+        .flat_map(|health| &health.pvcs)
+        .filter(|entry| entry.stopped_since.is_some())
+}
+
+/// Accepts that a policy is suspended or has no schedule.
+async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
+    let read = async || objects::get::<SnapshotPolicy>(connection, name).await;
+    let mut policy = read().await?;
+    if stopped_pvcs(&policy).next().is_none() {
+        tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+        policy = read().await?;
+    }
+    let Some(since) = stopped_pvcs(&policy)
+        .filter_map(|entry| entry.stopped_since)
+        .max()
+    else {
+        return Ok(format!(
+            "Policy {name} reports no stopped backups, so nothing was changed.\n"
+        ));
+    };
+    let patch = MergePatch::annotation(names::STOP_ACCEPTED, since);
+    objects::patch::<SnapshotPolicy>(connection, name, &patch, false).await?;
+    wait_for("confirmed the acceptance", read, |policy| {
+        stopped_pvcs(policy).all(|entry| entry.problem(Reason::BackupsStopped).is_none())
+    })
+    .await?;
+    Ok(format!(
+        "Accepted that policy {name} takes no scheduled backups, until they resume. A loss of data is still an error.\n"
+    ))
 }
 
 async fn accept_namespace(connection: &Connection, name: &str) -> Result<String> {
@@ -215,6 +255,12 @@ async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result
         if always {
             let effect = "may vary in size. A much smaller backup is no longer an error";
             text += &label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
+        } else if is_protected && observed.acceptance().is_none() {
+            for policy in observed.inventory.iter::<SnapshotPolicy>() {
+                if stopped_pvcs(policy).any(|entry| entry.pvc == name) {
+                    text += &accept_stop(connection, &policy.name_any()).await?;
+                }
+            }
         } else if !is_protected && observed.acceptance().is_none() {
             // This label also covers later losses, so it is never a side effect of accepting one.
             let effect = "stays unprotected. No policy backs it up, and its existing backups stay";

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::index::Index;
 use super::inventory::Inventory;
-use super::{Related, Severity};
+use super::{Related, Severity, stopped};
 use crate::backups::{catalog, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
@@ -94,6 +94,8 @@ impl Volume<'_> {
             State::new("Suspended", "Suspended", Tone::Warn)
         } else if self.is_being_listed(index, repository) {
             State::new("BeingListed", "Being listed", Tone::Warn)
+        } else if self.health.stopped_since.is_some() {
+            State::new("Unscheduled", "Not scheduled", Tone::Plain)
         } else if self.health.last_good_backup.is_none() {
             State::new("Pending", "No backup yet", Tone::Warn)
         } else {
@@ -105,7 +107,8 @@ impl Volume<'_> {
 /// A PVC's health at a glance.
 #[derive(Debug, Clone, Serialize)]
 pub struct State {
-    /// For scripts: the reason of a problem, or `Healthy`, `Pending`, `BeingListed`, `Suspended`, `Retired` or `Unknown`.
+    /// For scripts: the reason of a problem, or `Healthy`, `Pending`, `BeingListed`, `Suspended`, `Unscheduled`,
+    /// `Retired` or `Unknown`.
     pub state: String,
     /// For people.
     pub label: String,
@@ -168,6 +171,8 @@ fn label(problem: &Problem) -> &str {
         Some(Kind::Late) => "Late",
         Some(Kind::NoBackup) => "No backup",
         Some(Kind::TestFailing) => "Test failing",
+        Some(Kind::Stopped) if cause(problem) == Some(Reason::Suspended) => "Suspended",
+        Some(Kind::Stopped) => "Stopped",
         None => &problem.reason,
     }
 }
@@ -324,6 +329,11 @@ fn unpublished(index: &Index<'_>, published: &[Volume<'_>], now: Timestamp) -> V
         health
             .problems
             .retain(|problem| !problem.restore.as_ref().is_some_and(exists));
+        let backups = index.backups_of(&pvc).iter().copied();
+        let stop = existing
+            .get(&pvc)
+            .and_then(|pvc| stopped::unpublished(index.inventory, pvc, backups, &health, now));
+        health.problems.extend(stop);
         (!health.problems.is_empty()).then(|| without_policy(health, related.repository.clone()))
     });
     evaluated.collect()

@@ -18,6 +18,8 @@ pub struct Index<'a> {
     objects: BTreeMap<ObjectName, &'a AnyObject>,
     /// For each PVC that has an unreachable backup, how to reconnect.
     pub unreachable: BTreeMap<ObjectName, &'a str>,
+    /// The Snapshots of each PVC.
+    backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
 }
 
 impl<'a> Index<'a> {
@@ -34,16 +36,30 @@ impl<'a> Index<'a> {
                 cause,
             ))
         });
+        let mut backups = BTreeMap::<_, Vec<_>>::new();
+        for snapshot in inventory.iter::<Snapshot>() {
+            if let Some(name) = snapshots::pvc(snapshot) {
+                let pvc =
+                    ObjectName::new::<PersistentVolumeClaim>(snapshot.metadata.namespace.as_deref(), name);
+                backups.entry(pvc).or_default().push(snapshot);
+            }
+        }
         Self {
             unreachable: unreachable.collect(),
             inventory,
             objects: objects.collect(),
+            backups,
         }
     }
 
     /// The object, if it exists and the user may read it.
     pub fn get(&self, name: &ObjectName) -> Option<&'a AnyObject> {
         self.objects.get(name).copied()
+    }
+
+    /// The Snapshots of a PVC.
+    pub fn backups_of(&self, pvc: &ObjectName) -> &[&'a Snapshot] {
+        self.backups.get(pvc).map_or(&[], Vec::as_slice)
     }
 
     /// The policy, the PVC and the repository that `object` is or refers to.

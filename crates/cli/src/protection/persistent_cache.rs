@@ -92,7 +92,8 @@ pub fn size(spec: &SnapshotPolicySpec, objects: &[&AnyObject]) -> String {
     let cache = settings.cache.unwrap_or_default();
     cache
         .capacity
-        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_cache_size_mb, cache.metadata_cache_size_mb))
+        .clone()
+        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_mib(), cache.metadata_mib()))
 }
 
 fn find<'a>(objects: &[&'a AnyObject], reference: &RepositoryRef) -> Option<&'a AnyObject> {

@@ -7,3 +7,4 @@ pub mod plan;
 pub mod protection;
 pub mod review;
 pub mod storage;
+pub mod write;

@@ -11,6 +11,7 @@ use holdfast_api::shared::{DeletionPolicy, RepositoryRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
 use holdfast_cache::retention::{SAFETY_BACKUP_RETENTION, keep};
 use holdfast_core::retention::{Completed, retain};
+use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
@@ -39,6 +40,30 @@ pub enum Setting {
     /// Backups as root, which `--allow-root` confirms.
     #[value(skip)]
     Root,
+}
+
+impl Setting {
+    /// The heading, the warning and the question for a setting whose retention would delete `pruned` backups. `None` for
+    /// root, which is a question about the namespace.
+    pub fn question(self, pruned: usize) -> Option<(&'static str, String, &'static str)> {
+        let forgery = review::FORGERY_WARNING.to_owned();
+        match self {
+            Self::Hooks => Some(("Hooks", forgery, "Run these hooks in your pods?")),
+            Self::Tests => Some(("Restore test", forgery, "Run this test on copies of the PVCs?")),
+            Self::Pruning => {
+                let warning = format!(
+                    "These rules would delete {}. Anyone who has the repository's keys can forge them.",
+                    units::count(pruned, "existing backup")
+                );
+                Some((
+                    "Retention",
+                    warning,
+                    "Apply these rules? Otherwise, every backup is kept.",
+                ))
+            }
+            Self::Root => None,
+        }
+    }
 }
 
 /// Explains why a policy has the copy method `Direct` instead of the recorded one.
@@ -121,6 +146,23 @@ pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item =
         .len()
 }
 
+/// The number of `all` backups of a namespace that the recorded policy of the `backups` would prune.
+pub fn pruned_by<'a>(
+    record: &RecordedProtection,
+    backups: &BTreeMap<&str, &Snapshot>,
+    all: impl Iterator<Item = &'a Snapshot>,
+) -> usize {
+    // All PVCs of the policy count, because a repeated command or a selector can add the others.
+    let owners: BTreeSet<_> = backups.values().map(|backup| owner(backup)).collect();
+    let history = all.filter(|s| owners.contains(&owner(s)));
+    match record.deletion_policy {
+        Some(DeletionPolicy::Retain | DeletionPolicy::Orphan) => 0,
+        Some(DeletionPolicy::Delete | DeletionPolicy::Unknown) | None => {
+            count_pruned(record.retention.as_ref(), history)
+        }
+    }
+}
+
 impl<'a> LostPolicy<'a> {
     /// Returns `None` if nothing is missing.
     fn new(
@@ -139,15 +181,7 @@ impl<'a> LostPolicy<'a> {
         if let Some(test) = &mut record.test {
             review::restrict(test, backups.keys().copied());
         }
-        // All PVCs of the policy count, because a repeated command or a selector can add the others.
-        let owners: BTreeSet<_> = backups.values().map(|backup| owner(backup)).collect();
-        let history = objects.snapshots.iter().filter(|s| owners.contains(&owner(s)));
-        let pruned = match record.deletion_policy {
-            Some(DeletionPolicy::Retain | DeletionPolicy::Orphan) => 0,
-            Some(DeletionPolicy::Delete | DeletionPolicy::Unknown) | None => {
-                count_pruned(record.retention.as_ref(), history)
-            }
-        };
+        let pruned = pruned_by(&record, &backups, objects.snapshots.iter());
         let spec = existing.map(|own| own.spec.clone()).unwrap_or_default();
         let has_test = objects.restores.iter().any(|restore| {
             let source = restore.spec.source.from_policy.as_ref();
@@ -341,30 +375,43 @@ fn missing_schedules(
         return Vec::new();
     }
     let unmanaged = record.schedules.iter().filter(|own| own.managed_by.is_none());
-    let schedules = unmanaged.enumerate().map(|(index, recorded)| {
-        let RecordedSchedule {
-            cron,
-            timezone,
-            jitter,
-            suspend,
-            managed_by: _, // Read above.
-        } = recorded.clone();
-        let mut new = schedule::nightly(&objects.namespace, &record.policy);
-        if index > 0 {
-            new.metadata.name = Some(format!("{}-{}", record.policy, index + 1));
-        }
-        let times = &mut new.spec.schedule;
-        times.cron = cron;
-        times.timezone = timezone;
-        times.jitter = jitter;
-        times.suspend = suspend;
-        new
-    });
+    let schedules = unmanaged
+        .zip(schedule_names(&record.policy))
+        .map(|(recorded, name)| new_schedule(&objects.namespace, &record.policy, name, recorded));
     let exists = |new: &SnapshotSchedule| {
         let mut all = objects.schedules.iter();
         all.any(|own| own.metadata.name == new.metadata.name && own.spec.policy_ref == new.spec.policy_ref)
     };
     schedules.filter(|new| !exists(new)).collect()
+}
+
+/// The endless sequence `POLICY`, `POLICY-2`, `POLICY-3`.
+pub fn schedule_names(policy: &str) -> impl Iterator<Item = String> {
+    std::iter::once(policy.to_owned()).chain((2..).map(move |number| format!("{policy}-{number}")))
+}
+
+/// The schedule `name`, which runs the policy at the recorded times.
+pub fn new_schedule(
+    namespace: &str,
+    policy: &str,
+    name: String,
+    recorded: &RecordedSchedule,
+) -> SnapshotSchedule {
+    let RecordedSchedule {
+        cron,
+        timezone,
+        jitter,
+        suspend,
+        managed_by: _, // Read by the callers.
+    } = recorded.clone();
+    let mut new = schedule::nightly(namespace, policy);
+    new.metadata.name = Some(name);
+    let times = &mut new.spec.schedule;
+    times.cron = cron;
+    times.timezone = timezone;
+    times.jitter = jitter;
+    times.suspend = suspend;
+    new
 }
 
 /// Formats a policy's recorded settings for the plan, as indented lines and without defaults. `method` is the copy method
@@ -417,7 +464,8 @@ pub fn describe(record: &RecordedProtection, method: CopyMethod) -> String {
         .collect()
 }
 
-fn describe_schedule(schedule: &RecordedSchedule) -> String {
+/// Formats a schedule as one line. The text is untrusted.
+pub fn describe_schedule(schedule: &RecordedSchedule) -> String {
     let mut details = vec![schedule.timezone.clone().unwrap_or_else(|| "UTC".to_owned())];
     details.extend(schedule.suspend.then(|| "suspended".to_owned()));
     details.extend(schedule.managed_by.map(|tool| format!("left to {}", tool.name())));

@@ -11,7 +11,9 @@ mod provenance;
 mod published_health;
 mod restores;
 mod sessions;
+mod stopped_backups;
 mod storage;
+mod tenant_isolation;
 
 use std::cell::RefCell;
 use std::ops::Deref;
@@ -239,6 +241,17 @@ impl TestEnv {
         let output = self.run(line).await;
         assert_eq!(output.code, 0, "{output}");
         output
+    }
+
+    /// Settles, and returns each finding of `doctor` with these flags as `SEVERITY REASON`.
+    pub async fn findings(&self, flags: &str) -> Vec<String> {
+        self.settle().await;
+        let output = self.run(&format!("doctor -o json {flags}")).await;
+        let report: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+        let findings = report["findings"].as_array().unwrap().iter();
+        findings
+            .map(|finding| format!("{} {}", finding["severity"], finding["reason"]).replace('"', ""))
+            .collect()
     }
 
     /// Runs a command at a terminal, and types these answers.

@@ -84,7 +84,7 @@ fn accept(env: &TestEnv) {
     env.put(&object, json!({ "metadata": { "annotations": { key: value } } }));
 }
 
-async fn shared(namespaces: &[&str]) -> TestEnv {
+pub async fn shared(namespaces: &[&str]) -> TestEnv {
     let env = TestEnv::new().await;
     env.init_shared().await;
     for namespace in namespaces {

@@ -3,6 +3,7 @@
 //! Statuses, metrics, alerts and the plugin present the result of [`evaluate`]. Nothing that deletes data reads it.
 
 mod loss;
+pub mod stopped;
 
 pub use crate::history::{Backup, Volume, covering};
 
@@ -33,6 +34,7 @@ crate::causes! {
         Late => BackupsOverdue,
         NoBackup => NoBackup,
         TestFailing => RestoreTestFailed,
+        Stopped => BackupsStopped,
     }
 }
 
@@ -168,6 +170,15 @@ impl Problem {
             }
             (Kind::NoBackup, _) => format!("PVC {pvc} has no backup."),
             (Kind::TestFailing, _) => format!("The last restore test of PVC {pvc} failed."),
+            (Kind::Stopped, Some(Reason::Suspended)) => {
+                format!("Backups of PVC {pvc} have been suspended since {since:.0}.")
+            }
+            (Kind::Stopped, Some(Reason::NoSchedule)) => {
+                format!("Backups of PVC {pvc} stopped at {since:.0}. Its policy no longer has a schedule.")
+            }
+            (Kind::Stopped, _) => {
+                format!("Backups of PVC {pvc} stopped at {since:.0}. It no longer has a policy.")
+            }
         }
     }
 }
@@ -197,10 +208,15 @@ impl Health {
         }));
     }
 
+    /// Makes the result valid only until `time`, if there is one.
+    pub fn recheck_by(&mut self, time: Option<Timestamp>) {
+        self.recheck_at = self.recheck_at.into_iter().chain(time).min();
+    }
+
     /// Whether `deadline` has passed. If not, the result is valid only until then.
     fn is_due(&mut self, deadline: Timestamp, now: Timestamp) -> bool {
         if deadline > now {
-            self.recheck_at = Some(self.recheck_at.map_or(deadline, |at| at.min(deadline)));
+            self.recheck_by(Some(deadline));
         }
         deadline <= now
     }
@@ -256,6 +272,19 @@ fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) 
         });
     if !protection.is_suspended {
         health.report(Kind::Blocked, blocking.cloned());
+    }
+    // A long restore is no fault. If it never ends, the backups become overdue.
+    let restore = protection
+        .waits
+        .iter()
+        .find(|wait| wait.cause == Some(Reason::WaitingForRestore));
+    if let (Some(wait), None) = (restore, blocking) {
+        health.problems.push(Problem {
+            kind: Kind::Blocked,
+            severity: Severity::Warning,
+            evidence: wait.clone(),
+            accept_with: None,
+        });
     }
 }
 

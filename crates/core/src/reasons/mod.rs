@@ -96,6 +96,8 @@ pub enum Remedy {
     FixRepositoryRef,
     /// Keep only one Maintenance.
     RemoveMaintenance,
+    /// Delete the Restore, or let its namespace read the backups of another.
+    DecideRestoreAccess,
     /// Allow root in the namespace, and back up as root.
     BackUpAsRoot,
     /// Remove the privileges, or allow them in the namespace.

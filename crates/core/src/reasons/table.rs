@@ -91,6 +91,7 @@ reasons! {
             "The repository is read-only. Set its `spec.mode` to `ReadWrite`.";
         NamespaceNotAllowed: Error, FixRepositoryRef, "A Repository serves only its own namespace, and a ClusterRepository only those in `spec.allowedNamespaces`. A Maintenance must be in the namespace of the repository's Jobs.";
         FeatureDisabled: Error, EnableFeature, "The Helm value `features.hooks`, `features.kopiaUi` or `features.centralMovers` does not allow the requested feature.";
+        StatusRejected: Error, ReadOperatorLogs, "The API server rejects the repository's `status.pvcHealth`, so lost PVCs and namespaces may go unreported. The operator's log has the cause.";
         ApiRequestRejected: Error, CHECK_NAMESPACE, "The API server rejected a Job, its pod or another object that the operator writes, for example because of a ResourceQuota or an admission policy. The operator retries.";
         NameConflict: Error, FreeName, "An unrelated object has the name of a Job, Secret or other object that the operator must create. Delete that object.";
         ClusterStateUnknown: Transient, ReadOperatorLogs, "The operator has not synced its cache yet, or cannot read an object that the decision depends on. The operator retries.";
@@ -180,6 +181,7 @@ reasons! {
         NoBackup: Error, NewBackup, "All backups of a PVC were deleted, or the PVC has none after a day and no SnapshotSchedule runs its policy.";
         BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and is ready again after a success.";
+        BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no schedule or policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
     }
     "Backups" {
@@ -247,8 +249,8 @@ reasons! {
         SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # the Restore then continues"]),
             "All backups of the policy's PVC are in the recycle bin, so the restore waits. Undelete them, or allow an empty volume as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The backup belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
-        RestoreNotAllowed: Error, Run(&["kubectl describe {this}  # shows the annotation that an administrator has to set"]),
-            "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
+        RestoreNotAllowed: Error, DecideRestoreAccess,
+            "The source is in another namespace, which does not allow restores into this one. Delete the Restore, unless the owners of that namespace want to share all its backups.";
         RestoreNeedsRoot: Error, Run(&["kubectl describe {this}  # shows how to allow root, or to name a user"]),
             "Only root can keep the owners of the files or write to the target, so nothing is written. Have an administrator run the command in the message, or name a user who gets all files.";
         TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, has a conflicting file or has too little room, so nothing was written. Restore to another PVC, or set the option that the message names.";

@@ -441,7 +441,7 @@ fn set_running(
     status.phase = Some(SnapshotPhase::Running);
     status.job = Some(job);
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-    if inputs.project_credentials {
+    if inputs.project_credentials.is_some() {
         // Set once the projected Secret exists.
         list.clear(CREDENTIALS_AVAILABLE);
     } else {

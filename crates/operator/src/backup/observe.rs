@@ -5,6 +5,7 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity::{self, IdentityError};
+use crate::jobs::credentials::projection::ProjectionScope;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, BackupVolume, Blocked, MoverJob, StartError, Workloads, backup, blocked};
 use crate::repository_state::access;
@@ -49,7 +50,7 @@ pub struct BackupInputs {
     pub repository: Arc<RepositoryView>,
     pub source: BackupVolume,
     pub identity: SourceIdentity,
-    pub project_credentials: bool,
+    pub project_credentials: Option<ProjectionScope>,
     /// The policy's pod settings, including inherited ones.
     pub mover: MoverSpec,
     pub workloads: Workloads,

@@ -43,11 +43,9 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
     let schedules = schedules.into_iter().take(SCHEDULES_LIMIT).map(|schedule| {
         let times = &schedule.spec.schedule;
         RecordedSchedule {
-            cron: times.cron.clone(),
             timezone: times.timezone.clone().or_else(|| defaults.timezone.clone()),
             jitter: times.jitter.clone().or_else(|| defaults.jitter.clone()),
-            suspend: times.suspend,
-            managed_by: Manager::of(&schedule.metadata),
+            ..RecordedSchedule::of(&schedule)
         }
     });
     let fields = serde_json::json!(spec);

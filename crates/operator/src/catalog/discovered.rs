@@ -6,6 +6,7 @@
 
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotStatusView};
+use holdfast_api::protection::RecordedProtection;
 use holdfast_api::shared::{DeletionPolicy, Identity, Origin};
 use holdfast_api::snapshot::{
     Discovered, DisplayValues, RecordedSnapshot, Resolved, ResolvedSource, Snapshot, SnapshotPhase,
@@ -162,12 +163,19 @@ pub fn ready_patch(
     status.provenance = provenance.map(|record| record.to_string());
     let mut patch =
         holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
+    let record = listed
+        .metadata
+        .protection
+        .as_deref()
+        .and_then(RecordedProtection::decode);
+    let scheduled = record.is_some_and(|record| !record.schedules.is_empty());
     patch["observedGeneration"] = json!(generation);
     patch["discovered"] = json!(Discovered {
         other_cluster: None,
         volume: crate::jobs::volumes::recorded::listed(&listed.metadata),
         protection: listed.metadata.protection.clone(),
         inconsistent: listed.metadata.inconsistent,
+        scheduled,
     });
     if listed.metadata.restore_needs_root {
         patch["stats"]["restoreNeedsRoot"] = json!(true);

@@ -11,7 +11,9 @@ pub mod namespaces;
 mod observe;
 mod policy;
 mod protection;
+mod rejection;
 mod repository;
+mod stopped;
 
 pub use policy::{Evaluated, of_targets, reconcile as reconcile_policy};
 pub use repository::{Tracker, reconcile as reconcile_repository};

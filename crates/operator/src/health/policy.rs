@@ -1,7 +1,7 @@
 //! Evaluates the PVCs of a SnapshotPolicy, and publishes the result in its `status.health`.
 
 use super::observe::Pvc;
-use super::{acceptance, bounds, metrics, protection};
+use super::{acceptance, bounds, metrics, protection, stopped};
 use crate::cache::health::accept_if_retired;
 use crate::cache::history::stored_sizes;
 use crate::cache::keys::{self, ObjectKey};
@@ -52,14 +52,18 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(Next::Settled);
     };
     let snapshots = ctx.cache.snapshots_of_policy(key);
-    let current = of_targets(ctx, policy, &snapshots, now);
+    let mut current = of_targets(ctx, policy, &snapshots, now);
+    let mut stops = stopped::Checker::new(ctx, now);
+    for Evaluated { health, entry, .. } in &mut current {
+        health.recheck_by(stops.with_policy(policy, entry).await);
+    }
     let mut former = Vec::new();
     for name in snapshots
         .iter()
         .filter_map(|view| view.pvc())
         .collect::<BTreeSet<_>>()
     {
-        former.extend(of_former_pvc(ctx, policy, name, now).await?);
+        former.extend(of_former_pvc(ctx, policy, name, &mut stops, now).await?);
     }
     let all = current.iter().chain(&former);
     let entries = all.clone().map(|one| &one.entry);
@@ -67,17 +71,19 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     metrics::export_policy(ctx, key, entries.clone());
 
     let (listed, omitted_pvcs) = bounds::most_urgent(former.iter().map(|one| &one.entry));
+    let pvcs: Vec<_> = current
+        .iter()
+        .map(|pvc| pvc.entry.clone())
+        .chain(listed)
+        .collect();
     let health = PolicyHealth {
         summary: if current.is_empty() && former.is_empty() {
             "NoPvcs".to_owned()
         } else {
             bounds::summary(entries, &[]).unwrap_or_else(|| "Healthy".to_owned())
         },
-        pvcs: current
-            .iter()
-            .map(|one| one.entry.clone())
-            .chain(listed)
-            .collect(),
+        schedules: stopped::schedules(&ctx.cache, policy, &pvcs),
+        pvcs,
         omitted_pvcs,
         observed_generation: policy.metadata.generation,
     };
@@ -216,6 +222,7 @@ async fn of_former_pvc(
     ctx: &Context,
     policy: &SnapshotPolicy,
     name: &str,
+    stops: &mut stopped::Checker<'_>,
     now: Timestamp,
 ) -> Result<Option<Evaluated>, Error> {
     let policy_key = ObjectKey::of(policy);
@@ -247,8 +254,11 @@ async fn of_former_pvc(
             .accept_scale_in(ctx, &pvc.key, &mut facts)
             .await?;
     }
-    let health = evaluate(&facts, now);
-    let entry = PvcHealth::new(&pvc.key.namespace, name, repository.name(), &health);
+    let mut health = evaluate(&facts, now);
+    let mut entry = PvcHealth::new(&pvc.key.namespace, name, repository.name(), &health);
+    if stopped::had_schedule(policy) {
+        health.recheck_by(stops.without_policy(previous, &mut entry).await);
+    }
     Ok((!entry.problems.is_empty()).then(|| Evaluated {
         health,
         entry,

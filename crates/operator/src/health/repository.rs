@@ -3,18 +3,20 @@
 
 use super::acceptance::{self, StatefulSets};
 use super::observe::Pvc;
-use super::{bounds, metrics, namespaces};
+use super::{bounds, metrics, namespaces, rejection, stopped};
 use crate::cache::CachedNamespace;
 use crate::cache::health::accept_if_retired;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::stopped::was_scheduled;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::provenance;
 use crate::repository_state::{scan, status};
 use holdfast_api::catalog::ScanDue;
 use holdfast_api::health::{PvcHealth, namespace_key};
-use holdfast_api::{ClusterRepository, names};
+use holdfast_api::{ClusterRepository, conditions, names};
 use holdfast_core::health::{Backup, evaluate, warning_at};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use kube::api::{Api, Patch};
@@ -65,12 +67,13 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let mut tracker = tracker.lock().await;
     let now = ctx.clock.now();
     let mut sets = StatefulSets::default();
+    let mut stops = stopped::Checker::new(ctx, now);
     for pvc in tracker.due(ctx, &view, now) {
-        tracker.update(ctx, &view, pvc, &mut sets, now).await;
+        tracker.update(ctx, &view, pvc, &mut sets, &mut stops, now).await;
         // The first reconcile decodes every Snapshot of the repository.
         tokio::task::yield_now().await;
     }
-    let view = tracker.publish(ctx, &view, now).await?;
+    let view = rejection::report(ctx, &view, tracker.publish(ctx, &view, now).await).await?;
     tracker.end_namespace_acceptances(ctx, &view).await?;
     let namespaces = view
         .status
@@ -120,6 +123,7 @@ impl Tracker {
         view: &RepositoryView,
         key: ObjectKey,
         sets: &mut StatefulSets,
+        stops: &mut stopped::Checker<'_>,
         now: Timestamp,
     ) {
         let is_protected = !ctx.cache.policies_of_pvc(&key).is_empty();
@@ -147,20 +151,39 @@ impl Tracker {
             Err(error) => Err(error),
         };
         let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last())).await;
-        self.problems.remove(&key);
+        let previous = self.problems.remove(&key);
         self.rechecks.remove(&key);
         if !is_protected && pvc.former_policy(&ctx.cache).is_none() {
             let mut health = evaluate(&facts, now);
             if self.unlisted.contains_key(&key) {
                 health.last_good = None;
             }
+            let mut entry = PvcHealth::new(&key.namespace, &key.name, view.key.name(), &health);
+            // Deleting the discovered Snapshots does not end the problem.
+            let is_known = self.unlisted.contains_key(&key)
+                && previous
+                    .iter()
+                    .any(|entry| entry.problem(Reason::BackupsStopped).is_some());
+            if is_known
+                || pvc
+                    .snapshots
+                    .iter()
+                    .any(|snapshot| is_here(snapshot) && was_scheduled(snapshot))
+            {
+                // After a restart, only the status knows when the backups stopped.
+                let mut published = view.status.pvc_health.iter().flat_map(|health| &health.pvcs);
+                let published =
+                    published.find(|entry| entry.namespace == key.namespace && entry.pvc == key.name);
+                health.recheck_by(
+                    stops
+                        .without_policy(previous.as_ref().or(published), &mut entry)
+                        .await,
+                );
+            }
             self.rechecks
                 .extend(health.recheck_at.map(|at| (key.clone(), at)));
-            if !health.problems.is_empty() {
-                self.problems.insert(
-                    key.clone(),
-                    PvcHealth::new(&key.namespace, &key.name, view.key.name(), &health),
-                );
+            if !entry.problems.is_empty() {
+                self.problems.insert(key.clone(), entry);
             }
         }
         match identified.and(copied) {
@@ -220,6 +243,7 @@ impl Tracker {
             may_have_missed_deletion || self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
         let updated = status::update(ctx, view, |status| {
             status.pvc_health = Some(health);
+            conditions::clear(&mut status.conditions, conditions::STATUS_REJECTED);
             if is_list_outdated {
                 let at = now + RESCAN_DELAY;
                 let due = status

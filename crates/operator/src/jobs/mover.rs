@@ -1,6 +1,6 @@
 //! Builds the Kubernetes Job that runs a mover, the short-lived container that accesses a backup repository.
 
-use super::credentials::projection::ProjectedSecret;
+use super::credentials::projection::{ProjectedSecret, ProjectionScope};
 use super::operation::{Cleanup, Profile};
 use super::pod::{backend, privileged};
 use super::volumes::cache_volume;
@@ -35,8 +35,8 @@ pub struct Mover {
     pub annotations: BTreeMap<String, String>,
     /// The Job's `activeDeadlineSeconds`. Defaults to the repository's connection deadline.
     pub active_deadline_seconds: Option<i64>,
-    /// Whether to copy the credentials into the Job's namespace. Check the prerequisites first.
-    pub project_credentials: bool,
+    /// Which credentials to copy into the Job's namespace. Check the prerequisites first.
+    pub project_credentials: Option<ProjectionScope>,
     /// Whether to run as root. Call [`privileged::check`] first.
     pub privileged: bool,
     /// The object that owns the cache PVC in `Persistent` mode. Without an owner, the cache is always ephemeral.
@@ -150,7 +150,7 @@ impl Mover {
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
             active_deadline_seconds: Some(access::deadline(repository)),
-            project_credentials: false,
+            project_credentials: None,
             privileged: false,
             cache_owner: None,
             owned_pvc: None,
@@ -360,6 +360,7 @@ impl Mover {
     pub(crate) fn projected_secret(&self) -> Option<String> {
         let secret = ProjectedSecret::new(&self.owner, &self.name);
         self.project_credentials
+            .is_some()
             .then_some(secret.key.name)
             .or_else(|| self.mirror.clone())
     }

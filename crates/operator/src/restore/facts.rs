@@ -4,6 +4,7 @@ use super::pvcs::Pvc;
 use super::stage::Stage;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
+use crate::jobs::credentials::projection::ProjectionScope;
 use crate::jobs::driver::interruption::Interruption;
 use crate::jobs::driver::limits::requeue::Requeue;
 use crate::jobs::{Blocked, MoverJob};
@@ -28,8 +29,8 @@ pub struct RestoreFacts {
     pub source: Option<SourceLookup>,
     /// The repository for the next Job, or why it cannot be used.
     pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
-    /// Whether the next Job gets projected credentials.
-    pub project_credentials: bool,
+    /// Which projected credentials the next Job gets, if any.
+    pub project_credentials: Option<ProjectionScope>,
     /// The namespace that owns the selected snapshot.
     pub owning_namespace: Option<String>,
     /// The operator's namespace, if the Jobs and the prime PVC are there.
@@ -90,7 +91,7 @@ impl RestoreFacts {
             is_background: false,
             source: None,
             repository: None,
-            project_credentials: false,
+            project_credentials: None,
             owning_namespace: None,
             central: None,
             named_pvc: None,
@@ -131,11 +132,7 @@ impl RestoreFacts {
     /// The namespace whose backups the Restore reads.
     #[must_use]
     pub fn source_namespace(&self) -> &str {
-        let source = &self.restore.spec.source;
-        let of_snapshot = source.snapshot_ref.as_ref().map(|snapshot| &snapshot.namespace);
-        let named = of_snapshot.or(source.from_policy.as_ref().map(|policy| &policy.namespace));
-        let named = named.and_then(Option::as_deref).filter(|name| !name.is_empty());
-        named.unwrap_or(self.namespace())
+        self.restore.source_namespace().unwrap_or(self.namespace())
     }
 
     /// The namespace of the Jobs and of the prime PVC.

@@ -47,9 +47,14 @@ backends:
 
 groups:
   # Repositories
+  - kinds: [ClusterRepository]
+    valid:
+      - [execution.mode, InNamespace]
   - kinds: [Repository, ClusterRepository]
     valid:
       - [engine, Restic]
+      - [concurrency.maxConcurrentDeleteJobs, 2]
+      - [moverDefaults.cache, {contentCacheSize: 512Mi, metadataCacheSize: 2G}]
       - [backend, {azure: *azure}]
       - [backend, {gcs: *gcs}]
       - [backend, {sftp: *sftp}]
@@ -88,9 +93,14 @@ groups:
       - [maintenance.mover.podLabels, {job-name: x}]
       - [maintenance.mover.podAnnotations, {job-name: x}]
       - [maintenance.mover.cache.capacity, large]
+      - [maintenance.mover.cache.contentCacheSize, 1Ki]
+      - [maintenance.mover.cache, {metadataCacheSize: 1Gi, metadataCacheSizeMb: 1}, set only metadataCacheSizeMb]
       - [moverDefaults.podLabels, {job-name: x}]
       - [moverDefaults.podAnnotations, {batch.kubernetes.io/job-index: "1"}]
       - [moverDefaults.cache.capacity, large]
+      - [moverDefaults.cache.contentCacheSize, 1Ki]
+      - [moverDefaults.cache, {metadataCacheSize: 1Gi, metadataCacheSizeMb: 1}, set only metadataCacheSizeMb]
+      - [moverDefaults.sourceColocation.mode, Required, use Auto]
       - [moverDefaults.securityContext, {runAsUser: 0}]
       - [moverDefaults.securityContext, {runAsGroup: 0}]
       - [moverDefaults.podSecurityContext, {fsGroup: 0}]
@@ -195,9 +205,14 @@ groups:
     invalid:
       - [mover.podLabels, {job-name: x}]
       - [mover.podAnnotations, {job-name: x}]
+  - kinds: [SnapshotPolicy]
+    invalid:
+      - [mover.sourceColocation.mode, Required, use Auto]
   - kinds: [SnapshotPolicy, Restore, Maintenance]
     invalid:
       - [mover.cache.capacity, large]
+      - [mover.cache.contentCacheSize, 1Ki]
+      - [mover.cache, {metadataCacheSize: 1Gi, metadataCacheSizeMb: 1}, set only metadataCacheSizeMb]
   - kinds: [SnapshotPolicy, Restore]
     valid:
       - [mover, {privilegedMode: true}]

@@ -8,6 +8,7 @@ mod choose;
 mod create;
 mod manifests;
 mod plan;
+mod recorded;
 mod restore_test;
 mod root;
 mod state;
@@ -36,7 +37,7 @@ use restore_test::TestPlan;
 use state::NamespaceState;
 
 const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload. With --name, all arguments share one policy.
-To change them, repeat the command with other flags.
+To change them, repeat the command with other flags. Without flags, a deleted policy or schedule gets its recorded settings back.
 
 Examples:
   kubectl holdfast protect photos
@@ -87,6 +88,18 @@ pub struct Args {
 }
 
 impl Args {
+    /// Whether a flag chooses a setting of the policy or its schedule.
+    fn has_settings(&self) -> bool {
+        self.repository.is_some()
+            || self.schedule.is_some()
+            || self.timezone.is_some()
+            || !self.keep.is_empty()
+            || self.copy_method.is_some()
+            || self.privileged.is_some()
+            || self.flags.name.is_some()
+            || self.test.is_set()
+    }
+
     /// The value of `--copy-method`, and what a backup then reads.
     fn copy_method(&self) -> Option<(CopyMethod, &'static str)> {
         Some(match self.copy_method.as_deref()?.to_lowercase().as_str() {
@@ -125,9 +138,15 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if flags.name.is_some() {
         groups = groups.into_iter().reduce(Group::merge).into_iter().collect();
     }
+    if let Some(output) = Box::pin(resume_stopped(connection, &mut state, args, &groups)).await? {
+        return Ok(output);
+    }
     let (mut plans, mut notes) = plan::for_groups(&state, args, &groups)?;
     if wait_for_earlier_backups(connection, &state, &plans, args).await? {
         state = NamespaceState::read(connection).await?;
+        if let Some(output) = Box::pin(resume_stopped(connection, &mut state, args, &groups)).await? {
+            return Ok(output);
+        }
         (plans, notes) = plan::for_groups(&state, args, &groups)?;
     }
     for note in &notes {
@@ -160,6 +179,36 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return manifests::preview(connection, &state, &plans, &tests, flags).await;
     }
     Box::pin(apply(connection, &state, &plans, &tests, flags)).await
+}
+
+/// Brings back the recorded settings of the groups' stopped PVCs, and updates `state`. Returns the command's output if
+/// nothing else is left to do.
+async fn resume_stopped(
+    connection: &Connection,
+    state: &mut NamespaceState,
+    args: &Args,
+    groups: &[Group],
+) -> Result<Option<String>> {
+    let is_named = |pvc: &String| groups.iter().any(|group| group.pvcs.contains(pvc));
+    let stopped = recorded::find(state, args, is_named);
+    if stopped.is_empty() {
+        return Ok(None);
+    }
+    let mut unprotected = state.unprotected();
+    let mut policies = Vec::new();
+    for lost in stopped {
+        policies.extend(recorded::apply(connection, state, args, &lost).await?);
+        unprotected.retain(|pvc| is_named(pvc) && !lost.backups.contains_key(pvc.as_str()));
+    }
+    if args.flags.dry_run.is_some() {
+        return Ok(Some(String::new()));
+    }
+    if unprotected.is_empty() && !args.has_settings() {
+        return take_backups(connection, &policies, &args.flags).await.map(Some);
+    }
+    tokio::time::sleep(crate::diagnosis::health::PUBLISHING_DELAY.unsigned_abs()).await;
+    *state = NamespaceState::read(connection).await?;
+    Ok(None)
 }
 
 /// Writes the planned objects, takes the backups, and then runs the restore tests.

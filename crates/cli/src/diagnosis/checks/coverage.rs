@@ -8,7 +8,6 @@ use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::{Resource as _, ResourceExt as _};
 
-use crate::client::manifest::Manifest;
 use crate::client::object_name::ObjectName;
 use crate::client::text::some_of;
 use crate::diagnosis::Severity::Warning;
@@ -45,15 +44,9 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
 
 fn no_schedule(policy: &SnapshotPolicy) -> Finding {
     let object = ObjectName::of(policy);
-    let nightly = Manifest::of(&schedule::nightly(
-        &policy.namespace().unwrap_or_default(),
-        &object.name,
-    ));
-    let create = nightly.map(|nightly| {
-        Step::new(
-            format!("echo '{nightly}' | kubectl create -f -"),
-            "backs up every night",
-        )
+    let create = policy.reported_pvcs().into_iter().next().map(|pvc| {
+        let protect = Command::new("protect").arg(pvc).option("--name", &object.name);
+        Step::new(protect.scope(object.namespace.as_deref()), "adds a schedule")
     });
     Finding::new(
         Warning,

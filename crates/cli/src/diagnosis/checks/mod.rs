@@ -8,6 +8,7 @@ mod quota;
 mod repositories;
 mod restore_tests;
 mod rollbacks;
+mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +38,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         quota::findings(inventory),
     ];
     let mut findings: Vec<_> = checks.into_iter().flatten().collect();
+    stopped::add(&index, &volumes, &mut findings);
     findings.sort_by_key(|finding| finding.severity);
     causes::merge(&index, findings)
 }

@@ -19,7 +19,7 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::remedies::{self, kubectl};
 use crate::diagnosis::{Finding, FindingReason, Severity, Step};
 
-/// One finding for each problem, most urgent kind first.
+/// One finding for each problem, most urgent kind first. [`super::stopped`] reports stopped backups.
 pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
     let mut problems: Vec<_> = volumes
         .iter()
@@ -28,6 +28,7 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
                 .health
                 .problems
                 .iter()
+                .filter(|problem| problem.reason != Reason::BackupsStopped)
                 .map(move |problem| (volume, problem))
         })
         .collect();
@@ -96,7 +97,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         },
         Some(Kind::Held) => usual(finding.explain([conditions::DATA_IS_KEPT])),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
-        Some(Kind::Damaged | Kind::Blocked | Kind::Failing | Kind::Late | Kind::NoBackup) => {
+        Some(Kind::Damaged | Kind::Blocked | Kind::Failing | Kind::Late | Kind::NoBackup | Kind::Stopped) => {
             let has_several = volume
                 .policy
                 .is_some_and(|policy| policy.spec.repository_refs().count() > 1);

@@ -1,12 +1,12 @@
 //! The commands for a problem that needs a user's decision, because a way to end it deletes data or widens access.
 
 use holdfast_api::approval::Approval;
-use holdfast_api::{Maintenance, Snapshot};
+use holdfast_api::{Maintenance, Restore, Snapshot};
 use holdfast_core::command::{Command, Operand as _};
 use holdfast_core::reasons::Target;
 
-use super::Context;
 use super::kubectl::{self, delete, describe, edit};
+use super::{Context, word_or};
 use crate::backups::restore_user::allow_root_command;
 use crate::diagnosis::Step;
 
@@ -60,6 +60,19 @@ impl Context<'_> {
             "remove the privileges from spec.mover, or else:",
         );
         vec![remove, allow_root(self.namespace)]
+    }
+
+    pub(super) fn decide_restore_access(&self) -> Vec<Step> {
+        let source = self.object.get::<Restore>().and_then(Restore::source_namespace);
+        let allow = format!("kubectl edit namespace {}", word_or(source, "NAMESPACE"));
+        let note = format!(
+            "or set the annotation, which lets namespace {} read all its backups",
+            self.namespace
+        );
+        vec![
+            delete(&self.this, "ends this error, and shares no backup"),
+            Step::new(allow, &note).widens_access(),
+        ]
     }
 
     pub(super) fn enable_feature(&self) -> Step {

@@ -125,6 +125,7 @@ impl<'a> Context<'a> {
             Remedy::FixRepositoryRef => self.fix_repository_ref(),
             Remedy::BackUpAsRoot => self.read_all_files(),
             Remedy::DecidePrivileges => self.decide_privileges(),
+            Remedy::DecideRestoreAccess => self.decide_restore_access(),
             Remedy::DecideIdentity => self.decide_identity(),
             Remedy::DecideEmptyRestore => self.decide_empty_restore(),
             Remedy::DecideDeletions => self.decide_deletions(),

@@ -108,7 +108,7 @@ pub(super) fn confine(ctx: &Context, mover: &mut Mover) -> Result<(), Blocked> {
         ));
     }
     // A persistent cache would be a volume that outlives the Job without an owner.
-    (mover.project_credentials, mover.cache_owner) = (false, None);
+    (mover.project_credentials, mover.cache_owner) = (None, None);
     mover.backoff_limit = mover.backoff_limit.min(MAX_RETRIES);
     let defaults = mover.repository.mover_defaults();
     let writes_files = mover.profile.mount == Access::ReadWrite

@@ -41,7 +41,7 @@ pub(crate) fn name(ctx: &Context, view: &RepositoryView, namespace: &str) -> Opt
 
 /// Creates or refreshes the copy that the mover mounts.
 pub(crate) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
-    if mover.project_credentials {
+    if mover.project_credentials.is_some() {
         return Ok(());
     }
     let Some(name) = &mover.mirror else {

@@ -1,5 +1,6 @@
 //! Checks that the Secrets, ServiceAccount, PVC and CA bundle that a Job needs to reach its repository exist.
 
+use super::projection::ProjectionScope;
 use super::{ca_bundle, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
@@ -23,44 +24,44 @@ pub async fn check_prerequisites(
     repository: &RepositoryView,
     namespace: &str,
 ) -> Result<String, StartError> {
-    check(ctx, repository, namespace, false).await
+    check(ctx, repository, namespace, None).await
 }
 
 /// Like [`check_prerequisites`], for the Job of a SnapshotPolicy or Restore whose `spec.credentialProjection` is
-/// `setting`. Returns whether the Job gets projected credentials.
+/// `setting`. Returns which credentials the Job receives, if any.
 pub async fn check_with_projection(
     ctx: &Context,
     repository: &RepositoryView,
     namespace: &str,
     setting: Option<&ProjectionUse>,
-) -> Result<bool, StartError> {
-    let project = projection::is_used(ctx, repository, namespace, setting).await?;
+) -> Result<Option<ProjectionScope>, StartError> {
+    let project = projection::scope(ctx, repository, namespace, setting).await?;
     check(ctx, repository, namespace, project).await?;
     Ok(project)
 }
 
-/// With `project`, the Secrets are read from the repository's own namespace.
 async fn check(
     ctx: &Context,
     repository: &RepositoryView,
     namespace: &str,
-    project: bool,
+    project: Option<ProjectionScope>,
 ) -> Result<String, StartError> {
     crate::jobs::central::check_enabled(ctx, repository)?;
     let central = crate::jobs::central::namespace(ctx, repository);
     let namespace = central.unwrap_or(namespace);
-    let mut secret_namespace = namespace;
-    if project {
+    let credentials = if let Some(scope) = project {
         projection::check_allowed(ctx, repository)
             .map_err(|message| blocked(Reason::CredentialProjectionNotAllowed, message))?;
-        secret_namespace = repository.job_namespace(&ctx.settings.namespace);
-    }
-    let version = match Credentials::read(ctx, repository, secret_namespace).await {
+        Credentials::read_projected(ctx, repository, namespace, scope).await
+    } else {
+        Credentials::read(ctx, repository, namespace).await
+    };
+    let version = match credentials {
         // The repository's owner expects copies, so the missing Helm value is the likelier mistake.
         Err(StartError::Blocked(missing))
             if missing.reason == Reason::MissingCredentialsSecret
                 && repository.allows_projection
-                && secret_namespace != repository.job_namespace(&ctx.settings.namespace)
+                && namespace != repository.job_namespace(&ctx.settings.namespace)
                 && let Err(message) = projection::check_allowed(ctx, repository) =>
         {
             return Err(blocked(Reason::CredentialProjectionNotAllowed, message));
@@ -171,9 +172,47 @@ impl Credentials {
         repository: &RepositoryView,
         namespace: &str,
     ) -> Result<Self, StartError> {
+        Self::read_in(
+            ctx,
+            repository,
+            super::mirror::secret_namespaces(ctx, repository, namespace),
+        )
+        .await
+    }
+
+    /// Reads the values of the projected Secret of a Job in `namespace`.
+    pub(super) async fn read_projected(
+        ctx: &Context,
+        repository: &RepositoryView,
+        namespace: &str,
+        scope: ProjectionScope,
+    ) -> Result<Self, StartError> {
+        let originals = repository.job_namespace(&ctx.settings.namespace);
+        let mut namespaces = super::mirror::secret_namespaces(ctx, repository, originals);
+        let password = Some(repository.spec.encryption.password_secret_ref.name.clone());
+        let backend = repository
+            .storage()
+            .secret()
+            .map(|secret| secret.reference.name.clone());
+        for (source, name) in namespaces.iter_mut().zip([password, backend]) {
+            if scope == ProjectionScope::Missing
+                && let Some(name) = name
+                && find(&ctx.api::<Secret>(namespace), &name).await?.is_some()
+            {
+                *source = namespace;
+            }
+        }
+        Self::read_in(ctx, repository, namespaces).await
+    }
+
+    /// `namespaces` are those of the password's and the backend's Secret.
+    async fn read_in(
+        ctx: &Context,
+        repository: &RepositoryView,
+        namespaces: [&str; 2],
+    ) -> Result<Self, StartError> {
         let mut all = Self::default();
-        let [api, backend_api] =
-            super::mirror::secret_namespaces(ctx, repository, namespace).map(|n| ctx.api::<Secret>(n));
+        let [api, backend_api] = namespaces.map(|namespace| ctx.api::<Secret>(namespace));
         let password = &repository.spec.encryption.password_secret_ref;
         let mut data = all.load(&api, &password.name, &[&password.key]).await?;
         let value = data.remove(&password.key).unwrap_or_default();

@@ -25,27 +25,38 @@ use kube::ResourceExt;
 use kube::api::PropagationPolicy;
 use serde_json::{Value, json};
 
-/// Whether a Job in `namespace` gets projected credentials. `setting` is `spec.credentialProjection` of its SnapshotPolicy
+/// Which of a repository's Secrets a Job receives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProjectionScope {
+    /// All of them, because the SnapshotPolicy or Restore requests them.
+    All,
+    /// Those that the Job's namespace lacks.
+    Missing,
+}
+
+/// Which credentials a Job in `namespace` receives, if any. `setting` is `spec.credentialProjection` of its SnapshotPolicy
 /// or Restore.
 ///
 /// Without a setting, the Job gets them if they are allowed and the namespace lacks the repository's Secrets. That
 /// grants nothing new, because the namespace could request them. Secrets that exist are used even if they are outdated
 /// or invalid, because they may be narrower on purpose.
-pub(super) async fn is_used(
+pub(super) async fn scope(
     ctx: &Context,
     view: &RepositoryView,
     namespace: &str,
     setting: Option<&ProjectionUse>,
-) -> Result<bool, Error> {
+) -> Result<Option<ProjectionScope>, Error> {
     if let Some(setting) = setting {
-        return Ok(setting.enabled && !view.central);
+        return Ok((setting.enabled && !view.central).then_some(ProjectionScope::All));
     }
     if check_allowed(ctx, view).is_err() {
-        return Ok(false);
+        return Ok(None);
     }
     match Box::pin(Credentials::read(ctx, view, namespace)).await {
-        Ok(_) => Ok(false),
-        Err(StartError::Blocked(blocked)) => Ok(blocked.reason == Reason::MissingCredentialsSecret),
+        Ok(_) => Ok(None),
+        Err(StartError::Blocked(blocked)) => {
+            Ok((blocked.reason == Reason::MissingCredentialsSecret).then_some(ProjectionScope::Missing))
+        }
         Err(StartError::Failed(error)) => Err(error),
     }
 }
@@ -98,10 +109,10 @@ impl<'a> ProjectedSecret<'a> {
         &self,
         ctx: &Context,
         repository: &RepositoryView,
+        scope: ProjectionScope,
         job_uid: Option<&str>,
     ) -> Result<(), StartError> {
-        let credentials =
-            Credentials::read(ctx, repository, repository.job_namespace(&ctx.settings.namespace)).await?;
+        let credentials = Credentials::read_projected(ctx, repository, &self.key.namespace, scope).await?;
         let labels = [
             (names::COMPONENT_LABEL, "credentials"),
             (names::CREDS_SCOPE_LABEL, names::CREDS_SCOPE),
@@ -188,9 +199,10 @@ impl<'a> ProjectedSecret<'a> {
         &self,
         ctx: &Context,
         repository: &RepositoryView,
+        scope: ProjectionScope,
         job_uid: &str,
     ) -> Result<Option<Projection>, Error> {
-        match self.apply(ctx, repository, Some(job_uid)).await {
+        match self.apply(ctx, repository, scope, Some(job_uid)).await {
             Ok(_) => Ok(Some(Projection::Current)),
             Err(StartError::Blocked(blocked)) => {
                 tracing::warn!(secret = %self.key, "cannot update the projected Secret: {}", blocked.message);
@@ -273,10 +285,12 @@ impl Consumer<'_> {
             None => format!("{key} was deleted."),
             Some(view) => match self.check(ctx, &view) {
                 Ok(()) => {
-                    if !is_used(ctx, &view, &self.owner.key.namespace, self.setting.as_ref()).await? {
+                    let Some(scope) =
+                        scope(ctx, &view, &self.owner.key.namespace, self.setting.as_ref()).await?
+                    else {
                         return Ok(None);
-                    }
-                    return secret.refresh(ctx, &view, job.uid()).await;
+                    };
+                    return secret.refresh(ctx, &view, scope, job.uid()).await;
                 }
                 Err(cause) => cause,
             },

@@ -105,16 +105,16 @@ async fn with_credentials(
     mover: &Mover,
     create: impl Future<Output = Result<String, StartError>>,
 ) -> Result<String, StartError> {
-    if !mover.project_credentials {
+    let Some(scope) = mover.project_credentials else {
         return create.await;
-    }
+    };
     // Copy nothing for a Job that has to wait, but do not hold the lock during slow Secret writes either.
     drop(acquire_lock(ctx, mover).await?);
     let secret = ProjectedSecret::new(&mover.owner, &mover.name);
-    secret.apply(ctx, &mover.repository, None).await?;
+    secret.apply(ctx, &mover.repository, scope, None).await?;
     let created = create.await;
     match &created {
-        Ok(uid) => _ = secret.refresh(ctx, &mover.repository, uid).await?,
+        Ok(uid) => _ = secret.refresh(ctx, &mover.repository, scope, uid).await?,
         Err(StartError::Blocked(_) | StartError::Failed(Error::Conflict)) => _ = secret.delete(ctx).await?,
         // The Job may have been created despite the error.
         Err(StartError::Failed(_)) => {}

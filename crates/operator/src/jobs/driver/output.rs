@@ -270,8 +270,8 @@ async fn rejection_cause(
         }
         format!(
             "{cause}. spec.mover.privilegedMode and NFS repositories need a less strict Pod Security \
-             level. Run `kubectl label namespace {} --overwrite \
-             pod-security.kubernetes.io/enforce=baseline` (with GitOps, set the label in Git), or change the spec",
+             level. Change the spec or, if namespace {} is trusted, have an administrator set its label \
+             pod-security.kubernetes.io/enforce to baseline",
             job.key().namespace
         )
     }))

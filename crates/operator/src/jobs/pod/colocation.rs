@@ -105,7 +105,7 @@ pub(crate) fn is_enabled(mover: &Mover) -> bool {
     match mover.settings.source_colocation.unwrap_or_default().mode {
         ColocationMode::Auto => true,
         // Validation rejects unknown modes.
-        ColocationMode::Disabled | ColocationMode::Unknown => false,
+        ColocationMode::Disabled | ColocationMode::Required | ColocationMode::Unknown => false,
     }
 }
 

@@ -20,18 +20,10 @@ const MIB: u64 = 1024 * 1024;
 /// volume.
 #[must_use]
 pub fn sizes(cache: &MoverCache) -> CacheSizes {
-    let MoverCache {
-        content_cache_size_mb,
-        metadata_cache_size_mb,
-        // These define the volume.
-        capacity: _,
-        storage_class_name: _,
-        mode: _,
-    } = cache;
     let default = CacheSizes::default();
     let soft = [
-        content_cache_size_mb.unwrap_or(default.contents[0]),
-        metadata_cache_size_mb.unwrap_or(default.metadata[0]),
+        cache.content_mib().unwrap_or(default.contents[0]),
+        cache.metadata_mib().unwrap_or(default.metadata[0]),
     ]
     .map(u64::from);
     let total = (2 * soft.iter().sum::<u64>()).max(1);
@@ -95,7 +87,7 @@ fn pvc_size(cache: &MoverCache) -> String {
     cache
         .capacity
         .clone()
-        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_cache_size_mb, cache.metadata_cache_size_mb))
+        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_mib(), cache.metadata_mib()))
 }
 
 pub(super) fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {

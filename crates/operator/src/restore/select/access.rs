@@ -8,7 +8,7 @@ use crate::context::{Context, Error};
 use crate::identity;
 use crate::restore::facts::RestoreFacts;
 use holdfast_api::names;
-use holdfast_api::reference::{is_name, name_or_placeholder};
+use holdfast_api::reference::name_or_placeholder;
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::restore::may_restore;
 use holdfast_runtime::read::find;
@@ -35,16 +35,12 @@ pub async fn missing_consent(ctx: &Context, facts: &RestoreFacts) -> Result<Opti
         .and_then(|found| found.metadata.annotations?.remove(annotation))
         .unwrap_or_default();
     Ok((!allowed.split(',').any(|name| name.trim() == to)).then(|| {
-        // `--overwrite` replaces the list, so the command repeats the other namespaces.
-        let others = allowed
-            .split(',')
-            .map(str::trim)
-            .filter(|name| is_name(name));
+        // The Restore's author chooses the namespace, so the message has no command that an administrator might paste.
         let from = name_or_placeholder(from);
-        let list = others.chain([to]).collect::<Vec<_>>().join(",");
         format!(
-            "Namespace {from} does not allow restores into namespace {to}. Have an administrator annotate it (in Git, \
-             if GitOps manages it): kubectl annotate namespace {from} {annotation}={list} --overwrite"
+            "Namespace {from} does not allow restores into namespace {to}. Delete this Restore, unless every user of \
+             {to} may read all backups of {from}. In that case, an administrator can add {to} to the annotation \
+             {annotation} of namespace {from}."
         )
     }))
 }

@@ -277,6 +277,13 @@ async fn cache_settings_reach_every_job() {
         .edit(&repository_path(), |r| r["spec"]["moverDefaults"] = cache());
     assert_cache_settings(&fixture.backup_job(json!({}), json!({})).await);
     let fixture = kopia_fixture();
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["moverDefaults"] = cache();
+        r["spec"]["moverDefaults"]["cache"]["contentCacheSizeMb"] = json!(1);
+    });
+    let sizes = json!({ "mover": { "cache": { "contentCacheSize": "333Mi", "metadataCacheSize": "465M" } } });
+    assert_cache_settings(&fixture.backup_job(sizes, json!({})).await);
+    let fixture = kopia_fixture();
     assert_cache_settings(&fixture.maintenance_job(json!({ "mover": cache() })).await);
 }
 

@@ -270,7 +270,7 @@ async fn other_namespaces_backup_is_restored_only_while_that_namespace_consents(
         );
         let (reason, message, has_job) = fixture.resolve_restore().await;
         assert_eq!((reason.as_str(), has_job), ("RestoreNotAllowed", false));
-        assert!(message.ends_with("=backup-2,backup --overwrite"), "{message}");
+        assert!(message.contains("Delete this Restore"), "{message}");
 
         consent(&fixture, "test, backup");
         let (reason, message, has_job) = fixture.resolve_restore().await;

@@ -1,6 +1,6 @@
 //! `kubectl holdfast protect --all`: protects every unprotected PVC of one namespace or, with `-A`, of the cluster.
 //!
-//! The command keeps no state and changes no existing policy, so it can be repeated. A failure affects only its own
+//! The command keeps no state and changes no setting of a policy, so it can be repeated. A failure affects only its own
 //! policy or namespace (`docs/design/plugin.md#whole-cluster`).
 
 mod plan;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::restore_test::TestPlan;
 use super::state::NamespaceState;
-use super::{Args, NIGHTLY, choose, describe_schedule, manifests, root};
+use super::{Args, NIGHTLY, choose, describe_schedule, manifests, recorded, root};
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
@@ -70,9 +70,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             Box::pin(apply(connection, &mut plans, &with_root, flags)).await?;
         }
     }
+    let resumed = Box::pin(resume_stopped(connection, args, &mut plans)).await;
     let planned = plans.iter().map(|plan| (plan.namespace(), &plan.problems));
     let problems = by_message(planned.chain(problems.iter().map(|(name, all)| (name.as_str(), all))));
-    match (count(&plans), problems.is_empty()) {
+    match (resumed + count(&plans), problems.is_empty()) {
         (0, true) => flags.say("There is nothing more to protect.").map(|()| output),
         (_, true) => Ok(output),
         (0, false) => bail!("no PVC was protected.\n{problems}"),
@@ -82,6 +83,31 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             Err(failure(Code::Partial, message))
         }
     }
+}
+
+/// Brings back the recorded settings of the stopped PVCs and starts their backups. Returns the number of their policies.
+async fn resume_stopped(connection: &Connection, args: &Args, plans: &mut [NamespacePlan]) -> usize {
+    let mut count = 0;
+    for plan in plans.iter_mut().filter(|plan| plan.has_stopped) {
+        let connection = &connection.in_namespace(plan.namespace());
+        for lost in recorded::find(&plan.state, args, |_| true) {
+            let result = async {
+                if let Some(policy) = recorded::apply(connection, &plan.state, args, &lost).await? {
+                    print(
+                        &args
+                            .flags
+                            .report(&[backup::start(connection, &policy, &args.flags).await?])?,
+                    )?;
+                }
+                anyhow::Ok(())
+            };
+            match result.await {
+                Ok(()) => count += 1,
+                Err(error) => plan.problems.push(format!("{error:#}")),
+            }
+        }
+    }
+    count
 }
 
 /// The number of planned policies.
@@ -144,7 +170,11 @@ async fn read_cluster(
             .as_ref()
             .is_ok_and(|plan| plan.missing_repository(args).is_none());
         match plan {
-            Ok(plan) if plan.policies.is_empty() && plan.notes.is_empty() && plan.problems.is_empty() => {}
+            Ok(plan)
+                if !plan.has_stopped
+                    && plan.policies.is_empty()
+                    && plan.notes.is_empty()
+                    && plan.problems.is_empty() => {}
             Ok(plan) => plans.push(plan),
             Err(error) => problems.push((name, vec![format!("{error:#}")])),
         }

@@ -15,9 +15,10 @@ use crate::client::patch::MergePatch;
 use crate::client::text::printable;
 use crate::commands::protect::plan::{self, PlannedObject, PolicyPlan};
 use crate::commands::protect::state::NamespaceState;
-use crate::commands::protect::{Args, create, update};
+use crate::commands::protect::{Args, create, recorded, update};
 use crate::protection::persistent_cache;
 use crate::protection::schedule;
+use crate::recovery::protection::LostPolicy;
 use crate::terminal::output::{cell, table};
 use crate::workloads::pvc_group::Group;
 
@@ -27,6 +28,8 @@ pub struct NamespacePlan {
     /// The PVCs of each workload, whether they are protected or not.
     workloads: Vec<Group>,
     pub policies: Vec<PolicyPlan>,
+    /// Whether some PVCs get their recorded settings back instead of a new policy or schedule.
+    pub has_stopped: bool,
     /// What is skipped and needs no action.
     pub notes: Vec<String>,
     /// Why some PVCs stay unprotected.
@@ -39,6 +42,7 @@ impl NamespacePlan {
             state,
             workloads,
             policies: Vec::new(),
+            has_stopped: false,
             notes: Vec::new(),
             problems: Vec::new(),
         };
@@ -54,7 +58,9 @@ impl NamespacePlan {
     pub fn plan(&mut self, args: &Args) {
         let state = &self.state;
         (self.policies, self.notes, self.problems) = Default::default();
-        let groups = groups(state, &self.workloads);
+        let lost = recorded::find(state, args, |_| true);
+        self.has_stopped = !lost.is_empty();
+        let groups = groups(state, &self.workloads, &lost);
         if let Some(name) = self.missing_repository(args) {
             if !groups.is_empty() {
                 self.notes.push(format!(
@@ -134,8 +140,9 @@ fn check_repository(state: &NamespaceState, args: &Args) -> Result<()> {
 
 /// The unprotected PVCs: a group for each workload, and one for each PVC that no workload or several workloads use. Each
 /// group has a name that no policy or schedule has.
-fn groups(state: &NamespaceState, workloads: &[Group]) -> Vec<Group> {
+fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) -> Vec<Group> {
     let mut unprotected = state.unprotected();
+    unprotected.retain(|name| lost.iter().all(|lost| !lost.backups.contains_key(name.as_str())));
     // The status of a new policy does not report the selected PVCs yet.
     unprotected.retain(|name| {
         let selects = |policy: &SnapshotPolicy| {
@@ -160,7 +167,7 @@ fn groups(state: &NamespaceState, workloads: &[Group]) -> Vec<Group> {
     }
     groups.retain(|group| !group.pvcs.is_empty());
     groups.extend(unprotected.iter().map(|pvc| Group::of_pvc(pvc)));
-    let mut names = BTreeSet::new();
+    let mut names: BTreeSet<_> = lost.iter().map(|lost| lost.record.policy.clone()).collect();
     for group in &mut groups {
         let base = group.name.clone();
         let mut number = 1;

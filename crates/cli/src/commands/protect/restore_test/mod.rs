@@ -38,6 +38,13 @@ pub struct TestArgs {
     no_test: bool,
 }
 
+impl TestArgs {
+    /// Whether the flags add, update or remove a test.
+    pub fn is_set(&self) -> bool {
+        self.test.is_some() || self.no_test
+    }
+}
+
 /// The restore tests that `protect` writes and removes.
 #[derive(Default)]
 pub struct TestPlan {

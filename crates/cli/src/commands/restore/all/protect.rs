@@ -14,16 +14,16 @@ use super::context::Recovery;
 use super::describe::how_to_allow_root;
 use super::tally::Subject;
 use crate::backups::choice::{self, Choice};
-use crate::backups::{runs, snapshots};
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::patch::MergePatch;
 use crate::client::text::word;
 use crate::client::{objects, operator};
-use crate::protection::{persistent_cache, restore_test};
+use crate::protection::persistent_cache;
 use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::plan::Plan;
 use crate::recovery::protection::{self, LostPolicy, Setting};
 use crate::recovery::review;
+use crate::recovery::write::write;
 
 /// The state of a policy after the command.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -198,43 +198,6 @@ fn schedule_state(lost: &LostPolicy<'_>, namespace: &str) -> State {
     }
 }
 
-/// Writes the schedules first, so that an interruption never leaves a policy that does not run.
-async fn write(
-    connection: &Connection,
-    lost: &LostPolicy<'_>,
-    policy: &SnapshotPolicy,
-    pvcs: &[&PersistentVolumeClaim],
-    confirmed: &BTreeSet<Setting>,
-) -> Result<()> {
-    let is_ours = lost.record.managed_by.is_none();
-    if is_ours {
-        runs::validate(policy)?;
-        write_policy(connection, lost, policy, true).await?;
-    }
-    for schedule in &lost.schedules {
-        runs::validate(schedule)?;
-    }
-    for schedule in &lost.schedules {
-        runs::create(connection, schedule, false).await?;
-    }
-    let stored = match is_ours {
-        true => Some(write_policy(connection, lost, policy, false).await?),
-        false => lost.existing.cloned(),
-    };
-    if !confirmed.contains(&Setting::Tests) {
-        return Ok(());
-    }
-    // The note comes first, because an existing test ends the attempts to recover it.
-    if let Some(stored) = &stored {
-        restore_test::note(connection, stored, lost.record.test.as_ref()).await?;
-    }
-    for test in lost.tests(policy, pvcs)? {
-        test.write(connection, stored.as_ref(), true).await?;
-        test.write(connection, stored.as_ref(), false).await?;
-    }
-    Ok(())
-}
-
 /// Adds the settings that `protect` derives from the repository, the storage and the namespace.
 fn add_local_settings(
     recovery: &Recovery<'_>,
@@ -253,21 +216,6 @@ fn add_local_settings(
     let pvcs: Vec<_> = pvcs.iter().copied().cloned().collect();
     for schedule in &lost.record.schedules {
         persistent_cache::choose(spec, &schedule.cron, repository.as_slice(), quotas, &pvcs);
-    }
-}
-
-async fn write_policy(
-    connection: &Connection,
-    lost: &LostPolicy<'_>,
-    policy: &SnapshotPolicy,
-    dry_run: bool,
-) -> Result<SnapshotPolicy> {
-    match lost.existing {
-        None => runs::create(connection, policy, dry_run).await,
-        Some(existing) => {
-            let patch = MergePatch::between(existing, policy).if_uid(&existing.uid().unwrap_or_default());
-            objects::patch(connection, &policy.name_any(), &patch, dry_run).await
-        }
     }
 }
 

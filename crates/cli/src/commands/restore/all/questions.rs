@@ -16,7 +16,6 @@ use crate::backups::{choice, snapshots};
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection::Setting;
-use crate::recovery::review::FORGERY_WARNING;
 use crate::terminal::{choose, namespaces, prompt};
 
 /// The action for a PVC about which the user has answered no.
@@ -309,33 +308,14 @@ pub fn confirm_settings(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Resu
         }
     }
     for ((setting, content), policies) in contents {
-        let (heading, warning, question) = match setting {
-            Setting::Root => continue,
-            // The report then has the content, in the commands that apply it.
-            Setting::Hooks | Setting::Tests if applies && !recovery.can_ask() => continue,
-            Setting::Hooks => (
-                "Hooks",
-                FORGERY_WARNING.to_owned(),
-                "Run these hooks in your pods?",
-            ),
-            Setting::Tests => (
-                "Restore test",
-                FORGERY_WARNING.to_owned(),
-                "Run this test on copies of the PVCs?",
-            ),
-            Setting::Pruning => {
-                let pruned: usize = policies.iter().map(|(_, _, pruned)| pruned).sum();
-                let warning = format!(
-                    "These rules would delete {}. Anyone who has the repository's keys can forge them.",
-                    units::count(pruned, "existing backup")
-                );
-                (
-                    "Retention",
-                    warning,
-                    "Apply these rules? Otherwise, every backup is kept.",
-                )
-            }
+        let pruned = policies.iter().map(|(_, _, pruned)| pruned).sum();
+        let Some((heading, warning, question)) = setting.question(pruned) else {
+            continue;
         };
+        // The report then has the content, in the commands that apply it.
+        if setting != Setting::Pruning && applies && !recovery.can_ask() {
+            continue;
+        }
         // This list is never shortened, because the answer covers each policy.
         let titles = policies
             .iter()

@@ -45,6 +45,7 @@ impl Class {
             max_concurrent_jobs,
             max_concurrent_restores,
             max_concurrent_verifications,
+            max_concurrent_delete_jobs: _, // The repository lock allows only one.
         } = repository.spec.concurrency.clone().unwrap_or_default();
         let (limit, field) = match self {
             Self::Backup => (max_concurrent_jobs, "maxConcurrentJobs"),
@@ -75,7 +76,11 @@ pub(super) struct Slot {
 
 impl Slot {
     pub fn of_job(ctx: &Context, job: &JobView) -> Option<Self> {
-        if job.is_terminal() {
+        // A tenant can keep its Job suspended or, with a finalizer, terminating. Such a Job gets no further pod.
+        let is_halted = job.metadata.deletion_timestamp.is_some()
+            || (job.spec.suspend == Some(true) && !job.is_suspended_for_batch());
+        let has_pod = job.status.as_ref().is_some_and(|status| status.active > 0);
+        if job.is_terminal() || (is_halted && !has_pod) {
             return None;
         }
         let (class, unique_id) = job.annotation(names::CONCURRENCY_SLOT)?.split_once('/')?;

@@ -155,7 +155,7 @@ async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result
     user.expect("restore --all", 0, "2 already present").await?;
     start_application(&scenario).await?;
     assert_eq!(read(&scenario).await?, "good\ngood");
-    let findings = user.expect("doctor", 0, "PvcNotProtected").await?;
+    let findings = user.expect("doctor", 0, "BackupsStopped").await?;
     assert!(!findings.contains("purge"), "{findings}");
     user.expect(protect, 0, "Backups are scheduled again").await?;
     let cron = kubectl(&scenario, "get kopiasched/wiki -o jsonpath={.spec.schedule.cron}").await?;

@@ -54,8 +54,18 @@ async fn one_refusal_settles_root_access() -> Result<()> {
     assert_eq!(scenario.snapshots().await?.len(), 1);
 
     scenario.kubectl("delete kopiasched/wiki kopiasp/wiki").await?;
-    user.expect(PROTECT, 4, "has backups that belong to no policy (1)")
-        .await?;
+    user.expect(
+        &format!("{PROTECT} --keep latest=3"),
+        4,
+        "has backups that belong to no policy (1)",
+    )
+    .await?;
+    holdfast_e2e::wait::eventually("the report of stopped backups", || {
+        user.expect("doctor", 0, "BackupsStopped")
+    })
+    .await?;
+    let again = format!("{PROTECT} --yes --allow-root {}", scenario.namespace);
+    user.expect(&again, 0, "has its PVCs and schedules again").await?;
     scenario.end().await
 }
 

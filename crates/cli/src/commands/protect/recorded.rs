@@ -1,0 +1,316 @@
+//! Brings back the policy and schedules of PVCs whose backups have stopped, with the confirmations of a recovery
+//! (`docs/design/health.md#stopped-backups`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, bail};
+use holdfast_api::protection::{Manager, RecordedProtection};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
+use holdfast_core::reasons::Reason;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use super::Args;
+use super::state::NamespaceState;
+use crate::backups::restore_user::allow_root;
+use crate::backups::snapshots;
+use crate::client::clock;
+use crate::client::connect::Connection;
+use crate::client::manifest::Manifest;
+use crate::client::text::printable;
+use crate::diagnosis::index::Index;
+use crate::diagnosis::{health, stopped};
+use crate::protection::{persistent_cache, schedule};
+use crate::recovery::protection::{self, LostPolicy, Setting};
+use crate::recovery::{review, write};
+use crate::terminal::output::print;
+use crate::terminal::prompt;
+
+/// The policies that lack their schedules or one of the `wanted` PVCs, or that no longer exist. `--all` skips an
+/// accepted stop. For a named PVC, flags that describe a new policy or schedule take precedence over the record.
+pub fn find<'a>(
+    state: &'a NamespaceState,
+    args: &Args,
+    wanted: impl Fn(&String) -> bool,
+) -> Vec<LostPolicy<'a>> {
+    let index = Index::new(&state.inventory);
+    let mut by_name = BTreeMap::<_, (_, BTreeMap<_, _>)>::new();
+    for volume in health::volumes(&index, clock::now()) {
+        let entry = &volume.health;
+        let is_reported = entry.problem(Reason::BackupsStopped).is_some();
+        let applies = match (args.all, entry.stopped_since) {
+            (true, _) => is_reported,
+            (false, Some(_)) => args.schedule.is_none(),
+            (false, None) => is_reported && !args.has_settings(),
+        };
+        if applies
+            && wanted(&entry.pvc)
+            && let Some((backup, record)) = record(volume.policy, index.backups_of(&volume.pvc()))
+            && let Some(pvc) = snapshots::pvc(backup)
+        {
+            let (_, backups) = by_name
+                .entry(record.policy.clone())
+                .or_insert((record, BTreeMap::new()));
+            backups.insert(pvc, backup);
+        }
+    }
+    let planned = by_name
+        .into_values()
+        .map(|(record, backups)| plan(state, record, backups));
+    planned
+        .filter(|lost| !lost.schedules.is_empty() || changes_policy(lost))
+        .collect()
+}
+
+/// The settings to bring back, and a backup of the PVC. An existing policy knows later edits of its schedules.
+fn record<'a>(
+    policy: Option<&SnapshotPolicy>,
+    backups: &[&'a Snapshot],
+) -> Option<(&'a Snapshot, RecordedProtection)> {
+    let Some(policy) = policy else {
+        return stopped::record(backups);
+    };
+    let mut schedules = policy.status.as_ref()?.health.as_ref()?.schedules.clone();
+    if schedules.is_empty() {
+        schedules = stopped::record(backups)?.1.schedules;
+    }
+    let newest = backups
+        .iter()
+        .max_by_key(|backup| (snapshots::is_restore_point(backup), snapshots::started(backup)))?;
+    Some((
+        newest,
+        RecordedProtection {
+            policy: policy.name_any(),
+            schedules,
+            ..RecordedProtection::default()
+        },
+    ))
+}
+
+/// Unlike a recovery, this leaves nothing to a deployment tool, which has had its chance to create the objects again.
+fn plan<'a>(
+    state: &'a NamespaceState,
+    mut record: RecordedProtection,
+    backups: BTreeMap<&'a str, &'a Snapshot>,
+) -> LostPolicy<'a> {
+    let inventory = &state.inventory;
+    let existing = inventory
+        .iter::<SnapshotPolicy>()
+        .find(|policy| policy.name_any() == record.policy);
+    if let Some(test) = &mut record.test {
+        review::restrict(test, backups.keys().copied());
+    }
+    let pruned = protection::pruned_by(&record, &backups, inventory.iter());
+    let recorded = [
+        (Setting::Hooks, record.hooks.is_some()),
+        (Setting::Tests, record.test.is_some()),
+        (Setting::Pruning, pruned > 0),
+        (Setting::Root, record.needs_root()),
+    ];
+    let needs = recorded
+        .into_iter()
+        .filter(|(_, is_set)| *is_set && existing.is_none());
+    LostPolicy {
+        needs: needs.map(|(setting, _)| setting).collect(),
+        schedules: schedules(state, &record, existing),
+        record: RecordedProtection {
+            managed_by: None,
+            ..record
+        },
+        backups,
+        existing,
+        pruned,
+    }
+}
+
+/// The schedules to create, under names that are free. At least one of them is not suspended.
+fn schedules(
+    state: &NamespaceState,
+    record: &RecordedProtection,
+    existing: Option<&SnapshotPolicy>,
+) -> Vec<SnapshotSchedule> {
+    let runs_policy = |schedule: &SnapshotSchedule| {
+        schedule.metadata.deletion_timestamp.is_none()
+            && (schedule
+                .spec
+                .policy_ref
+                .iter()
+                .any(|policy| policy.name == record.policy)
+                || existing.is_some_and(|policy| schedule::schedules(schedule, policy)))
+    };
+    if state.inventory.iter().any(runs_policy) {
+        return Vec::new();
+    }
+    let has_active = record.schedules.iter().any(|recorded| !recorded.suspend);
+    let names =
+        protection::schedule_names(&record.policy).filter(|name| !state.has::<SnapshotSchedule>(name));
+    let schedules = record.schedules.iter().zip(names).map(|(recorded, name)| {
+        let mut new = protection::new_schedule(&state.namespace, &record.policy, name, recorded);
+        new.spec.schedule.suspend &= has_active;
+        new
+    });
+    schedules.collect()
+}
+
+fn changes_policy(lost: &LostPolicy<'_>) -> bool {
+    lost.existing.is_none_or(|policy| {
+        lost.backups
+            .keys()
+            .any(|pvc| !policy.reported_pvcs().contains(pvc))
+    })
+}
+
+/// Shows the settings, asks, and writes them. Returns the policy, unless it takes no backup now.
+///
+/// # Errors
+/// Changes nothing if the user declines, or if a deployment tool would undo the change. Fails if a write is rejected.
+pub async fn apply(
+    connection: &Connection,
+    state: &NamespaceState,
+    args: &Args,
+    lost: &LostPolicy<'_>,
+) -> Result<Option<SnapshotPolicy>> {
+    let (flags, name) = (&args.flags, &lost.record.policy);
+    flags.say(describe(&state.namespace, lost).trim_end())?;
+    if flags.dry_run.is_none() && (changes_policy(lost) || args.namespaces.all_namespaces) {
+        if changes_policy(lost)
+            && let Some(tool) = lost.existing.and_then(|policy| Manager::of(&policy.metadata))
+        {
+            bail!(
+                "{} manages policy {name} and would undo the change. To print the manifest to commit, add --dry-run -o yaml",
+                tool.name()
+            );
+        }
+        prompt::confirm("Back up with these settings again?", args.yes)?;
+    }
+    let confirmed = confirm_settings(state, args, lost)?;
+    let pvcs: Vec<_> = lost.backups.keys().filter_map(|pvc| state.pvc(pvc)).collect();
+    let policy = policy(state, lost, &pvcs, &confirmed);
+    if flags.dry_run.is_some() {
+        let manifests = changes_policy(lost)
+            .then(|| Manifest::of(&policy))
+            .into_iter()
+            .chain(lost.schedules.iter().map(Manifest::of));
+        print(&flags.preview_all(&manifests.collect::<Result<Vec<_>>>()?)?)?;
+        return Ok(None);
+    }
+    if confirmed.contains(&Setting::Root) && !state.allows_root {
+        allow_root(connection, false).await?;
+    }
+    let written = write::write(connection, lost, &policy, &pvcs, &confirmed).await;
+    written.with_context(|| {
+        format!("cannot bring back policy {name} (for new settings, name its PVCs and add --schedule)")
+    })?;
+    flags.say(&format!("Policy {name} has its PVCs and schedules again."))?;
+    for setting in lost.needs.difference(&confirmed) {
+        flags.say_verbatim(&describe_omission(&state.namespace, lost, *setting))?;
+    }
+    Ok((!policy.spec.suspend).then_some(policy))
+}
+
+fn policy(
+    state: &NamespaceState,
+    lost: &LostPolicy<'_>,
+    pvcs: &[&PersistentVolumeClaim],
+    confirmed: &BTreeSet<Setting>,
+) -> SnapshotPolicy {
+    let inventory = &state.inventory;
+    let mut policy = lost.policy(&state.namespace, pvcs, &inventory.pvcs, confirmed);
+    if lost.existing.is_none() {
+        for recorded in &lost.record.schedules {
+            persistent_cache::choose(
+                &mut policy.spec,
+                &recorded.cron,
+                &inventory.all_objects(),
+                &inventory.quotas,
+                &inventory.pvcs,
+            );
+        }
+    }
+    policy
+}
+
+fn describe(namespace: &str, lost: &LostPolicy<'_>) -> String {
+    let mut record = lost.record.clone();
+    let tool = record.schedules.iter().find_map(|recorded| recorded.managed_by);
+    let pvcs: Vec<_> = lost.backups.keys().copied().collect();
+    let mut text = format!(
+        "Scheduled backups of PVC {} have stopped. They continue with policy {namespace}/{}:\n",
+        pvcs.join(", "),
+        record.policy
+    );
+    record
+        .schedules
+        .iter_mut()
+        .for_each(|recorded| recorded.managed_by = None);
+    for (recorded, new) in record.schedules.iter_mut().zip(&lost.schedules) {
+        recorded.suspend = new.spec.schedule.suspend;
+    }
+    if lost.existing.is_none() {
+        text += &protection::describe(&record, record.copy_method);
+    } else {
+        text.extend(
+            record
+                .schedules
+                .iter()
+                .map(|recorded| format!("  {}\n", printable(&protection::describe_schedule(recorded)))),
+        );
+    }
+    text.extend(tool.map(|tool| {
+        format!(
+            "{} managed these backups, so also correct its manifests.",
+            tool.name()
+        )
+    }));
+    text
+}
+
+/// Asks about each setting that a forged backup could abuse. `--yes` confirms none of them.
+fn confirm_settings(state: &NamespaceState, args: &Args, lost: &LostPolicy<'_>) -> Result<BTreeSet<Setting>> {
+    let flags = &args.flags;
+    let mut confirmed = BTreeSet::new();
+    if lost.needs.contains(&Setting::Root) {
+        let consent = args
+            .namespaces
+            .root_consent([state.namespace.as_str()], args.yes, flags)?;
+        confirmed.extend((!consent.allowed.is_empty()).then_some(Setting::Root));
+    }
+    let can_test = lost.can_create_test(state.allows_root || confirmed.contains(&Setting::Root));
+    for &setting in &lost.needs {
+        if flags.can_ask(args.yes)
+            && (setting != Setting::Tests || can_test)
+            && let Some((heading, warning, question)) = setting.question(lost.pruned)
+        {
+            flags.say_verbatim(&format!(
+                "\n{heading}:\n{}",
+                lost.describe_setting(setting)?.trim_end()
+            ))?;
+            flags.say(&warning)?;
+            confirmed.extend(prompt::ask(question)?.then_some(setting));
+        }
+    }
+    Ok(confirmed)
+}
+
+fn describe_omission(namespace: &str, lost: &LostPolicy<'_>, setting: Setting) -> String {
+    let pvcs: Vec<_> = lost.backups.keys().map(ToString::to_string).collect();
+    let offer = |what: &str, command: String| {
+        format!(
+            "The policy lacks its {what}. {} To apply this setting:\n    {command}",
+            review::FORGERY_WARNING
+        )
+    };
+    match setting {
+        Setting::Hooks => offer("hooks", review::hooks_command(&lost.record, namespace)),
+        Setting::Tests => offer(
+            "restore test",
+            review::test_command(&lost.record, namespace, &pvcs).unwrap_or_default(),
+        ),
+        Setting::Pruning => {
+            "Every backup is kept. To set retention rules, repeat the command with --keep.".to_owned()
+        }
+        Setting::Root => {
+            "Backups do not run as root, and can fail. If they need root, add --privileged.".to_owned()
+        }
+    }
+}

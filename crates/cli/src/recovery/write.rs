@@ -1,0 +1,67 @@
+//! Creates the objects of a recorded policy (`docs/design/plugin.md#recorded-protection`).
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use holdfast_api::SnapshotPolicy;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use super::protection::{LostPolicy, Setting};
+use crate::backups::runs;
+use crate::client::connect::Connection;
+use crate::client::objects;
+use crate::client::patch::MergePatch;
+use crate::protection::restore_test;
+
+/// Writes the schedules first, so that an interruption never leaves a policy that does not run.
+pub async fn write(
+    connection: &Connection,
+    lost: &LostPolicy<'_>,
+    policy: &SnapshotPolicy,
+    pvcs: &[&PersistentVolumeClaim],
+    confirmed: &BTreeSet<Setting>,
+) -> Result<()> {
+    let is_ours = lost.record.managed_by.is_none();
+    if is_ours {
+        runs::validate(policy)?;
+        write_policy(connection, lost, policy, true).await?;
+    }
+    for schedule in &lost.schedules {
+        runs::validate(schedule)?;
+    }
+    for schedule in &lost.schedules {
+        runs::create(connection, schedule, false).await?;
+    }
+    let stored = match is_ours {
+        true => Some(write_policy(connection, lost, policy, false).await?),
+        false => lost.existing.cloned(),
+    };
+    if !confirmed.contains(&Setting::Tests) {
+        return Ok(());
+    }
+    // The note comes first, because an existing test ends the attempts to recover it.
+    if let Some(stored) = &stored {
+        restore_test::note(connection, stored, lost.record.test.as_ref()).await?;
+    }
+    for test in lost.tests(policy, pvcs)? {
+        test.write(connection, stored.as_ref(), true).await?;
+        test.write(connection, stored.as_ref(), false).await?;
+    }
+    Ok(())
+}
+
+async fn write_policy(
+    connection: &Connection,
+    lost: &LostPolicy<'_>,
+    policy: &SnapshotPolicy,
+    dry_run: bool,
+) -> Result<SnapshotPolicy> {
+    match lost.existing {
+        None => runs::create(connection, policy, dry_run).await,
+        Some(existing) => {
+            let patch = MergePatch::between(existing, policy).if_uid(&existing.uid().unwrap_or_default());
+            objects::patch(connection, &policy.name_any(), &patch, dry_run).await
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Tests of how stopped backups are reported, brought back and accepted.
+
+use serde_json::{Value, json};
+
+use super::TestEnv;
+
+const CRON: &str = "*/2 * * * *";
+const SCHEDULE: &str = "snapshotschedules/wiki";
+const POLICY: &str = "snapshotpolicies/wiki";
+const ERROR: &str = "Error BackupsStopped";
+const WARNING: &str = "Warning BackupsStopped";
+
+/// An application with two PVCs, whose schedule has not run yet.
+async fn protected() -> TestEnv {
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    env.add_application("shop", "wiki", &["data", "index"]).await;
+    env.ok(&format!(
+        "protect deployment/wiki --schedule '{CRON}' --keep latest=7"
+    ))
+    .await;
+    env.settle().await;
+    env
+}
+
+/// Deletes the objects, and waits for the scan that follows.
+async fn delete(env: &TestEnv, objects: &[&str]) {
+    objects.iter().for_each(|object| env.delete(object));
+    env.settle().await;
+    env.advance("2m").await;
+}
+
+/// Runs the first command that `doctor` prints with this verb.
+async fn follow(env: &TestEnv, verb: &str, answers: &[&str]) {
+    let output = env.answer(&env.run("doctor").await.command(verb), answers).await;
+    assert_eq!(output.code, 0, "{output}");
+}
+
+fn crons(env: &TestEnv) -> Vec<Value> {
+    let schedules = env.list("snapshotschedules").into_iter();
+    schedules
+        .map(|schedule| schedule["spec"]["schedule"]["cron"].clone())
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_schedule_or_policy_is_one_error_whose_remedy_brings_back_the_settings() {
+    for (objects, answers, is_tenant) in [
+        (&[SCHEDULE][..], &[][..], false),
+        (&[POLICY], &["yes"], false),
+        (&[SCHEDULE, POLICY], &["yes"], false),
+        (&[SCHEDULE, POLICY], &["yes"], true),
+    ] {
+        let env = protected().await;
+        env.advance("2m").await;
+        if is_tenant {
+            env.confine_to("shop");
+        }
+        delete(&env, objects).await;
+        assert_eq!(env.findings("").await, [WARNING], "{objects:?}");
+        env.stop_operator().await;
+        env.advance("16m").await;
+        env.start_operator().await;
+        assert_eq!(env.findings("").await, [ERROR], "{objects:?}");
+        assert!(env.metrics().contains(r#"reason="BackupsStopped",level="error""#));
+        follow(&env, "protect", answers).await;
+        assert_eq!(env.findings("").await, [""; 0], "{objects:?}");
+        assert_eq!(crons(&env), [CRON]);
+        assert_eq!(env.get(POLICY)["spec"]["retention"]["keepLatest"], 7);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn protect_all_brings_back_a_schedule_that_never_ran() {
+    for objects in [&[SCHEDULE][..], &[SCHEDULE, POLICY]] {
+        let env = protected().await;
+        env.put(
+            SCHEDULE,
+            json!({ "metadata": { "labels": { "kustomize.toolkit.fluxcd.io/name": "apps" } } }),
+        );
+        env.ok("backup wiki").await;
+        delete(&env, objects).await;
+        env.ok("protect --all --dry-run -o yaml").await.assert_has(CRON);
+        assert!(crons(&env).is_empty());
+        env.ok("protect --all -A --yes").await.assert_has("Flux");
+        assert_eq!(crons(&env), [CRON]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_left_its_policy_returns_to_it() {
+    let env = protected().await;
+    env.put(
+        POLICY,
+        json!({ "spec": { "sources": [{ "pvc": { "name": "data" } }] } }),
+    );
+    env.settle().await;
+    env.advance("16m").await;
+    assert_eq!(env.findings("").await, [ERROR]);
+    follow(&env, "protect", &["yes"]).await;
+    assert_eq!(env.findings("").await, [""; 0]);
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn suspension_is_an_error_after_a_week_and_its_acceptance_ends_with_it() {
+    for object in ["schedule/wiki", "policy/wiki", "clusterrepository/nas"] {
+        let env = protected().await;
+        for verb in ["accept", "resume"] {
+            env.ok(&format!("suspend {object}")).await;
+            env.settle().await;
+            env.advance("6d").await;
+            env.ok("doctor").await;
+            env.advance("25h").await;
+            assert_eq!(env.findings("").await, [ERROR], "{object}");
+            follow(&env, verb, &[]).await;
+            env.advance("1m").await;
+            env.ok("doctor").await;
+            env.ok(&format!("resume {object}")).await;
+            env.settle().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepting_a_policy_without_a_schedule_accepts_nothing_else() {
+    let env = protected().await;
+    delete(&env, &[SCHEDULE]).await;
+    env.ok("accept pvc/data").await;
+    env.advance("1h").await;
+    env.ok("protect --all --yes").await;
+    assert!(crons(&env).is_empty());
+    assert_eq!(env.findings("").await, [""; 0]);
+    assert!(env.get("persistentvolumeclaims/data")["metadata"]["labels"].is_null());
+    delete(&env, &["deployments/wiki", "persistentvolumeclaims/data"]).await;
+    assert_eq!(env.findings("").await, ["Error PvcMissing"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unused_pvc_is_a_warning_that_its_label_ends() {
+    let env = protected().await;
+    delete(&env, &[SCHEDULE, POLICY, "deployments/wiki"]).await;
+    env.advance("1h").await;
+    assert_eq!(env.findings("").await, [WARNING]);
+    env.add_application("shop", "wiki", &["data"]).await;
+    env.advance("11m").await;
+    assert_eq!(env.findings("").await, [ERROR]);
+    follow(&env, "accept", &[]).await;
+    follow(&env, "accept", &[]).await;
+    assert_eq!(env.findings("").await, [""; 0]);
+}

@@ -1,0 +1,162 @@
+//! Tests that a tenant of a shared repository cannot disable or expose another tenant's backups.
+
+use holdfast_api::names;
+use serde_json::{Value, json};
+
+use super::published_health::shared;
+use super::{Fault, Op, TestEnv};
+
+const NEGATIVE_YEAR: &str = "-000001-01-01T00:00:00Z";
+
+/// Makes the API server reject each status that contains `text` as invalid.
+fn reject(env: &TestEnv, text: &'static str) {
+    env.server.on_write(move |write, _| {
+        write.body["status"]
+            .to_string()
+            .contains(text)
+            .then(|| 422_u16.try_into().unwrap())
+    });
+}
+
+fn restore(from: &str, target: Value) -> Value {
+    json!({ "spec": { "source": { "fromPolicy": { "name": "wiki", "namespace": from } }, "target": target } })
+}
+
+#[tokio::test(start_paused = true)]
+async fn time_that_the_api_server_rejects_hides_no_loss() {
+    let env = shared(&["a", "shop"]).await;
+    reject(&env, NEGATIVE_YEAR);
+    let accepted = json!({ "metadata": { "annotations": { names::LOSS_ACCEPTED: NEGATIVE_YEAR } } });
+    env.put("persistentvolumeclaims/data", accepted);
+    env.add_application("shop", "other", &["forged"]).await;
+    let uid = env.get("persistentvolumeclaims/forged")["metadata"]["uid"].take();
+    let record = json!({ "pvcUid": uid, "restore": "x", "time": NEGATIVE_YEAR }).to_string();
+    env.put(
+        "persistentvolumeclaims/forged",
+        json!({ "metadata": { "annotations": { names::RESTORE_UNFINISHED: record } } }),
+    );
+    env.settle().await;
+    env.delete("namespaces/a");
+    assert_eq!(
+        env.findings("-A").await,
+        ["Error NamespaceMissing", "Error RestoreIncomplete"]
+    );
+    assert!(env.get("clusterrepositories/nas")["status"]["pvcHealth"]["acceptedLosses"].is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_health_is_an_error_until_it_is_written() {
+    let env = shared(&["a"]).await;
+    reject(&env, "missingNamespaces");
+    env.delete("namespaces/a");
+    assert_eq!(env.findings("-A").await[0], "Error StatusRejected");
+    env.server.on_write(|_, _| None);
+    env.advance("10m").await;
+    assert_eq!(env.findings("-A").await, ["Error NamespaceMissing"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn suspended_jobs_keep_no_other_namespace_waiting() {
+    let env = shared(&["a", "b", "shop"]).await;
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "concurrency": { "maxConcurrentRestores": 2 } } }),
+    );
+    env.delete("deployments/wiki");
+    env.set_files("data", &[]);
+    for namespace in ["a", "b"] {
+        env.set_fault_in(namespace, Op::Restore, Fault::Stall);
+        env.put(
+            &format!("restores/{namespace}/copy"),
+            restore(namespace, json!({ "pvc": { "name": "copy" } })),
+        );
+    }
+    env.advance("1m").await;
+    env.put(
+        "restores/queued",
+        restore("shop", json!({ "pvcRef": { "name": "data" } })),
+    );
+    env.settle().await;
+    env.ok("backup wiki --wait=false").await;
+    env.settle().await;
+    let status = env.run("status").await;
+    for job in env
+        .list("jobs")
+        .into_iter()
+        .filter(|job| job["status"]["active"] == 1)
+    {
+        let [namespace, name] = ["namespace", "name"].map(|field| job["metadata"][field].as_str().unwrap());
+        env.put(
+            &format!("jobs/{namespace}/{name}"),
+            json!({ "spec": { "suspend": true } }),
+        );
+    }
+    env.advance("1m").await;
+    assert_eq!(env.get("restores/queued")["status"]["phase"], "Completed");
+    status.assert_has("Blocked");
+}
+
+#[tokio::test(start_paused = true)]
+async fn remedy_for_a_restore_from_another_namespace_starts_with_its_deletion() {
+    let env = shared(&["a", "shop"]).await;
+    env.put(
+        "restores/copy",
+        restore("a", json!({ "pvc": { "name": "copy" } })),
+    );
+    env.settle().await;
+    assert!(!env.get("restores/copy")["status"].to_string().contains("kubectl"));
+    let output = env.run("doctor -A").await;
+    let commands: Vec<_> = output
+        .text
+        .lines()
+        .filter(|line| line.contains("kubectl "))
+        .collect();
+    assert!(
+        commands[0].contains("kubectl delete ") && commands[1].contains("WIDENS ACCESS"),
+        "{output}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_deletions_concern_only_their_namespace() {
+    let env = shared(&["a", "shop"]).await;
+    env.ok("backup wiki -n a").await;
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "deletionProtection": { "threshold": 2 } } }),
+    );
+    env.settle().await;
+    for snapshot in env
+        .list("snapshots")
+        .iter()
+        .filter(|snapshot| snapshot["metadata"]["namespace"] == "a")
+    {
+        env.delete(&format!(
+            "snapshots/a/{}",
+            snapshot["metadata"]["name"].as_str().unwrap()
+        ));
+    }
+    assert_eq!(env.findings("-n shop").await, [""; 0]);
+    env.ok("undelete clusterrepository/nas -n shop")
+        .await
+        .assert_has("-A");
+    assert_eq!(env.findings("-n a").await, ["Error MassDeletionHeld"]);
+    env.ok(&env.run("doctor -A").await.command("undelete")).await;
+    assert_eq!(env.findings("-A").await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespace_with_its_own_storage_key_receives_only_the_password() {
+    let env = shared(&["shop"]).await;
+    let narrow = "bmFycm93";
+    env.put(
+        "secrets/keys",
+        json!({ "data": { "AWS_ACCESS_KEY_ID": narrow, "AWS_SECRET_ACCESS_KEY": narrow } }),
+    );
+    env.set_fault(Op::Backup, Fault::Stall);
+    env.ok("backup wiki --wait=false").await;
+    env.settle().await;
+    let projected = env.list("secrets").pop().unwrap();
+    assert!(projected["data"][names::PASSWORD_KEY].is_string());
+    assert_eq!(projected["data"]["AWS_SECRET_ACCESS_KEY"], narrow);
+}

@@ -1,0 +1,234 @@
+//! Adds the problem `BackupsStopped` to the health of a PVC whose schedule or policy is gone or suspended
+//! (`docs/design/health.md#stopped-backups`).
+
+use super::observe::Pvc;
+use crate::cache::Cache;
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::stopped::{is_reportable, was_scheduled};
+use crate::context::Context;
+use holdfast_api::health::{PolicyHealth, Problem, PvcHealth};
+use holdfast_api::protection::{RecordedSchedule, SCHEDULES_LIMIT};
+use holdfast_api::workload::{is_from_claim_template, uses_pvc};
+use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::health::stopped::{Cause, Stop};
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::read;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use kube::ResourceExt as _;
+use kube::api::ListParams;
+
+/// How often the workloads of a stopped PVC are listed. The operator does not watch them.
+const POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
+
+/// The value of the policy's `status.health.schedules`. `pvcs` is the new health of its PVCs.
+pub fn schedules(cache: &Cache, policy: &SnapshotPolicy, pvcs: &[PvcHealth]) -> Vec<RecordedSchedule> {
+    let existing = cache.schedules_of(policy);
+    let current: Vec<_> = existing
+        .iter()
+        .take(SCHEDULES_LIMIT)
+        .map(|schedule| RecordedSchedule::of(schedule))
+        .collect();
+    let Some(previous) = published(policy) else {
+        return current;
+    };
+    let last_backup = |pvcs: &[PvcHealth]| {
+        let backups = pvcs.iter().filter_map(|entry| entry.last_good_backup.as_ref());
+        backups.map(|backup| backup.start_time).max().unwrap_or_default()
+    };
+    // Several schedules are deleted one at a time. Only a later backup shows that the others were meant to remain.
+    let is_being_deleted = current
+        .iter()
+        .all(|schedule| previous.schedules.contains(schedule))
+        && last_backup(pvcs) <= last_backup(&previous.pvcs);
+    if current.is_empty() || is_being_deleted {
+        previous.schedules.clone()
+    } else {
+        current
+    }
+}
+
+fn published(policy: &SnapshotPolicy) -> Option<&PolicyHealth> {
+    policy.status.as_ref()?.health.as_ref()
+}
+
+/// Whether the policy has or has had a schedule.
+pub fn had_schedule(policy: &SnapshotPolicy) -> bool {
+    published(policy).is_some_and(|health| !health.schedules.is_empty())
+}
+
+fn runs_on_schedule(cache: &Cache, policy: &SnapshotPolicy) -> bool {
+    !policy.spec.suspend
+        && cache
+            .schedules_of(policy)
+            .iter()
+            .any(|schedule| !schedule.spec.schedule.suspend)
+}
+
+/// Why the policy takes no scheduled backups of the entry's PVC. `None` if it does, or has only ever run on request.
+fn cause(cache: &Cache, policy: &SnapshotPolicy, key: &ObjectKey, entry: &PvcHealth) -> Option<Cause> {
+    let is_suspended = keys::repositories(policy)
+        .filter(|repository| {
+            repository.name() == entry.repository && !cache.excludes(repository, &key.namespace)
+        })
+        .any(|repository| {
+            cache
+                .repository(&repository)
+                .is_some_and(|view| view.spec.suspend)
+        });
+    if !cache.schedules_of(policy).is_empty() {
+        return (is_suspended || !runs_on_schedule(cache, policy)).then_some(Cause::Suspended);
+    }
+    let had_scheduled_backups = entry.last_good_backup.is_some()
+        && (had_schedule(policy)
+            || Pvc::read(cache, key.clone())
+                .snapshots
+                .iter()
+                .any(|view| was_scheduled(view)));
+    had_scheduled_backups.then_some(Cause::NoSchedule)
+}
+
+/// Checks the PVCs of one reconcile. Consecutive PVCs of a namespace share one listing of its workloads.
+pub struct Checker<'a> {
+    ctx: &'a Context,
+    now: Timestamp,
+    /// The namespace that was listed last, and its workloads unless the listing failed.
+    listed: Option<(String, Option<Workloads>)>,
+}
+
+impl<'a> Checker<'a> {
+    pub fn new(ctx: &'a Context, now: Timestamp) -> Self {
+        Self {
+            ctx,
+            now,
+            listed: None,
+        }
+    }
+
+    /// Updates the entry of a PVC that the policy names or selects. Returns when to check again.
+    pub async fn with_policy(&mut self, policy: &SnapshotPolicy, entry: &mut PvcHealth) -> Option<Timestamp> {
+        let cache = &*self.ctx.cache;
+        // An entry that awaits a scan is a copy of the previous one.
+        entry
+            .problems
+            .retain(|problem| problem.reason != Reason::BackupsStopped);
+        entry.stopped_since = None;
+        let key = ObjectKey::new(&entry.namespace, &entry.pvc);
+        let cause = cause(cache, policy, &key, entry)?;
+        let mut others = cache.policies_of_pvc(&key);
+        others.remove(&ObjectKey::of(policy));
+        if others
+            .iter()
+            .filter_map(|other| cache.policy(other))
+            .any(|other| runs_on_schedule(cache, &other))
+        {
+            return None;
+        }
+        // The PVCs of a policy share the time, so that an acceptance also covers a PVC that is added later.
+        let previous = published(policy).into_iter().flat_map(|health| &health.pvcs);
+        let since = previous
+            .filter(|previous| previous.repository == entry.repository)
+            .find_map(|previous| previous.stopped_since)
+            .unwrap_or(self.now);
+        entry.stopped_since = Some(since);
+        let stop = Stop { cause, since };
+        let acceptance = policy
+            .annotations()
+            .get(names::STOP_ACCEPTED)
+            .and_then(|time| time.parse().ok());
+        if acceptance.is_some_and(|time| stop.is_accepted_by(time, self.now)) {
+            return None;
+        }
+        self.report(stop, entry).await
+    }
+
+    /// Updates the entry of a PVC that had scheduled backups and has no policy. Returns when to check again.
+    pub async fn without_policy(
+        &mut self,
+        previous: Option<&PvcHealth>,
+        entry: &mut PvcHealth,
+    ) -> Option<Timestamp> {
+        let known = previous.and_then(|previous| previous.problem(Reason::BackupsStopped));
+        let stop = Stop {
+            cause: Cause::NoPolicy,
+            since: known.map_or(self.now, |problem| problem.since),
+        };
+        self.report(stop, entry).await
+    }
+
+    async fn report(&mut self, stop: Stop, entry: &mut PvcHealth) -> Option<Timestamp> {
+        let key = ObjectKey::new(&entry.namespace, &entry.pvc);
+        let pvc = self.ctx.cache.pvc(&key)?;
+        if !is_reportable(stop.cause, &pvc, entry) {
+            return None;
+        }
+        let is_due = stop.error_at() <= self.now;
+        let is_used = is_due && self.is_used(&key).await;
+        entry
+            .problems
+            .push(Problem::new(&key.name, &stop.problem(is_used, self.now)));
+        Some(if is_due {
+            self.now + POLL_INTERVAL
+        } else {
+            stop.error_at()
+        })
+    }
+
+    /// True if the workloads cannot be listed, so that a failure hides no error.
+    async fn is_used(&mut self, pvc: &ObjectKey) -> bool {
+        let (namespace, workloads) = match self.listed.take() {
+            Some(listed) if listed.0 == pvc.namespace => listed,
+            Some(_) | None => {
+                let listed = Box::pin(Workloads::list(self.ctx, &pvc.namespace)).await;
+                let listed =
+                    listed.inspect_err(|error| tracing::warn!(%pvc, %error, "cannot list the workloads"));
+                (pvc.namespace.clone(), listed.ok())
+            }
+        };
+        let is_used = workloads
+            .as_ref()
+            .is_none_or(|workloads| workloads.use_pvc(&pvc.name));
+        self.listed = Some((namespace, workloads));
+        is_used
+    }
+}
+
+/// The applications of a namespace. Finished pods count, because they stand for their CronJob.
+struct Workloads {
+    /// The pods, and the pod templates of the Deployments.
+    pods: Vec<PodSpec>,
+    stateful_sets: Vec<StatefulSet>,
+}
+
+impl Workloads {
+    async fn list(ctx: &Context, namespace: &str) -> Result<Self, kube::Error> {
+        let all = ListParams::default();
+        let without_movers = all.clone().labels(&format!("!{}", names::OP_LABEL));
+        let pods = read::list(&ctx.api::<Pod>(namespace), &without_movers).await?;
+        let deployments = read::list(&ctx.api::<Deployment>(namespace), &all).await?;
+        let stateful_sets = read::list(&ctx.api(namespace), &all).await?;
+        let templates = deployments
+            .into_iter()
+            .filter_map(|deployment| deployment.spec?.template.spec);
+        Ok(Self {
+            pods: pods
+                .into_iter()
+                .filter_map(|pod| pod.spec)
+                .chain(templates)
+                .collect(),
+            stateful_sets,
+        })
+    }
+
+    fn use_pvc(&self, pvc: &str) -> bool {
+        let is_of_set = |set: &StatefulSet| {
+            set.spec.iter().any(|spec| {
+                let mut claims = spec.volume_claim_templates.iter().flatten();
+                claims.any(|claim| is_from_claim_template(pvc, &claim.name_any(), &set.name_any()))
+                    || spec.template.spec.iter().any(|pod| uses_pvc(pod, pvc))
+            })
+        };
+        self.pods.iter().any(|pod| uses_pvc(pod, pvc)) || self.stateful_sets.iter().any(is_of_set)
+    }
+}
