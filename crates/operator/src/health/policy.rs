@@ -214,7 +214,8 @@ fn of_target(
 
 fn awaits_scan(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> bool {
     let catalog = repository.status.catalog.as_ref();
-    catalog.is_some_and(|catalog| catalog.failures == 0 && scan::is_imminent(ctx, catalog, now))
+    !repository.has_lost_storage()
+        && catalog.is_some_and(|catalog| catalog.failures == 0 && scan::is_imminent(ctx, catalog, now))
 }
 
 /// Evaluates a PVC that has left the policy, as a selected one does when it is deleted. `None` if it has no problem.

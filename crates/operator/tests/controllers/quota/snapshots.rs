@@ -9,7 +9,7 @@ use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::controllers::reconcile_restore;
 use holdfast_operator::repository_state::scan::ScanRequest;
-use holdfast_operator::repository_state::usage;
+use holdfast_operator::repository_state::{binned, usage};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_quota::QuotaContext;
 use holdfast_quota::admission::QuotaSource;
@@ -204,6 +204,33 @@ impl Cluster {
         .await
         .unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_repository_keeps_the_charges_and_its_deletions_end_them() {
+    let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "5" })).await;
+    let server = &cluster.fixture.server;
+    let mut repository = server.get(&repository_path()).unwrap();
+    let view = RepositoryView::namespaced(serde_json::from_value(repository.clone()).unwrap());
+    let storage = json!(binned::storage_id(&view));
+    repository["metadata"] =
+        json!({ "name": "renamed", "namespace": "backup", "uid": "renamed", "generation": 1 });
+    repository["status"]["storage"] = storage.clone();
+    server.put(
+        &snapshot_path("renamed").replace("/snapshots/", "/repositories/"),
+        repository,
+    );
+    server.remove(&repository_path());
+    for name in ["s0", "s1"] {
+        server.edit(&snapshot_path(name), |s| {
+            s["status"]["resolved"]["storage"] = storage.clone()
+        });
+        cluster.fixture.reconcile_snapshot(name).await;
+    }
+    assert_eq!(cluster.used().await, (200, 2));
+    cluster.delete("s0");
+    cluster.run_delete_job("D").await;
+    assert_eq!(cluster.used().await, (100, 1));
 }
 
 #[tokio::test(start_paused = true)]

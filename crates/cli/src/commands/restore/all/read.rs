@@ -56,7 +56,10 @@ impl Backups {
     /// # Errors
     /// With the remedy, if there is no backup.
     pub async fn read(connection: &Connection, args: &Args) -> Result<Self> {
-        let before = Self::without_snapshots(connection, args).await?;
+        let mut before = Self::without_snapshots(connection, args).await?;
+        if before.has_both_kinds() {
+            before.read_snapshots(connection, args).await?;
+        }
         let scope = before.scope.as_deref();
         // The last scan may predate a namespace.
         let mut is_stale = false;
@@ -118,6 +121,36 @@ impl Backups {
         })
     }
 
+    /// Whether the one selected namespace has its own Repository, and may also use a ClusterRepository.
+    fn has_both_kinds(&self) -> bool {
+        self.scope.is_some() && (1..self.repositories.len()).contains(&self.shared().count())
+    }
+
+    /// Also drops the ClusterRepositories that are known to have no backup of a namespace with its own Repository.
+    async fn read_snapshots(&mut self, connection: &Connection, args: &Args) -> Result<()> {
+        for snapshot in objects::list::<Snapshot>(connection, self.scope.as_deref(), None).await? {
+            if args.backup.matches(&snapshot) {
+                let namespace = self.scope.clone().or(snapshot.namespace());
+                self.snapshots
+                    .entry(namespace.unwrap_or_default())
+                    .or_default()
+                    .push(snapshot);
+            }
+        }
+        if self.has_both_kinds() {
+            self.repositories.retain(|repository| {
+                repository.kind.namespaced
+                    || !listing(repository, &connection.namespace).is_complete()
+                    || self
+                        .snapshots
+                        .values()
+                        .flatten()
+                        .any(|backup| is_in(backup, repository))
+            });
+        }
+        Ok(())
+    }
+
     /// The lists that are incomplete, each with the name of its repository. [`Self::missing`] reports the namespaces
     /// that have yet to be created or allowed.
     fn incomplete(&self) -> Vec<(String, Listing)> {
@@ -164,15 +197,7 @@ impl Backups {
             sleep(POLL_INTERVAL).await;
             this = Self::without_snapshots(connection, args).await?;
         }
-        for snapshot in objects::list::<Snapshot>(connection, this.scope.as_deref(), None).await? {
-            if args.backup.matches(&snapshot) {
-                let namespace = this.scope.clone().or(snapshot.namespace());
-                this.snapshots
-                    .entry(namespace.unwrap_or_default())
-                    .or_default()
-                    .push(snapshot);
-            }
-        }
+        this.read_snapshots(connection, args).await?;
         let listed = this
             .snapshots
             .values()
@@ -348,7 +373,7 @@ impl Backups {
         }
     }
 
-    /// Scans the `wanted` repositories again. A dry run only waits for the operator's own scans.
+    /// Scans the `wanted` repositories again, or awaits their first scan. A dry run only waits for the operator's own scans.
     pub async fn scan(
         &self,
         connection: &Connection,
@@ -358,11 +383,12 @@ impl Backups {
         let deadline = args.flags.deadline();
         let scans =
             stream::iter(self.repositories.iter().filter(|own| wanted(own))).map(|repository| async move {
-                match args.flags.dry_run {
-                    Some(_) => scan::wait_for(connection, repository.clone(), deadline)
+                if args.flags.dry_run.is_some() || catalog(repository).last_refresh_at.is_none() {
+                    scan::wait_for(connection, repository.clone(), deadline)
                         .await
-                        .map(drop),
-                    None => scan::request(connection, repository, deadline).await.map(drop),
+                        .map(drop)
+                } else {
+                    scan::request(connection, repository, deadline).await.map(drop)
                 }
             });
         scans.buffer_unordered(PARALLEL_NAMESPACES).try_collect().await
