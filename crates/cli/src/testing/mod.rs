@@ -6,6 +6,7 @@
 pub mod terminal;
 mod history;
 mod listing;
+mod coverage;
 mod properties;
 mod provenance;
 mod published_health;

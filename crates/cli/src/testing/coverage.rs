@@ -1,0 +1,210 @@
+//! Tests that protection follows what users declare, and that a full quota keeps nobody from their data.
+
+use holdfast_api::names;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::TestEnv;
+
+/// The application `wiki` with these PVCs, its hourly policy and one backup.
+async fn protected(pvcs: &[&str]) -> TestEnv {
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    env.add_application("shop", "wiki", pvcs).await;
+    env.ok("protect deployment/wiki --schedule @hourly --keep latest=9").await;
+    env.settle().await;
+    env
+}
+
+/// Replaces the application's pods with ones that mount these PVCs.
+async fn redeploy(env: &TestEnv, pvcs: &[&str]) {
+    env.delete("deployments/wiki");
+    env.add_application("shop", "wiki", pvcs).await;
+}
+
+async fn retire(env: &TestEnv, pvc: &str) {
+    env.delete(&format!("persistentvolumeclaims/{pvc}"));
+    env.settle().await;
+    env.ok(&env.run("doctor").await.command("accept")).await;
+}
+
+fn sources(env: &TestEnv) -> Vec<Value> {
+    let policy = env.get("snapshotpolicies/wiki");
+    let sources = policy["spec"]["sources"].as_array().unwrap().iter();
+    sources.map(|source| source["pvc"]["name"].clone()).collect()
+}
+
+async fn assert_no_findings(env: &TestEnv) {
+    env.settle().await;
+    let report = env.ok("doctor -A -o json").await;
+    assert!(!report.stdout.contains("severity"), "{report}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn labelled_namespace_is_not_protected_and_can_be_deleted() {
+    let env = protected(&["data"]).await;
+    env.add_application("preview", "wiki", &["data"]).await;
+    let label = json!({ "metadata": { "labels": { names::UNPROTECTED_LABEL: "true" } } });
+    env.put("namespaces/preview", label.clone());
+    env.ok("protect --all -A --yes").await.assert_has("nothing more");
+    assert_no_findings(&env).await;
+    env.delete("namespaces/preview");
+    assert_no_findings(&env).await;
+
+    // The label neither prevents an explicit request nor hides a loss.
+    env.put("namespaces/shop", label);
+    env.add_application("shop", "db", &["tables"]).await;
+    env.ok("protect deployment/db").await.assert_has("succeeded");
+    env.delete("persistentvolumeclaims/data");
+    env.settle().await;
+    assert_eq!(env.run("doctor").await.code, 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retired_pvc_is_skipped_and_stays_restorable() {
+    let env = protected(&["cache", "data"]).await;
+    let cached = env.files("cache");
+    redeploy(&env, &["data"]).await;
+    retire(&env, "cache").await;
+    env.set_files("data", &[("v2", 1 << 30)]);
+    let files = env.files("data");
+    env.ok("backup wiki").await;
+    env.advance("1h").await;
+    for snapshot in env.list("snapshots") {
+        assert_eq!(snapshot["status"]["phase"], "Succeeded", "{snapshot}");
+    }
+    env.ok("verify wiki").await;
+    env.set_files("data", &[("broken", 1 << 30)]);
+    env.ok("rollback wiki --yes").await;
+    assert_eq!(env.files("data"), files);
+    assert_no_findings(&env).await;
+
+    env.ok("protect deployment/wiki").await;
+    assert_eq!(sources(&env), ["data"]);
+    env.ok("restore pvc/cache").await;
+    assert_eq!(env.files("cache"), cached);
+}
+
+#[tokio::test(start_paused = true)]
+async fn policy_whose_only_pvc_is_retired_is_idle_until_the_pvc_returns() {
+    let env = protected(&["data"]).await;
+    env.delete("deployments/wiki");
+    retire(&env, "data").await;
+    env.advance("3h").await;
+    assert_eq!(env.names("snapshots").len(), 1);
+    assert_no_findings(&env).await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env.advance("1h").await;
+    assert!(env.names("snapshots").len() > 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_takes_the_newest_run_of_the_pvc_that_was_not_retired() {
+    let env = protected(&["cache", "data"]).await;
+    redeploy(&env, &["data"]).await;
+    retire(&env, "cache").await;
+    env.set_files("data", &[("v2", 1 << 30)]);
+    let files = env.files("data");
+    env.advance("1h").await;
+    env.delete("namespaces/shop");
+    env.advance("10m").await;
+    let preview = env.run("restore --all --dry-run").await;
+    let restores_cache = |line: &str| line.contains(" cache ") && line.contains(" restore");
+    assert!(!preview.text.lines().any(restores_cache), "{preview}");
+    env.ok("restore --all --yes --original-gone --confirm retention").await;
+    assert_eq!(env.files("data"), files);
+    assert!(env.get("persistentvolumeclaims/cache").is_null());
+    env.ok("backup wiki").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn policy_and_its_test_follow_the_workload_after_a_confirmation() {
+    let env = protected(&["data"]).await;
+    env.ok("protect deployment/wiki --test true").await;
+    redeploy(&env, &["pages"]).await;
+    let protect = env.run("doctor -A").await.command("protect deployment/wiki");
+    assert_eq!(env.run(&protect).await.code, 4);
+    assert_eq!(env.answer(&protect, &["yes"]).await.code, 0);
+    assert_eq!(sources(&env), ["pages"]);
+    assert!(env.get("cronjobs/wiki-restore-test").to_string().contains("/pages"));
+
+    redeploy(&env, &["articles"]).await;
+    env.ok("protect deployment/wiki --yes").await;
+    assert_eq!(sources(&env), ["pages", "articles"]);
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+    assert_eq!(env.get("snapshotpolicies/wiki")["spec"]["retention"], json!({ "keepLatest": 9 }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_at_the_backup_quota_takes_its_safety_backup() {
+    let env = TestEnv::protected().await;
+    let full = json!({ names::QUOTA_COUNT: "1" });
+    env.put("resourcequotas/backups", json!({ "spec": { "hard": full }, "status": { "used": full } }));
+    env.ok("rollback wiki --yes").await.assert_has("safety backup");
+}
+
+#[tokio::test(start_paused = true)]
+async fn changing_retention_takes_no_backup() {
+    let env = TestEnv::protected().await;
+    let good = env.names("snapshots");
+    env.ok("protect deployment/wiki --keep latest=1 --yes").await;
+    env.settle().await;
+    assert_eq!(env.names("snapshots"), good);
+}
+
+/// Enforces a ResourceQuota with room for `count` PVCs of 10Gi and half of another.
+fn limit_storage(env: &TestEnv, count: usize) {
+    const PVCS: &str = "/api/v1/namespaces/shop/persistentvolumeclaims";
+    let hard = json!({ "requests.storage": format!("{}Gi", count * 10 + 5) });
+    env.put("resourcequotas/storage", json!({ "spec": { "hard": hard } }));
+    env.server.on_write(move |write, objects| {
+        let existing = objects.by_path.keys().filter(|path| path.starts_with(PVCS)).count();
+        objects.edit("/api/v1/namespaces/shop/resourcequotas/storage", |quota| {
+            quota["status"] = json!({ "used": { "requests.storage": format!("{}Gi", existing * 10) } });
+        });
+        (write.method == Method::POST && write.path == PVCS && existing >= count).then_some(StatusCode::FORBIDDEN)
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_fits_its_quota_only_once_is_restored_when_no_pod_names_it() {
+    let env = TestEnv::protected().await;
+    let files = env.files("data");
+    env.delete("persistentvolumeclaims/data");
+    limit_storage(&env, 1);
+    env.run("restore wiki --timeout 1m").await.assert_has("ResourceQuota storage");
+    assert!(!env.take_steps().contains("restore"));
+    env.delete("deployments/wiki");
+    env.settle().await;
+    assert_eq!(env.files("data"), files);
+    assert_no_findings(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restores_that_fill_a_storage_quota_together_do_not_wait_for_each_other() {
+    let pvcs = ["data", "index", "media"];
+    let env = TestEnv::new().await;
+    env.init("").await;
+    env.add_application("shop", "wiki", &pvcs).await;
+    env.ok("protect deployment/wiki").await;
+    let files = pvcs.map(|pvc| env.files(pvc));
+    env.delete("deployments/wiki");
+    for pvc in pvcs {
+        env.delete(&format!("persistentvolumeclaims/{pvc}"));
+    }
+    limit_storage(&env, pvcs.len());
+    env.ok("restore --all --yes --timeout 10m").await;
+    assert_eq!(pvcs.map(|pvc| env.files(pvc)), files);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_protects_its_first_pvc_in_a_shared_repository_without_flags() {
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env.settle().await;
+    env.confine_to("shop");
+    let report = env.run("doctor").await;
+    assert!(!report.text.contains("holdfast init"), "{report}");
+    env.ok(&report.command("protect")).await.assert_has("succeeded");
+}
