@@ -63,6 +63,8 @@ string_enum! {
         ReferencedByBackup => "ReferencedByBackup",
         /// Attributed: a Holdfast Snapshot owns the data.
         ReferencedBySnapshot => "ReferencedBySnapshot",
+        /// Attributed: the Snapshot is a recent safety backup, which shares the recycle bin's allowance.
+        SafetyBackup => "SafetyBackup",
         /// Retained: the snapshot is still in its repository, but no Snapshot object owns it.
         SnapshotRetained => "SnapshotRetained",
         /// Retained: the snapshot is in the recycle bin.
@@ -113,6 +115,9 @@ impl Reason {
             Self::JobDeleted => "the BackupJob was deleted, but the backup driver may still be writing data",
             Self::ReferencedByBackup => "the data is referenced by a Backup and counts against the quota",
             Self::ReferencedBySnapshot => "the data belongs to a Snapshot and counts against the quota",
+            Self::SafetyBackup => {
+                "the safety backup of a rollback counts against the quota, for a week like a backup in the recycle bin"
+            }
             Self::SnapshotPruned => {
                 "retention pruned the backup, and its size counts until it expires from the recycle bin"
             }

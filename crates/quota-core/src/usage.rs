@@ -4,7 +4,7 @@
 //! removed with the values it was added with. Reported totals saturate and are never negative.
 
 use super::amount::clamp;
-use super::record::{Record, SizeSource, State};
+use super::record::{Reason, Record, SizeSource, State};
 
 /// Storage usage summed over ledger records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -17,6 +17,8 @@ pub struct Usage {
     logical: i128,
     binned: i128,
     binned_count: i64,
+    safety: i128,
+    safety_count: i64,
     count: i64,
     in_flight: i64,
     unreported: i64,
@@ -82,6 +84,10 @@ impl Usage {
             self.binned += bytes;
             self.binned_count += if record.is_size_only() { 0 } else { sign };
         }
+        if record.reason == Reason::SafetyBackup {
+            self.safety += bytes;
+            self.safety_count += sign;
+        }
         if record.state.is_charged() && record.shared_across_namespaces {
             self.shared += sign;
         }
@@ -142,6 +148,11 @@ impl Usage {
         self.binned_count.max(0)
     }
 
+    /// The bytes and the number of the recent safety backups.
+    pub(super) fn safety_backups(&self) -> (i64, i64) {
+        (saturate(self.safety), self.safety_count.max(0))
+    }
+
     /// Bytes whose deletion was requested but is not confirmed.
     #[must_use]
     pub fn pending_purge(&self) -> i64 {
@@ -188,6 +199,8 @@ impl Usage {
             logical: self.logical + other.logical,
             binned: self.binned + other.binned,
             binned_count: self.binned_count + other.binned_count,
+            safety: self.safety + other.safety,
+            safety_count: self.safety_count + other.safety_count,
             count: self.count + other.count,
             in_flight: self.in_flight + other.in_flight,
             unreported: self.unreported + other.unreported,

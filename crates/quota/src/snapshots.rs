@@ -188,6 +188,14 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
             pending.runs.refresh(&latest);
         }
     });
+    // `Next::After` would keep the namespace in the backlog, which makes its usage unknown.
+    let expiries = facts.iter().filter_map(|fact| fact.safety_until);
+    if let Some(next) = expiries.filter(|until| *until > now).min() {
+        ctx.items.add_after(
+            Item::Snapshots(namespace.to_owned()),
+            next.duration_since(now).unsigned_abs(),
+        );
+    }
     Ok(Next::Settled)
 }
 

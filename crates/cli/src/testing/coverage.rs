@@ -11,7 +11,8 @@ async fn protected(pvcs: &[&str]) -> TestEnv {
     let env = TestEnv::new().await;
     env.init_shared().await;
     env.add_application("shop", "wiki", pvcs).await;
-    env.ok("protect deployment/wiki --schedule @hourly --keep latest=9").await;
+    env.ok("protect deployment/wiki --schedule @hourly --keep latest=9")
+        .await;
     env.settle().await;
     env
 }
@@ -111,7 +112,8 @@ async fn recovery_takes_the_newest_run_of_the_pvc_that_was_not_retired() {
     let preview = env.run("restore --all --dry-run").await;
     let restores_cache = |line: &str| line.contains(" cache ") && line.contains(" restore");
     assert!(!preview.text.lines().any(restores_cache), "{preview}");
-    env.ok("restore --all --yes --original-gone --confirm retention").await;
+    env.ok("restore --all --yes --original-gone --confirm retention")
+        .await;
     assert_eq!(env.files("data"), files);
     assert!(env.get("persistentvolumeclaims/cache").is_null());
     env.ok("backup wiki").await;
@@ -126,20 +128,30 @@ async fn policy_and_its_test_follow_the_workload_after_a_confirmation() {
     assert_eq!(env.run(&protect).await.code, 4);
     assert_eq!(env.answer(&protect, &["yes"]).await.code, 0);
     assert_eq!(sources(&env), ["pages"]);
-    assert!(env.get("cronjobs/wiki-restore-test").to_string().contains("/pages"));
+    assert!(
+        env.get("cronjobs/wiki-restore-test")
+            .to_string()
+            .contains("/pages")
+    );
 
     redeploy(&env, &["articles"]).await;
     env.ok("protect deployment/wiki --yes").await;
     assert_eq!(sources(&env), ["pages", "articles"]);
     assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
-    assert_eq!(env.get("snapshotpolicies/wiki")["spec"]["retention"], json!({ "keepLatest": 9 }));
+    assert_eq!(
+        env.get("snapshotpolicies/wiki")["spec"]["retention"],
+        json!({ "keepLatest": 9 })
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn rollback_at_the_backup_quota_takes_its_safety_backup() {
     let env = TestEnv::protected().await;
     let full = json!({ names::QUOTA_COUNT: "1" });
-    env.put("resourcequotas/backups", json!({ "spec": { "hard": full }, "status": { "used": full } }));
+    env.put(
+        "resourcequotas/backups",
+        json!({ "spec": { "hard": full }, "status": { "used": full } }),
+    );
     env.ok("rollback wiki --yes").await.assert_has("safety backup");
 }
 
@@ -158,11 +170,16 @@ fn limit_storage(env: &TestEnv, count: usize) {
     let hard = json!({ "requests.storage": format!("{}Gi", count * 10 + 5) });
     env.put("resourcequotas/storage", json!({ "spec": { "hard": hard } }));
     env.server.on_write(move |write, objects| {
-        let existing = objects.by_path.keys().filter(|path| path.starts_with(PVCS)).count();
+        let existing = objects
+            .by_path
+            .keys()
+            .filter(|path| path.starts_with(PVCS))
+            .count();
         objects.edit("/api/v1/namespaces/shop/resourcequotas/storage", |quota| {
             quota["status"] = json!({ "used": { "requests.storage": format!("{}Gi", existing * 10) } });
         });
-        (write.method == Method::POST && write.path == PVCS && existing >= count).then_some(StatusCode::FORBIDDEN)
+        (write.method == Method::POST && write.path == PVCS && existing >= count)
+            .then_some(StatusCode::FORBIDDEN)
     });
 }
 
@@ -172,7 +189,9 @@ async fn pvc_that_fits_its_quota_only_once_is_restored_when_no_pod_names_it() {
     let files = env.files("data");
     env.delete("persistentvolumeclaims/data");
     limit_storage(&env, 1);
-    env.run("restore wiki --timeout 1m").await.assert_has("ResourceQuota storage");
+    env.run("restore wiki --timeout 1m")
+        .await
+        .assert_has("ResourceQuota storage");
     assert!(!env.take_steps().contains("restore"));
     env.delete("deployments/wiki");
     env.settle().await;

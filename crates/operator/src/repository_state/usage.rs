@@ -4,6 +4,7 @@
 use super::binned::entries_named;
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::recycle_bin::SourceKey;
+use crate::cache::retention::SAFETY_BACKUP_RETENTION;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, Term};
 use crate::context::{Context, Error};
@@ -67,6 +68,7 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
         version: view.resource_version().unwrap_or_default(),
         created_at: view.creation_timestamp().map(|t| t.0),
         policy: policy.unwrap_or_default(),
+        safety_until: safety_until(view),
         stage: match stored(cache, view) {
             Some(stored) if discovered => Stage::Discovered(stored),
             Some(stored) => Stage::Owns(stored),
@@ -75,6 +77,15 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
             None => Stage::NoData,
         },
     }
+}
+
+fn safety_until(view: &SnapshotView) -> Option<Timestamp> {
+    if !view.is_safety_backup() || view.is_kept_by_pin() {
+        return None;
+    }
+    // A tenant can falsify the start, and can renew the creation time by undeleting the backup.
+    let taken_at = view.started_at().min(view.creation_timestamp()?.0);
+    taken_at.checked_add(SAFETY_BACKUP_RETENTION).ok()
 }
 
 /// Describes a bin entry under the name of its Snapshot, so that a change to either makes quota accounting read both.
@@ -95,6 +106,7 @@ fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
         name: snapshot.name.clone(),
         version: entry.resource_version().unwrap_or_default(),
         created_at: None,
+        safety_until: None,
         policy: snapshot
             .policy
             .as_ref()

@@ -5,7 +5,7 @@ use crate::admission::{
     AdmitReason, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, RejectReason,
     Request, decide_all, lowest_limit,
 };
-use crate::{Dimension, Dimensions, Ledger, Location, Record, State, Usage};
+use crate::{Dimension, Dimensions, Ledger, Location, Reason, Record, State, Usage};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,8 +86,9 @@ impl Runs {
     /// Decides whether `run` may start, and counts it from now on if so. `states` must not include these runs.
     ///
     /// 1. Snapshots that are not recorded yet are added to the usage in `states`.
-    /// 2. The recycle bin and the snapshots that the run replaces are subtracted, up to the limit, and [`decide_all`]
-    ///    decides. A backup that is admitted here therefore starts below twice the size limit.
+    /// 2. The recycle bin, recent safety backups and the snapshots that the run replaces are subtracted, up to the limit,
+    ///    and [`decide_all`] decides. A safety backup can also use what is left of that allowance. A backup that is
+    ///    admitted here therefore starts below twice the size limit.
     /// 3. A backup that fits only without the whole bin starts once the namespace has had no backup for `floor`, oldest
     ///    Snapshot first. A zero `floor` disables this step.
     ///
@@ -156,9 +157,13 @@ impl Runs {
         let decide = |up_to_limit: bool, deleted: (i64, i64)| {
             let mut states = states.clone();
             for state in &mut states {
-                let cap = |dimension| match lowest_limit(dimensions, state.quotas.iter(), dimension) {
-                    Some(limit) if up_to_limit => limit,
-                    _ => i64::MAX,
+                let allowance = |dimension, binned: i64, safety: i64| {
+                    let limit = lowest_limit(dimensions, state.quotas.iter(), dimension).unwrap_or(i64::MAX);
+                    match (up_to_limit, run.snapshot.is_recent_safety_backup(now)) {
+                        (true, true) => limit,
+                        (true, false) => binned.saturating_add(safety).min(limit),
+                        (false, _) => binned.saturating_add(safety.min(limit)),
+                    }
                 };
                 if let LedgerState::Current(usage) = &mut state.ledger_state {
                     // A replaced snapshot keeps its bytes in the bin, but not its count.
@@ -167,9 +172,10 @@ impl Runs {
                         .saturating_add(freed_bytes)
                         .saturating_add(deleted.0);
                     let count = usage.binned_count().saturating_add(deleted.1);
+                    let (safety_bytes, safety_count) = usage.safety_backups();
                     usage.discount(
-                        bytes.min(cap(Dimension::Size)),
-                        count.min(cap(Dimension::Count)).saturating_add(freed_count),
+                        allowance(Dimension::Size, bytes, safety_bytes),
+                        allowance(Dimension::Count, count, safety_count).saturating_add(freed_count),
                     );
                 }
             }
@@ -207,11 +213,10 @@ impl Runs {
         } = &mut decision
         {
             let latest: BTreeMap<_, _> = known().map(|record| (&record.name, record)).collect();
-            let owned = Usage::count_all(
-                latest
-                    .into_values()
-                    .filter(|record| record.state == State::Attributed),
-            );
+            let owned =
+                Usage::count_all(latest.into_values().filter(|record| {
+                    record.state == State::Attributed && record.reason != Reason::SafetyBackup
+                }));
             message.push_str(
                 if !is_exceeded(&decide(true, (owned.used_size(), owned.used_count()))) {
                     DELETE

@@ -135,6 +135,14 @@ pub struct SnapshotFact {
     pub policy: String,
     /// Derived from the status, which tenants cannot edit.
     pub stage: Stage,
+    /// For a safety backup without a pin, the time until which it shares the recycle bin's allowance.
+    pub safety_until: Option<Timestamp>,
+}
+
+impl SnapshotFact {
+    fn is_recent_safety_backup(&self, now: Timestamp) -> bool {
+        self.safety_until.is_some_and(|until| now < until)
+    }
 }
 
 /// A namespace and its Snapshot objects.
@@ -257,6 +265,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
         }
     }
     let mut renamed = BTreeSet::new();
+    let mut safety_backups = BTreeSet::new();
     let mut new = BTreeMap::new();
     for fact in tenant.snapshots {
         let Some(stored) = fact.stage.stored() else {
@@ -300,6 +309,9 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
                 reported: None,
             };
             record.backups.insert(fact.uid.clone(), entry);
+            if fact.is_recent_safety_backup(now) {
+                safety_backups.insert(&stored.at);
+            }
             record.times.attributed_at = record.times.attributed_at.or(fact.created_at);
             if record.state.is_charged() {
                 renamed.extend(previous.iter().map(|r| r.name.clone()));
@@ -318,6 +330,8 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             .any(|other| other.state.is_charged() && other.name < record.name);
         *record = if duplicate || (record.backups.is_empty() && renamed.contains(&record.name)) {
             released(record, Reason::ChargedToOtherArtifact, now)
+        } else if safety_backups.contains(at) {
+            charged(record).moved(State::Attributed, Reason::SafetyBackup)
         } else {
             charged(record)
         };

@@ -73,6 +73,7 @@ fn fact(created: i64, stage: Stage) -> SnapshotFact {
         created_at: Some(t(created)),
         policy: "files".into(),
         stage,
+        safety_until: None,
     }
 }
 

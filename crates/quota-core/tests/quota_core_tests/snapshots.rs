@@ -38,6 +38,8 @@ struct World {
     scan: Option<Listing>,
     crash_after: Option<usize>,
     now: i64,
+    /// Makes new Snapshots safety backups until this time.
+    safety_until: Option<i64>,
     reasons: BTreeSet<Reason>,
 }
 
@@ -90,6 +92,7 @@ impl World {
             created_at: Some(t(self.now)),
             policy: "files".into(),
             stage,
+            safety_until: self.safety_until.map(t),
         };
         self.objects.push(fact.clone());
         fact
@@ -141,7 +144,9 @@ impl World {
         let admitted = matches!(decision, Decision::Admit(_));
         if admitted {
             self.running.push((uid, replaces));
-            self.check_limit();
+            if self.objects.iter().all(|object| object.safety_until.is_none()) {
+                self.check_limit();
+            }
         } else {
             self.objects.pop();
         }
@@ -667,5 +672,42 @@ fn deletion_frees_no_data_that_an_older_snapshot_has() {
         apply(&mut world.ledger, changes);
         assert_eq!(world.ledger.usage(NS).used_size(), left, "{deleted:?}");
         assert_eq!(snapshots::deleted(&world.ledger, &confirmed, t(world.now)), []);
+    }
+}
+
+#[test]
+fn safety_backups_start_at_the_limit_until_they_fill_the_allowance() {
+    let mut world = World::with_snapshots(LIMIT);
+    assert!(!world.start(None));
+    world.safety_until = Some(world.now + 1_000);
+    for _ in 0..LIMIT {
+        assert!(world.start(None));
+    }
+    assert!(!world.start(None), "running safety backups count");
+    for _ in 0..LIMIT {
+        world.finish(0, Some(100), 100);
+    }
+    world.sync();
+    assert!(!world.start(None));
+    for pinned in &mut world.objects {
+        pinned.safety_until = None;
+    }
+    world.sync();
+    assert!(!world.start(None), "a pin does not renew the allowance");
+}
+
+#[test]
+fn safety_backup_is_charged_but_stops_other_backups_only_when_it_is_old() {
+    for (age, is_admitted) in [(0, true), (1_000, false)] {
+        let mut world = World::with_snapshots(LIMIT - 1);
+        world.safety_until = Some(world.now + 1_000);
+        assert!(world.start(None));
+        world.finish(0, Some(100), 100);
+        world.sync();
+        world.safety_until = None;
+        world.now += age;
+        world.sync();
+        assert_eq!(world.ledger.usage(NS).used_count(), 4);
+        assert_eq!(world.start(None), is_admitted);
     }
 }

@@ -203,8 +203,7 @@ async fn nothing_is_stopped_if_a_check_fails() {
         "selector": {}, "template": other_pod(&env), "volumeClaimTemplates": [{ "metadata": { "name": "v" } }],
         "persistentVolumeClaimRetentionPolicy": { "whenScaled": "Delete" },
     } });
-    let full = json!({ names::QUOTA_COUNT: "3" });
-    let quota = json!({ "spec": { "hard": full }, "status": { "used": full } });
+    let quota = json!({ "spec": { "hard": { names::QUOTA_COUNT: "3" } }, "status": { "used": { names::QUOTA_COUNT: "6" } } });
     // This Restore would start as soon as the workload stops.
     let waiting = json!({ "spec": { "source": { "fromPolicy": { "name": "wiki" } }, "target": { "pvcRef": { "name": "data" } } } });
     let keda = json!({

@@ -79,6 +79,7 @@ fn run_shard() {
     all.remove(&Reason::WrittenByNewerVersion);
     all.remove(&Reason::UnreferencedBucketData);
     // The tests in `snapshots` reach these.
+    all.remove(&Reason::SafetyBackup);
     all.remove(&Reason::SnapshotBinned);
     all.remove(&Reason::SnapshotPruned);
     all.retain(|reason| !super::snapshots::REASONS.contains(reason));
