@@ -102,6 +102,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create]
+  # Check that a restore's temporary PVC fits.
+  - apiGroups: [""]
+    resources: [resourcequotas]
+    verbs: [list]
   # Remove the owner of a new PVC before it gets its volume, and record restores. Restricted by policies/volumes.yaml.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]

@@ -577,6 +577,9 @@ pub struct TargetStatus {
     pub pvc_prime: Option<String>,
     /// Populated PersistentVolume, recorded before it is rebound.
     pub volume: Option<String>,
+    /// The Job writes directly to the PVC of `spec.target.pvc`, because a ResourceQuota has no room for a temporary PVC.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
 }
 
 /// Name and UID of a PVC.

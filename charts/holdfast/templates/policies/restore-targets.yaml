@@ -25,16 +25,20 @@ spec:
   matchConditions:
     - name: writes-a-whole-volume
       expression: >-
-        has(params.spec.target.pvcRef) && !has(params.spec.selection) && !params.spec.?dryRun.orValue(false)
+        (params.?status.?target.?inPlace.orValue(false)
+        || (has(params.spec.target.pvcRef) && !has(params.spec.selection) && !params.spec.?dryRun.orValue(false)))
         && params.?status.?timing.?startTime.hasValue() && !(params.status.phase in ['Completed', 'Failed'])
+  variables:
+    - name: pvc
+      expression: "string(has(params.spec.target.pvcRef) ? params.spec.target.pvcRef.name : params.spec.target.pvc.name)"
   validations:
     - expression: >-
         !has(object.spec.volumes) || !object.spec.volumes.exists(volume,
-        has(volume.persistentVolumeClaim) && volume.persistentVolumeClaim.claimName == params.spec.target.pvcRef.name)
+        has(volume.persistentVolumeClaim) && volume.persistentVolumeClaim.claimName == variables.pvc)
       reason: Forbidden
       message: a pod may not use a PVC that is being restored
       messageExpression: >-
-        request.userInfo.username + ' may not start a pod on PVC ' + params.spec.target.pvcRef.name + ' while Restore '
+        request.userInfo.username + ' may not start a pod on PVC ' + variables.pvc + ' while Restore '
         + params.metadata.name + ' writes to it. Wait for the Restore to finish, or delete it.'
 {{ include "holdfast.binding" (list . "holdfast-restore-targets") }}
   # Every Restore in the pod's namespace.

@@ -2,7 +2,7 @@
 
 use super::cleanup::{self, delete_job, delete_jobs, release_job};
 use super::destination::prime::{self, Rebind};
-use super::destination::{Target, new_pvc};
+use super::destination::{Target, in_place, new_pvc};
 use super::facts::RestoreFacts;
 use super::pvcs::Pvc;
 use super::stage::Stage;
@@ -11,8 +11,8 @@ use super::{finish, job, record, start, status};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
-use crate::jobs::{self, MoverJob, Owner, StartError};
 use crate::provenance;
+use crate::jobs::{self, MoverJob, Owner, StartError, Workloads};
 use crate::repository_state::damage;
 use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
 use holdfast_api::snapshot::RunFailure;
@@ -350,19 +350,41 @@ async fn create_pvc(
     now: Timestamp,
 ) -> Result<Next, Error> {
     cleanup::sync_credentials_while_waiting(ctx, facts).await?;
-    match create.await {
-        // No ResourceQuota covers the volume of a central Job until the tenant's PVC exists, so the volume is given up.
-        Err(StartError::Blocked(blocked)) if facts.central.is_some() && facts.target_pvc().is_none() => {
-            let reason = blocked.reason.into();
-            let next = retry(ctx, facts, reason, &blocked.message, None, now, forget_volume).await?;
-            delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
-            Ok(next)
+    let result = async {
+        let blocked = match create.await {
+            Err(StartError::Blocked(blocked)) if facts.target_pvc().is_none() => blocked,
+            result => return result.map(|()| PROGRESS_INTERVAL.into()),
+        };
+        // Restores that start together can fill a quota with their prime PVCs, and would then wait for each other.
+        let workloads = Workloads::of(&ctx.client, facts.namespace());
+        let switches = facts.prime_pvc.is_some() && in_place::is_needed(ctx, facts, &workloads).await?;
+        // No ResourceQuota covers the volume of a central Job until the tenant's PVC exists, so it is given up too.
+        if !switches && facts.central.is_none() {
+            return Err(StartError::Blocked(blocked));
         }
-        result => start::report_if_blocked(ctx, facts, result.map(|()| PROGRESS_INTERVAL.into()), now).await,
-    }
+        let give_up = |status: &mut RestoreStatus| {
+            forget_volume(status);
+            if switches {
+                in_place::record(status);
+            }
+        };
+        let next = retry(
+            ctx,
+            facts,
+            blocked.reason.into(),
+            &blocked.message,
+            None,
+            now,
+            give_up,
+        )
+        .await?;
+        delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
+        Ok(next)
+    };
+    start::report_if_blocked(ctx, facts, Box::pin(result).await, now).await
 }
 
-/// Makes the next attempt start on a new prime PVC.
+/// Makes the next attempt start on a new volume.
 fn forget_volume(status: &mut RestoreStatus) {
     status.progress = None;
     status.failure = None;

@@ -1,6 +1,7 @@
 //! Records on a PVC what a Restore has done to it, so that the PVC's health does not change when the Restore is deleted
 //! (`docs/design/health.md#restores`).
 
+use super::destination::Target;
 use super::facts::RestoreFacts;
 use super::job;
 use crate::cache::Term;
@@ -21,7 +22,10 @@ use serde_json::{Value, json};
 
 /// Call this before a Job can write to an existing PVC. The record of an earlier unfinished restore stays.
 pub async fn started(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<(), Error> {
-    let Some((pvc, _)) = filled_pvc(facts).zip(facts.restore.spec.target.pvc_ref.as_ref()) else {
+    if Target::of(&facts.restore).uses_prime() {
+        return Ok(());
+    }
+    let Some(pvc) = filled_pvc(facts) else {
         return Ok(());
     };
     let snapshots = ctx

@@ -1,7 +1,7 @@
 //! Starts the Jobs of a Restore. One reconcile records a Job in the status and the next one creates it, so that a crash
 //! never leaves an unrecorded Job.
 
-use super::destination::Target;
+use super::destination::{Target, in_place};
 use super::facts::{Query, RestoreFacts};
 use super::step::{POLL_INTERVAL, PROGRESS_INTERVAL};
 use super::write::{request, user};
@@ -64,6 +64,13 @@ pub async fn writing(
     let mut mover = request::mover(ctx, facts, snapshot, repository);
     let workloads = Workloads::of(&ctx.client, facts.namespace());
     let user = Box::pin(user::apply(ctx, facts, snapshot, &workloads, &mut mover)).await?;
+    if facts.status().timing.is_none()
+        && Box::pin(in_place::is_needed(ctx, facts, &workloads)).await?
+        && !facts.restore.spec.dry_run
+    {
+        status::update(ctx, facts, in_place::record).await?;
+        return Ok(Next::Settled);
+    }
     Box::pin(target.schedule(ctx, facts, &workloads, &mut mover)).await?;
     if !target.runs_job(facts) {
         if status::update(ctx, facts, |status| status.user = Some(user)).await? {
@@ -104,6 +111,14 @@ pub async fn writing(
         status.user = Some(user);
         status::set_phase(status, facts, RestoreReason::Restoring, &message, now);
     };
+    // This PVC is created after the Job is recorded, so its UID needs another write.
+    if matches!(target, Target::NewPvcInPlace(_))
+        && facts.status().job.is_some()
+        && facts.recorded_pvc_uid().is_none()
+    {
+        status::update(ctx, facts, record).await?;
+        return Ok(Next::Settled);
+    }
     Box::pin(record_or_create(ctx, facts, mover, record)).await
 }
 

@@ -1,6 +1,7 @@
 //! Keeps the restore of a whole existing volume from overlapping with another pod
 //! (`docs/design/backups.md#exclusive-use`).
 
+use super::Target;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
@@ -27,6 +28,9 @@ const MAX_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
 /// The PVC that the Restore needs for itself. The admission policy `holdfast-restore-targets` has the same rule.
 pub fn exclusive_pvc(restore: &Restore) -> Option<&str> {
+    if let Target::NewPvcInPlace(new) = Target::of(restore) {
+        return Some(&new.name);
+    }
     let pvc = restore.spec.target.pvc_ref.as_ref()?;
     (restore.spec.selection.is_none() && !restore.spec.dry_run).then_some(&pvc.name)
 }

@@ -7,8 +7,11 @@
 //! | The Job starts when | the PVC is admitted | no pod uses the PVC | a PVC names the Restore |
 //! | Afterwards | the volume is rebound | nothing | the volume is rebound |
 //! | The Restore runs | once | once | once for each PVC |
+//!
+//! A new PVC that is restored [`in_place`] follows the second column once the Restore has created it.
 
 mod existing_pvc;
+pub mod in_place;
 pub mod new_pvc;
 mod placement;
 mod populator;
@@ -35,6 +38,8 @@ use jiff::Timestamp;
 pub enum Target<'a> {
     /// `spec.target.pvc`: the Restore creates the PVC.
     NewPvc(&'a NewPvc),
+    /// `spec.target.pvc` with `status.target.inPlace`: the Restore creates the PVC, and the Job writes to it.
+    NewPvcInPlace(&'a NewPvc),
     /// `spec.target.pvcRef`.
     ExistingPvc(&'a PvcRef),
     /// `spec.target.populator`: the Restore fills each PVC whose `dataSourceRef` names it.
@@ -54,7 +59,9 @@ impl<'a> Target<'a> {
             browse: _,      // Has no volume.
             stream_exec: _, // Unsupported.
         } = &restore.spec.target;
+        let recorded = restore.status.as_ref().and_then(|status| status.target.as_ref());
         match (pvc, pvc_ref, populator) {
+            (Some(new), _, _) if recorded.is_some_and(|target| target.in_place) => Self::NewPvcInPlace(new),
             (Some(new), _, _) => Self::NewPvc(new),
             (None, Some(existing), _) => Self::ExistingPvc(existing),
             (None, None, Some(_)) => Self::Populator,
@@ -79,10 +86,16 @@ impl<'a> Target<'a> {
         matches!(self, Self::NewPvc(_) | Self::Populator)
     }
 
+    /// Whether the volume is provisioned for this Restore.
+    #[must_use]
+    pub fn is_new_volume(self) -> bool {
+        matches!(self, Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::Populator)
+    }
+
     /// Whether the target PVC takes its settings from the backup.
     #[must_use]
     pub fn copies_settings(self) -> bool {
-        matches!(self, Self::NewPvc(_))
+        matches!(self, Self::NewPvc(_) | Self::NewPvcInPlace(_))
     }
 
     /// Whether nothing else writes to the volume until the Restore ends, so that another attempt destroys no data.
@@ -90,7 +103,7 @@ impl<'a> Target<'a> {
     pub fn is_exclusive(self, restore: &Restore) -> bool {
         match self {
             Self::NewPvc(_) | Self::Populator => !restore.spec.dry_run,
-            Self::ExistingPvc(_) => existing_pvc::exclusive_pvc(restore).is_some(),
+            Self::NewPvcInPlace(_) | Self::ExistingPvc(_) => existing_pvc::exclusive_pvc(restore).is_some(),
             Self::None => false,
         }
     }
@@ -106,7 +119,7 @@ impl<'a> Target<'a> {
     #[must_use]
     pub fn pvc_name(self, facts: &'a RestoreFacts) -> Option<&'a str> {
         match self {
-            Self::NewPvc(new) => Some(&new.name),
+            Self::NewPvc(new) | Self::NewPvcInPlace(new) => Some(&new.name),
             Self::ExistingPvc(existing) => Some(&existing.name),
             Self::Populator => Some(&facts.status().target.as_ref()?.pvc_ref.as_ref()?.name),
             Self::None => None,
@@ -118,7 +131,9 @@ impl<'a> Target<'a> {
     pub fn pvc_to_write(self, facts: &RestoreFacts) -> Option<String> {
         match self {
             Self::NewPvc(_) | Self::Populator => Some(job::prime_name(facts)),
-            Self::ExistingPvc(existing) => Some(existing.name.clone()),
+            Self::NewPvcInPlace(NewPvc { name, .. }) | Self::ExistingPvc(PvcRef { name, .. }) => {
+                Some(name.clone())
+            }
             Self::None => None,
         }
     }
@@ -127,9 +142,9 @@ impl<'a> Target<'a> {
     pub fn record_volume(self, facts: &RestoreFacts, status: &mut TargetStatus) {
         match self {
             Self::NewPvc(_) | Self::Populator => status.pvc_prime = Some(job::prime_name(facts)),
-            Self::ExistingPvc(existing) => {
+            Self::NewPvcInPlace(NewPvc { name, .. }) | Self::ExistingPvc(PvcRef { name, .. }) => {
                 status.pvc_ref = Some(PvcIdentity {
-                    name: existing.name.clone(),
+                    name: name.clone(),
                     uid: facts.target_pvc().map(|pvc| pvc.uid.clone()),
                 });
             }
@@ -144,7 +159,14 @@ impl<'a> Target<'a> {
         let created = created.map_or(Timestamp::UNIX_EPOCH, |time| time.0);
         match (self, facts.target_pvc()) {
             (Self::Populator, Some(pvc)) => pvc.created.max(created),
-            (Self::Populator | Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None, _) => created,
+            (
+                Self::Populator
+                | Self::NewPvc(_)
+                | Self::NewPvcInPlace(_)
+                | Self::ExistingPvc(_)
+                | Self::None,
+                _,
+            ) => created,
         }
     }
 
@@ -153,7 +175,9 @@ impl<'a> Target<'a> {
     pub fn how_to_retry(self) -> &'static str {
         match self {
             Self::Populator => "Re-create the target PVC.",
-            Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None => "Create a new Restore.",
+            Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => {
+                "Create a new Restore."
+            }
         }
     }
 
@@ -163,7 +187,7 @@ impl<'a> Target<'a> {
         let is_dry_run = facts.restore.spec.dry_run;
         match self {
             Self::NewPvc(_) | Self::Populator => !is_dry_run,
-            Self::ExistingPvc(_) => true,
+            Self::NewPvcInPlace(_) | Self::ExistingPvc(_) => true,
             Self::None => false,
         }
     }
@@ -173,7 +197,11 @@ impl<'a> Target<'a> {
     pub fn may_hold_prime(self, facts: &RestoreFacts, job: &JobView) -> bool {
         // Only the pod's log lists all files that are missing from a volume that was handed over incomplete.
         let needs_log = self.accepts_incomplete(&facts.restore) && facts.recorded_volume().is_some();
-        self.uses_prime() && !needs_log && job.label(names::OP_LABEL) == Some(names::OP_RESTORE)
+        // An earlier attempt may have had a prime PVC.
+        let has_switched = matches!(self, Self::NewPvcInPlace(_)) && facts.stage() != Stage::Finished;
+        (self.uses_prime() || has_switched)
+            && !needs_log
+            && job.label(names::OP_LABEL) == Some(names::OP_RESTORE)
     }
 }
 
@@ -184,7 +212,7 @@ impl Target<'_> {
     pub fn choose_pvc(self, facts: &RestoreFacts) -> Option<RestoreStep> {
         match self {
             Self::Populator => populator::choose_pvc(facts),
-            Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None => None,
+            Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => None,
         }
     }
 
@@ -223,6 +251,7 @@ impl Target<'_> {
     pub fn check(self, facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
         prime::check(facts, self.how_to_retry()).or_else(|| match self {
             Self::NewPvc(_) => new_pvc::check(facts),
+            Self::NewPvcInPlace(_) => in_place::check(facts, now),
             Self::ExistingPvc(_) => existing_pvc::check(facts, now),
             Self::Populator => populator::check(facts),
             Self::None => None,
@@ -235,7 +264,7 @@ impl Target<'_> {
         match self {
             Self::NewPvc(_) | Self::Populator if facts.prime_pvc.is_none() => Some(RestoreStep::CreatePrime),
             Self::NewPvc(_) => new_pvc::reserve(facts),
-            Self::Populator | Self::ExistingPvc(_) | Self::None => None,
+            Self::Populator | Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => None,
         }
     }
 
@@ -249,7 +278,7 @@ impl Target<'_> {
                 .or_else(|| new_pvc::reserve(facts))
                 .or_else(rebind),
             Self::Populator => self.check(facts, now).or_else(rebind),
-            Self::ExistingPvc(_) | Self::None => None,
+            Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => None,
         }
     }
 
@@ -264,7 +293,7 @@ impl Target<'_> {
                 self.check(facts, now).or(Some(RestoreStep::CreatePrime))
             }
             Self::Populator => self.hand_over(facts, now),
-            Self::ExistingPvc(_) | Self::None => None,
+            Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => None,
         };
         let result = if self.uses_prime() && !is_dry_run {
             "the volume is empty"
@@ -280,7 +309,7 @@ impl Target<'_> {
     pub fn next_pvc(self, facts: &RestoreFacts) -> Option<RestoreStep> {
         match self {
             Self::Populator => populator::next_pvc(facts),
-            Self::NewPvc(_) | Self::ExistingPvc(_) | Self::None => None,
+            Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => None,
         }
     }
 }
@@ -291,7 +320,9 @@ impl Target<'_> {
     pub async fn observe_pvcs(self, ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Error> {
         match self {
             Self::Populator => facts.claims = populator::claims(ctx, facts).await?,
-            Self::NewPvc(NewPvc { name, .. }) | Self::ExistingPvc(PvcRef { name, .. }) => {
+            Self::NewPvc(NewPvc { name, .. })
+            | Self::NewPvcInPlace(NewPvc { name, .. })
+            | Self::ExistingPvc(PvcRef { name, .. }) => {
                 if facts.stage() != Stage::Finished {
                     facts.named_pvc = pvcs::get(ctx, facts.namespace(), name).await?;
                 }
@@ -301,10 +332,10 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Finds a pod that uses a volume which the Restore needs for itself. No pod can mount a new volume.
+    /// Finds a pod that uses a volume which the Restore needs for itself. No pod can mount a prime PVC.
     pub async fn conflicting_pod(self, ctx: &Context, facts: &RestoreFacts) -> Result<Option<String>, Error> {
         match self {
-            Self::ExistingPvc(_) => existing_pvc::conflicting_pod(ctx, facts).await,
+            Self::NewPvcInPlace(_) | Self::ExistingPvc(_) => existing_pvc::conflicting_pod(ctx, facts).await,
             Self::NewPvc(_) | Self::Populator | Self::None => Ok(None),
         }
     }
@@ -316,7 +347,7 @@ impl Target<'_> {
     pub async fn admitted_pvc(self, ctx: &Context, facts: &RestoreFacts) -> Result<Pvc, StartError> {
         match (facts.target_pvc(), self) {
             (Some(pvc), _) => Ok(pvc.clone()),
-            (None, Self::NewPvc(new)) => new_pvc::dry_run(ctx, facts, new).await,
+            (None, Self::NewPvc(new) | Self::NewPvcInPlace(new)) => new_pvc::dry_run(ctx, facts, new).await,
             (None, Self::ExistingPvc(_) | Self::Populator | Self::None) => Err(blocked(
                 Reason::PvcNotFound,
                 "The target PVC does not exist. Create it.",
@@ -327,7 +358,7 @@ impl Target<'_> {
     /// Creates the target PVC, if the Restore is the one that creates it.
     pub async fn create_pvc(self, ctx: &Context, facts: &RestoreFacts) -> Result<(), StartError> {
         match self {
-            Self::NewPvc(new) => new_pvc::create(ctx, facts, new).await,
+            Self::NewPvc(new) | Self::NewPvcInPlace(new) => new_pvc::create(ctx, facts, new).await,
             Self::ExistingPvc(_) | Self::Populator | Self::None => Ok(()),
         }
     }
@@ -351,7 +382,9 @@ impl Target<'_> {
             mover.owned_pvc = Some(Box::new(prime::manifest(facts, &pvc)));
         }
         match self {
-            Self::NewPvc(_) => placement::apply(ctx, &facts.restore, workloads, mover, &pvc).await?,
+            Self::NewPvc(_) | Self::NewPvcInPlace(_) => {
+                placement::apply(ctx, &facts.restore, workloads, mover, &pvc).await?
+            }
             Self::ExistingPvc(_) => {
                 existing_pvc::check_other_jobs(ctx, facts)?;
                 if facts.restore.spec.dry_run

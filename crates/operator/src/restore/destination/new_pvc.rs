@@ -64,12 +64,10 @@ pub(super) fn already_exists(pvc: &Pvc) -> RestoreStep {
 pub(super) async fn dry_run(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<Pvc, StartError> {
     let pvc = manifest(ctx, facts, new).await?;
     let result = ctx.writer.create_dry_run(&ctx.api(facts.namespace()), &pvc).await;
-    result
-        .map(Pvc::from)
-        .map_err(|error| not_created(&pvc, error, ""))
+    result.map(Pvc::from).map_err(|error| not_created(&pvc, error))
 }
 
-/// Creates the reservation. Without a prime PVC there is no data to wait for, and the PVC is an ordinary one.
+/// Creates the reservation. Without a prime PVC, the PVC is an ordinary one.
 pub(super) async fn create(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<(), StartError> {
     let mut pvc = manifest(ctx, facts, new).await?;
     if let Some(prime) = &facts.prime_pvc {
@@ -85,38 +83,19 @@ pub(super) async fn create(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) ->
         }
         pvc.owner_references_mut().extend(facts.restore.owner_ref(&()));
     }
-    let advice = if facts.prime_pvc.is_some() && facts.central.is_none() {
-        quota_remedy(facts)
-    } else {
-        String::new()
-    };
     let api = ctx.api(&pvc.namespace().unwrap_or_default());
     let result = ctx.writer.create(&api, &pvc).await;
-    result
-        .map(drop)
-        .map_err(|error| not_created(&pvc, error, &advice))
-}
-
-/// What to do if a ResourceQuota has room for the prime PVC, but not also for the target PVC.
-fn quota_remedy(facts: &RestoreFacts) -> String {
-    // A new volume may be writable only with the fsGroup, which an existing PVC does not get by default.
-    let group = facts.status().user.as_ref().and_then(|user| user.fs_group);
-    let setting = group.map(|group| format!(" and spec.mover.podSecurityContext.fsGroup: {group}"));
-    format!(
-        " A ResourceQuota also counts the temporary PVC until the restore ends. Raise the quota. Alternatively, delete \
-         this Restore, create the PVC yourself, and create the Restore again with spec.target.pvcRef{}.",
-        setting.unwrap_or_default()
-    )
+    result.map(drop).map_err(|error| not_created(&pvc, error))
 }
 
 /// Blocks the Restore if the API server refused to create `pvc`.
-pub(super) fn not_created(pvc: &PersistentVolumeClaim, error: WriteError, advice: &str) -> StartError {
+pub(super) fn not_created(pvc: &PersistentVolumeClaim, error: WriteError) -> StartError {
     let name = pvc.name_any();
     let message = if matches!(error, WriteError::Conflict) {
         format!("Waiting for the previous PVC {name} to be deleted. Delete the pods that still use it.")
     } else {
         match Error::from(error) {
-            error if error.is_rejection() => format!("Cannot create PVC {name}: {error}.{advice}"),
+            error if error.is_rejection() => format!("Cannot create PVC {name}: {error}."),
             error => return error.into(),
         }
     };

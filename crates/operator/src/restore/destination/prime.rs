@@ -97,7 +97,7 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts, target: &Pvc) -> Result
     let result = ctx.writer.create(&ctx.api(namespace), &prime).await;
     result
         .map(drop)
-        .map_err(|error| new_pvc::not_created(&prime, error, ""))
+        .map_err(|error| new_pvc::not_created(&prime, error))
 }
 
 /// A prime PVC like `target`, without an owner.

@@ -42,7 +42,7 @@ pub fn mover(
         mover.run_once();
     }
     if facts.targets_block_volume() {
-        jobs::volumes::block::write_device(&mut mover, target.uses_prime());
+        jobs::volumes::block::write_device(&mut mover, target.is_new_volume());
     }
     mover
 }

@@ -114,7 +114,7 @@ async fn observe<'a>(
     };
     Ok(Inputs {
         spec: &facts.restore.spec,
-        is_new_volume: target.uses_prime(),
+        is_new_volume: target.is_new_volume(),
         backup: resolved
             .backup_user
             .clone()
@@ -301,7 +301,7 @@ pub fn denied_remedy(facts: &RestoreFacts) -> String {
             (spec.mover.securityContext.runAsUser)."
             .to_owned();
     }
-    let alternative = if Target::of(&facts.restore).uses_prime() {
+    let alternative = if Target::of(&facts.restore).is_new_volume() {
         ""
     } else {
         " Without root, restore into a new PVC, or set spec.mover.podSecurityContext.fsGroup if this PVC is empty."

@@ -190,11 +190,23 @@ async fn whole_volume_waits_for_its_pod_and_keeps_new_pods_out() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
-async fn new_pvc_waits_for_quota_and_is_never_offered_to_a_provisioner() -> Result<()> {
+async fn new_pvc_of_a_pod_waits_for_quota_and_is_never_offered_to_a_provisioner() -> Result<()> {
     let lab = Lab::for_test().await?;
     let s = Scenario::with_repository(&lab, "pvc-quota", None).await?;
     s.back_up("one", POLICY).await?;
-    // There is room for the temporary PVC only.
+    lab.create(objects::idle_deployment(
+        &s.namespace,
+        "app",
+        &lab.tools_image,
+        "copy",
+    ))
+    .await?;
+    run(
+        &s,
+        "kubectl wait deployment/app --for=jsonpath={.status.replicas}=1",
+    )
+    .await?;
+    // There is room for one more PVC.
     run(&s, "kubectl create quota pvcs --hard=persistentvolumeclaims=3").await?;
     lab.create(newest(&s, json!({ "pvc": { "name": "copy" } })))
         .await?;
@@ -219,7 +231,7 @@ async fn new_pvc_waits_for_quota_and_is_never_offered_to_a_provisioner() -> Resu
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi"]
-async fn tight_quota_is_freed_by_a_failed_restore_and_has_a_remedy_without_root() -> Result<()> {
+async fn tight_quota_is_freed_by_a_failed_restore_and_is_enough_without_root() -> Result<()> {
     let lab = Lab::for_test().await?;
     let s = Scenario::with_repository(&lab, "tight-quota", None).await?;
     s.back_up("one", POLICY).await?;
@@ -234,25 +246,13 @@ async fn tight_quota_is_freed_by_a_failed_restore_and_has_a_remedy_without_root(
 
     run(&s, "kubectl create quota pvcs --hard=persistentvolumeclaims=3").await?;
     lab.create(newest(&s, target)).await?;
-    let group: u32 = eventually("the Restore to name the remedy", || async {
-        let restore = run(&s, "kubectl get kopiarestore/back -o json").await?;
-        let (_, rest) = restore
-            .split_once("podSecurityContext.fsGroup: ")
-            .context("no remedy")?;
-        Ok(rest.split('.').next().unwrap_or_default().parse()?)
-    })
-    .await?;
-    run(&s, "kubectl delete kopiarestore/back").await?;
-    let mut pvc = objects::pvc(&s.namespace, "copy");
-    pvc["spec"]["storageClassName"] = json!("holdfast-csi");
-    eventually("the quota to admit the PVC", || async {
-        Ok(lab.create(pvc.clone()).await?)
-    })
-    .await?;
-    let mut again = newest(&s, json!({ "pvcRef": { "name": "copy" } }));
-    again["spec"]["mover"] = json!({ "podSecurityContext": { "fsGroup": group } });
-    lab.create(again).await?;
     completed(&lab, &s.namespace, "back").await?;
+    let in_place = run(
+        &s,
+        "kubectl get kopiarestore/back -o jsonpath={.status.target.inPlace}",
+    )
+    .await?;
+    assert_eq!(in_place.trim(), "true");
     s.end().await
 }
 
