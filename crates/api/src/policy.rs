@@ -176,6 +176,26 @@ impl SnapshotPolicy {
         let selected = self.status.iter().flat_map(|status| &status.selected_pvcs);
         named.chain(selected.map(String::as_str)).collect()
     }
+
+    /// Whether the status reports that the PVC is missing and that its loss is accepted.
+    #[must_use]
+    pub fn is_retired(&self, pvc: &str) -> bool {
+        let health = self.status.iter().flat_map(|status| &status.health);
+        health
+            .flat_map(|health| &health.pvcs)
+            .any(|entry| entry.retired && entry.pvc == pvc)
+    }
+
+    /// The [`Self::reported_pvcs`] that are not retired. If all are, returns them all, so that the policy's name still
+    /// stands for their backups.
+    #[must_use]
+    pub fn active_pvcs(&self) -> Vec<&str> {
+        let (retired, active): (Vec<_>, Vec<_>) = self
+            .reported_pvcs()
+            .into_iter()
+            .partition(|pvc| self.is_retired(pvc));
+        if active.is_empty() { retired } else { active }
+    }
 }
 
 /// The identity of a policy's backups.

@@ -38,6 +38,14 @@ pub fn of(cache: &Cache, policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
     sources(cache, policy).map_or_else(|_| Vec::new(), |sources| combine(policy, &sources))
 }
 
+/// The targets that are backed up and verified: those of [`of`] whose PVC is not retired.
+#[must_use]
+pub fn active(cache: &Cache, policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
+    let mut targets = of(cache, policy);
+    targets.retain(|target| !target.is_retired(cache));
+    targets
+}
+
 /// The reason and message if the policy's selectors leave it without targets.
 #[must_use]
 pub fn selection_problem(cache: &Cache, policy: &SnapshotPolicy) -> Option<(Reason, String)> {
@@ -152,10 +160,14 @@ fn combine(policy: &Arc<SnapshotPolicy>, sources: &[Entry]) -> Vec<Target> {
 }
 
 /// The targets that match a Snapshot's `spec.pvc` and `spec.repository`. An unset field matches every target.
+/// A retired PVC is included only if no other matches, so that the Snapshot can report it as missing.
 #[must_use]
 pub fn requested(cache: &Cache, policy: &Arc<SnapshotPolicy>, view: &SnapshotView) -> Vec<Target> {
     let mut targets = of(cache, policy);
     targets.retain(|target| target.is_requested_by(view));
+    if !targets.iter().all(|target| target.is_retired(cache)) {
+        targets.retain(|target| !target.is_retired(cache));
+    }
     targets
 }
 
@@ -189,6 +201,13 @@ impl Target {
 
     fn namespace(&self) -> &str {
         self.policy.metadata.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the PVC is missing and its loss is accepted. The status lags behind a PVC that has come back.
+    #[must_use]
+    pub fn is_retired(&self, cache: &Cache) -> bool {
+        self.policy.is_retired(self.pvc_name())
+            && !cache.has_pvc(&ObjectKey::new(self.namespace(), self.pvc_name()))
     }
 
     /// Whether a `pvcSelector` contributed the PVC.

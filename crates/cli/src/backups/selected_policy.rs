@@ -84,7 +84,11 @@ impl SelectedPolicy {
         let Some(policy) = policies.pop() else {
             return Ok(None);
         };
-        let own: BTreeSet<&str> = policy.reported_pvcs().into_iter().collect();
+        let own: BTreeSet<&str> = policy
+            .reported_pvcs()
+            .into_iter()
+            .filter(|pvc| is_named(pvc) || !policy.is_retired(pvc))
+            .collect();
         let selected: Vec<String> = own
             .iter()
             .filter(|pvc| is_named(pvc))

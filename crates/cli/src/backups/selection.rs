@@ -276,7 +276,7 @@ impl Selection {
         let pvcs = self
             .pvc
             .as_deref()
-            .map_or_else(|| policy.reported_pvcs(), |pvc| vec![pvc]);
+            .map_or_else(|| policy.active_pvcs(), |pvc| vec![pvc]);
         // A user who may not list Snapshots can still restore from the policy.
         let all = self.history(connection, policy).await.unwrap_or_default();
         let run = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0);
@@ -322,7 +322,7 @@ impl Selection {
 
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
         let name = policy.name_any();
-        let pvcs = policy.reported_pvcs();
+        let pvcs = policy.active_pvcs();
         let namespace = policy.namespace().unwrap_or_default();
         // With a selector, --pvc may name a PVC that no longer exists.
         let only = if pvcs.len() == 1 { Some(pvcs[0]) } else { None };

@@ -109,6 +109,12 @@ impl Report {
         for repository in policy.spec.repository_refs() {
             let kind = repository.kind.as_str();
             for pvc in policy.reported_pvcs().into_iter().filter(|pvc| is_selected(pvc)) {
+                if policy.is_retired(pvc) {
+                    report
+                        .lines
+                        .push_str(&format!("PVC {pvc} is retired, and was not verified\n"));
+                    continue;
+                }
                 let subject = format!("PVC {pvc} in {kind} {}", repository.name);
                 let runs = runs(
                     policy,

@@ -246,7 +246,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
             "pod": pods.first().map(|pod| pod.name_any()), "workloads": workloads, "block": block,
             "source": name, "path": params.path(), "pvc": source.pvc, "started": started,
             "policy": policy.map(|policy| policy.name_any()),
-            "has_several_pvcs": policy.is_some_and(|policy| policy.reported_pvcs().len() > 1),
+            "has_several_pvcs": policy.is_some_and(|policy| policy.active_pvcs().len() > 1),
             "is_safety_backup": source.is_safety_backup, "excluded": restore_check::excluded_rules(&source),
             "loss": data.loss_before(name), "contents": snapshot.as_ref().map(runs::message),
         }),

@@ -41,7 +41,7 @@ pub async fn check(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> Sources {
         .is_some_and(|c| c.status == "True" && c.observed_generation == policy.metadata.generation);
     let passed = policy.reported_pvcs();
     let mut seen = BTreeSet::new();
-    for target in targets::of(&ctx.cache, policy) {
+    for target in targets::active(&ctx.cache, policy) {
         let pvc = target.pvc_name();
         let can_copy = policy.spec.copy_method == CopyMethod::Direct || (has_passed && passed.contains(&pvc));
         let is_ready = can_copy && ctx.cache.has_pvc(&ObjectKey::new(&key.namespace, pvc));

@@ -90,7 +90,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let ready: Vec<ScheduledPolicy> = policies
         .into_iter()
         .filter(|p| is_ready(p))
-        .flat_map(|policy| targets::of(&ctx.cache, &policy))
+        .flat_map(|policy| targets::active(&ctx.cache, &policy))
         .map(|target| ScheduledPolicy {
             children: children_of(&schedule, &target, &children),
             target,
@@ -152,12 +152,12 @@ fn policies(ctx: &Context, key: &ObjectKey, schedule: &SnapshotSchedule) -> Vec<
 }
 
 fn is_suspended(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> bool {
-    let has_suspended_repository = |target: &Target| {
+    let is_paused = |target: &Target| {
         let repository = target.repository_key().and_then(|key| ctx.cache.repository(&key));
-        repository.is_some_and(|view| view.spec.suspend)
+        repository.is_some_and(|view| view.spec.suspend) || target.is_retired(&ctx.cache)
     };
     let all = targets::of(&ctx.cache, policy);
-    policy.spec.suspend || (!all.is_empty() && all.iter().all(has_suspended_repository))
+    policy.spec.suspend || (!all.is_empty() && all.iter().all(is_paused))
 }
 
 fn is_ready(policy: &SnapshotPolicy) -> bool {

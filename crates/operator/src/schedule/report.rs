@@ -103,7 +103,7 @@ pub async fn report(
         ready = true;
         reason = Reason::Suspended;
         message =
-            "No backups run, because the schedule's policies or their repositories are suspended.".into();
+            "No backups run, because the schedule's policies or their repositories are suspended, or their PVCs are retired.".into();
     }
     write_status(ctx, observed, |status| {
         if let Some(slot) = plan.run {

@@ -279,7 +279,7 @@ fn reject_dump(volume: &Volume) -> Result<()> {
 /// The PVCs of the policy that are not rolled back.
 fn other_pvcs(plans: &[VolumePlan]) -> Vec<&str> {
     let policy = plans.first().and_then(|plan| plan.volume.source.policy.as_ref());
-    let mut others = policy.map(|policy| policy.reported_pvcs()).unwrap_or_default();
+    let mut others = policy.map(|policy| policy.active_pvcs()).unwrap_or_default();
     others.retain(|pvc| plans.iter().all(|plan| plan.volume.pvc != *pvc));
     others
 }

@@ -123,7 +123,7 @@ async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<S
         Ok(name) if selection.pvc.is_none() => objects::find::<SnapshotPolicy>(connection, &name).await?,
         Ok(_) | Err(_) => None,
     };
-    if let Some(policy) = policy.filter(|policy| policy.reported_pvcs().len() > 1) {
+    if let Some(policy) = policy.filter(|policy| policy.active_pvcs().len() > 1) {
         return of_one_run(connection, &policy, selection).await;
     }
     let mut source = selection.resolve(connection).await?;
@@ -138,7 +138,7 @@ async fn of_one_run(
     selection: &Selection,
 ) -> Result<Vec<SelectedBackup>> {
     let name = policy.name_any();
-    let pvcs = policy.reported_pvcs();
+    let pvcs = policy.active_pvcs();
     let all = selection.history(connection, policy).await?;
     let mut backups = policy_runs::candidates(&all);
     backups.retain(|backup| snapshots::policy(backup.item).is_some());

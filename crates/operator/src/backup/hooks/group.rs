@@ -54,7 +54,7 @@ impl Group {
         let own_pods = pods_for(view.recorded_pvc().unwrap_or_default());
         let mut run = ctx.cache.snapshots_of_policy(&key);
         run.retain(|other| other.run() == view.run());
-        for target in targets::of(&ctx.cache, &policy) {
+        for target in targets::active(&ctx.cache, &policy) {
             let pvc = target.pvc_name();
             if target.covers(view) || pods_for(pvc) != own_pods {
                 continue;

@@ -37,7 +37,7 @@ pub(super) async fn clear_if_verified(
     policy: &Arc<SnapshotPolicy>,
     status: &SnapshotPolicyStatus,
 ) -> Result<(), Error> {
-    let mut targets = targets::of(&ctx.cache, policy);
+    let mut targets = targets::active(&ctx.cache, policy);
     targets.retain(|own| found_at(ctx, own).is_some_and(|at| has_passed(Some(status), own, at)));
     let mut repositories: Vec<_> = targets.iter().filter_map(Target::repository_key).collect();
     repositories.dedup();
@@ -62,7 +62,7 @@ pub(super) async fn clear_if_verified(
         let policies = ctx.cache.policies_of(&queue);
         if policies
             .iter()
-            .all(|other| targets::of(&ctx.cache, other).iter().all(is_settled))
+            .all(|other| targets::active(&ctx.cache, other).iter().all(is_settled))
         {
             damage::clear(ctx, &repository, found_at).await?;
         }

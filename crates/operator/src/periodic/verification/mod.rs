@@ -89,7 +89,7 @@ impl PeriodicJob for VerificationJob {
             return Ok(Vec::new());
         }
         let mut tasks = Vec::new();
-        for target in targets::of(&ctx.cache, policy) {
+        for target in targets::active(&ctx.cache, policy) {
             let has_backup = target.last_success(&ctx.cache).is_some();
             for (mode, schedule) in modes.iter().cloned() {
                 // An invalid schedule is reported even before the first backup.

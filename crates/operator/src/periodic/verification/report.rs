@@ -199,7 +199,7 @@ pub async fn write(
     let mut runs = Vec::new();
     let mut keys = Vec::new();
     let mut successes = Vec::new();
-    for target in targets::of(&ctx.cache, policy) {
+    for target in targets::active(&ctx.cache, policy) {
         let last_success = |mode| run_in(&status, &target, mode)?.last_success_at;
         successes.push(last_success(Mode::Quick).max(last_success(Mode::Deep)));
         keys.extend([Mode::Quick, Mode::Deep].map(|mode| run_key(&target, mode)));
