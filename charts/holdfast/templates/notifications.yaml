@@ -95,7 +95,7 @@ rules:
     resources: [backupstores]
     verbs: [list]
   - apiGroups: [""]
-    resources: [persistentvolumeclaims, resourcequotas]
+    resources: [namespaces, persistentvolumeclaims, resourcequotas]
     verbs: [list]
   # Find unfinished rollbacks.
   - apiGroups: [apps]

@@ -196,7 +196,8 @@ pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-cluster
 /// kinds.
 pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-movers";
 /// Label on a PVC: `"true"` means that it needs no backups. `kubectl holdfast protect --all` skips the PVC, and `status`
-/// and `doctor` do not list it. A policy that names or selects the PVC still backs it up.
+/// and `doctor` do not list it. A policy that names or selects the PVC still backs it up. On a Namespace, the label
+/// applies to the PVCs that have neither a policy nor backups.
 pub const UNPROTECTED_LABEL: &str = "kopiur.home-operations.com/unprotected";
 /// Namespace annotation with the comma-separated names of other namespaces that may restore this namespace's backups.
 pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-to";

@@ -51,6 +51,13 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
         let kind = object.kind;
         let namespace = object.meta().namespace.as_deref();
         let patch = patch(kind, suspend)?;
+        if !kind.namespaced {
+            crate::client::warn(&format!(
+                "this affects every namespace that uses {} {}.",
+                kind.name,
+                object.name_any()
+            ));
+        }
         patched.push(
             kind.patch(connection, namespace, &object.name_any(), &patch)
                 .await?,

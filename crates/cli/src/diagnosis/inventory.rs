@@ -32,6 +32,7 @@ use crate::client::text::{printable, word};
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::rollbacks::rollback_state::Unfinished;
 use crate::workloads::application::Application;
+use crate::workloads::namespaces;
 
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
@@ -41,6 +42,8 @@ const CONCURRENT_GETS: usize = 16;
 pub struct Inventory {
     /// The selected namespace; `None` for all.
     pub namespace: Option<String>,
+    /// The labels of the selected namespaces that the user may read, by name.
+    pub namespace_labels: BTreeMap<String, BTreeMap<String, String>>,
     /// Whether a label selector hides some policies.
     pub has_selector: bool,
     /// Holdfast's objects. For one namespace, this has only the ClusterRepositories that its objects refer to.
@@ -55,7 +58,8 @@ pub struct Inventory {
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
     pub has_all_pvcs: bool,
-    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test or a rollback may concern.
+    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback or an
+    /// unprotected PVC may concern.
     pub applications: Vec<Application>,
     /// The application pods of the selected namespace. Read only if the plugin has to evaluate PVCs itself.
     pub pods: Vec<PodSpec>,
@@ -193,21 +197,28 @@ impl Inventory {
             if matches!(found, Ok(None)) && health::missing_namespaces(&this).next().is_none() {
                 bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
             }
+            let labels = found.ok().flatten().map(|found| found.labels().clone());
             // The operator's namespace runs the Jobs of every ClusterRepository.
             if name != names::OPERATOR_NAMESPACE {
-                let found = found.ok().flatten();
-                this.set_aside_unused_repositories(name, found.as_ref().map(|found| found.labels()));
+                this.set_aside_unused_repositories(name, labels.as_ref());
+            }
+            this.namespace_labels
+                .extend(labels.map(|labels| (name.to_owned(), labels)));
+        } else {
+            match namespaces::labels(connection).await {
+                Err(error) if failure::is_forbidden(&error) => {}
+                labels => this.namespace_labels = labels?,
             }
         }
         this.quotas = this.optional(connection, scope).await?;
+        if scope.selector.is_none() {
+            let notes = this.notes.len();
+            this.pvcs = this.optional(connection, scope).await?;
+            this.has_all_pvcs = this.notes.len() == notes;
+        }
         this.read_workloads(connection, scope).await?;
-        match scope.selector {
-            None => {
-                let notes = this.notes.len();
-                this.pvcs = this.optional(connection, scope).await?;
-                this.has_all_pvcs = this.notes.len() == notes;
-            }
-            Some(_) => this.drop_other_policies(),
+        if scope.selector.is_some() {
+            this.drop_other_policies();
         }
         Ok(this)
     }
@@ -250,14 +261,15 @@ impl Inventory {
         scope: &Scope,
         replicas: fn(&K) -> Option<i32>,
     ) -> Result<()> {
-        let tested: BTreeSet<_> = self
+        let concerned: BTreeSet<_> = self
             .restore_tests
             .iter()
             .map(|test| test.restore.namespace())
+            .chain(self.pvcs_without_policy().iter().map(|pvc| pvc.namespace()))
             .collect();
         let is_needed = |workload: &K| {
             let has_rollback = workload.annotations().contains_key(names::ROLLBACK);
-            has_rollback || !scope.all_namespaces || tested.contains(&workload.namespace())
+            has_rollback || !scope.all_namespaces || concerned.contains(&workload.namespace())
         };
         let kind = K::kind(&());
         for found in self.optional_where(connection, scope, is_needed).await? {
@@ -431,7 +443,7 @@ impl Inventory {
 
     /// The PVCs that no policy backs up. Repository volumes are left out, and so are those
     /// that fail [`needs_backups`].
-    pub fn unprotected_pvcs(&self) -> Vec<&PersistentVolumeClaim> {
+    pub fn pvcs_without_policy(&self) -> Vec<&PersistentVolumeClaim> {
         let mut covered = BTreeSet::new();
         for policy in self.iter::<SnapshotPolicy>() {
             let pvcs = policy.reported_pvcs().into_iter();
@@ -455,6 +467,24 @@ impl Inventory {
             !known && needs_backups(pvc)
         });
         uncovered.collect()
+    }
+
+    /// The [`Self::pvcs_without_policy`], except those without backups in a namespace that is labelled as unprotected.
+    pub fn unprotected_pvcs(&self) -> Vec<&PersistentVolumeClaim> {
+        let backups = self
+            .iter::<Snapshot>()
+            .filter(|snapshot| snapshots::is_restore_point(snapshot));
+        let backed_up: BTreeSet<_> = backups
+            .map(|snapshot| (snapshot.metadata.namespace.as_deref(), snapshots::pvc(snapshot)))
+            .collect();
+        let mut pvcs = self.pvcs_without_policy();
+        pvcs.retain(|pvc| {
+            let namespace = pvc.metadata.namespace.as_deref();
+            let labels = namespace.and_then(|name| self.namespace_labels.get(name));
+            !labels.is_some_and(is_opted_out)
+                || backed_up.contains(&(namespace, pvc.metadata.name.as_deref()))
+        });
+        pvcs
     }
 
     /// The [`Self::unprotected_pvcs`], as `namespace/name`.
@@ -493,12 +523,12 @@ pub fn needs_backups(pvc: &PersistentVolumeClaim) -> bool {
     let mut owners = pvc.owner_references().iter();
     holdfast_api::workload::selectable(&pvc.metadata).is_some()
         && !owners.any(|owner| TEMPORARY_OWNERS.contains(&owner.kind.as_str()))
-        && !is_opted_out(pvc)
+        && !is_opted_out(pvc.labels())
 }
 
-/// Whether the PVC's label says that it needs no backups.
-pub fn is_opted_out(pvc: &PersistentVolumeClaim) -> bool {
-    let value = pvc.labels().get(names::UNPROTECTED_LABEL);
+/// Whether the labels of a PVC or namespace say that it needs no backups.
+pub fn is_opted_out(labels: &BTreeMap<String, String>) -> bool {
+    let value = labels.get(names::UNPROTECTED_LABEL);
     value.is_some_and(|value| value == "true")
 }
 

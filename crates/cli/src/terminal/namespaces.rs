@@ -8,9 +8,7 @@ use anyhow::Result;
 
 use crate::terminal::prompt;
 use crate::terminal::submit::Flags;
-
-/// Name prefixes that Kubernetes, OpenShift, Rancher and Cozystack reserve.
-const SYSTEM_PREFIXES: [&str; 4] = ["kube-", "openshift-", "cattle-", "cozy-"];
+pub use crate::workloads::namespaces::is_system;
 
 /// What root changes, for every question about it.
 pub const ROOT_CONSEQUENCES: &str = "Without root, backups and restores work only if one other user owns all files. \
@@ -39,13 +37,6 @@ pub struct RootConsent {
     pub declined: BTreeSet<String>,
     /// Nobody could be asked. The caller leaves these namespaces out, and suggests `--allow-root`.
     pub undecided: BTreeSet<String>,
-}
-
-/// Whether the namespace belongs to Kubernetes, the distribution or an add-on, judged by its name.
-pub fn is_system(namespace: &str) -> bool {
-    namespace == "openshift"
-        || namespace.ends_with("-system")
-        || SYSTEM_PREFIXES.iter().any(|prefix| namespace.starts_with(prefix))
 }
 
 impl NamespaceFlags {

@@ -14,6 +14,8 @@ const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 /// A Deployment, a StatefulSet or a single pod.
 #[derive(Debug, Clone)]
 pub struct Application {
+    /// In lower case, as on a command line.
+    pub kind: &'static str,
     pub namespace: Option<String>,
     pub name: String,
     /// The name of the main container, if the pod declares one.
@@ -24,8 +26,9 @@ pub struct Application {
 }
 
 impl Application {
-    fn new(owner: ObjectMeta, template: PodTemplateSpec) -> Self {
+    fn new(kind: &'static str, owner: ObjectMeta, template: PodTemplateSpec) -> Self {
         Self {
+            kind,
             namespace: owner.namespace,
             name: owner.name.unwrap_or_default(),
             default_container: template
@@ -61,7 +64,11 @@ impl Application {
 
 impl From<Deployment> for Application {
     fn from(deployment: Deployment) -> Self {
-        Self::new(deployment.metadata, deployment.spec.unwrap_or_default().template)
+        Self::new(
+            "deployment",
+            deployment.metadata,
+            deployment.spec.unwrap_or_default().template,
+        )
     }
 }
 
@@ -71,7 +78,7 @@ impl From<StatefulSet> for Application {
         let templates = spec.volume_claim_templates.iter().flatten();
         Self {
             claim_templates: templates.map(|template| template.name_any()).collect(),
-            ..Self::new(set.metadata, spec.template)
+            ..Self::new("statefulset", set.metadata, spec.template)
         }
     }
 }
@@ -82,6 +89,6 @@ impl From<Pod> for Application {
             metadata: Some(pod.metadata.clone()),
             spec: pod.spec,
         };
-        Self::new(pod.metadata, template)
+        Self::new("pod", pod.metadata, template)
     }
 }

@@ -33,6 +33,8 @@ pub struct Group {
     /// The name of the PVC or workload.
     pub name: String,
     pub pvcs: Vec<String>,
+    /// Whether `pvcs` are all the PVCs of a workload.
+    pub is_workload: bool,
     /// The labels that a StatefulSet gives to the PVCs of its present and future replicas.
     pub labels: Option<BTreeMap<String, String>>,
 }
@@ -42,6 +44,7 @@ impl Group {
         Self {
             name: name.to_owned(),
             pvcs: vec![name.to_owned()],
+            is_workload: false,
             labels: None,
         }
     }
@@ -49,6 +52,7 @@ impl Group {
     /// Adds the other group's PVCs. Only the first StatefulSet's are selected by label.
     pub fn merge(mut self, other: Self) -> Self {
         self.pvcs.extend(other.pvcs);
+        self.is_workload |= other.is_workload;
         self.labels = self.labels.or(other.labels);
         self
     }
@@ -59,6 +63,7 @@ impl Group {
         Self {
             name: name.to_owned(),
             pvcs: pvcs.collect(),
+            is_workload: true,
             labels: None,
         }
     }

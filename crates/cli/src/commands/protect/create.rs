@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use super::plan::{PlannedObject, PolicyPlan};
+use super::sources::SourceChanges;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule};
 use crate::client::any_object::AnyObject;
@@ -94,6 +95,8 @@ pub fn plan(
         requests_root,
         pruning_warning: adoption_warning(state, args, &pvc_names),
         pvcs: pvc_names,
+        sources: SourceChanges::default(),
+        takes_backup: true,
     })
 }
 
@@ -169,7 +172,8 @@ fn consistency_notes(method: CopyMethod, volumes: usize) -> String {
     notes
 }
 
-fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) -> Option<String> {
+/// A warning if a policy that gains these PVCs can adopt earlier backups.
+pub fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) -> Option<String> {
     let earlier = state.earlier_backups(pvcs);
     // With `--yes`, the user gets no chance to follow this advice.
     let advice = if args.yes {
@@ -179,7 +183,7 @@ fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) -> Opt
     };
     (earlier > 0).then(|| {
         format!(
-            "PVC {} has backups that belong to no policy ({earlier}). The new policy may take them over and prune \
+            "PVC {} has backups that belong to no policy ({earlier}). The policy may take them over and prune \
              them, and its first backup becomes the newest.{advice}",
             pvcs.join(", ")
         )

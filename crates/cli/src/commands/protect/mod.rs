@@ -11,6 +11,7 @@ mod plan;
 mod recorded;
 mod restore_test;
 mod root;
+mod sources;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ use state::NamespaceState;
 
 const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload. With --name, all arguments share one policy.
 To change them, repeat the command with other flags. Without flags, a deleted policy or schedule gets its recorded settings back.
+Repeating the command also adds a workload's new PVCs.
 
 Examples:
   kubectl holdfast protect photos
@@ -53,8 +55,8 @@ pub struct Args {
     /// A PVC, or a deployment, statefulset, daemonset or pod as KIND/NAME.
     #[arg(value_name = "PVC|KIND/NAME", required_unless_present = "all", conflicts_with_all = ["all_namespaces", "system_namespaces"])]
     targets: Vec<String>,
-    /// Protect each PVC that no policy backs up, with a policy for each workload. Skips PVCs with the label
-    /// kopiur.home-operations.com/unprotected=true.
+    /// Protect each PVC that no policy backs up, with a policy for each workload. Skips PVCs and namespaces with the
+    /// label kopiur.home-operations.com/unprotected=true.
     #[arg(long, conflicts_with_all = ["targets", "name"])]
     all: bool,
     #[command(flatten)]
@@ -167,6 +169,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         quota::warn_before_backups(connection, &planned).await;
     }
     if flags.dry_run.is_none() {
+        if plans.iter().any(|plan| !plan.sources.added.is_empty()) {
+            prompt::confirm("Change the policy's PVCs, and keep its other settings?", args.yes)?;
+        }
         confirm_shared_schedules(&plans, &groups, args)?;
         confirm_pruning(&state, &plans, args)?;
     }
@@ -225,7 +230,7 @@ async fn apply(
     for plan in plans {
         let policy = plan.write(connection, false).await?;
         flags.say(&plan.summary)?;
-        if !policy.spec.suspend && (plan.policy.changes() || !state.has_backups(plan.name())) {
+        if plan.takes_backup {
             policies.push(policy.clone());
         }
         written.push(policy);
@@ -251,7 +256,7 @@ async fn apply(
     Ok(String::new())
 }
 
-/// Waits until the repository of the new policies has listed the backups that they could adopt, so that
+/// Waits until the repository of the policies with new PVCs has listed the backups that they could adopt, so that
 /// [`confirm_pruning`] knows about them. Returns whether `state` may now be outdated.
 async fn wait_for_earlier_backups(
     connection: &Connection,
@@ -260,10 +265,12 @@ async fn wait_for_earlier_backups(
     args: &Args,
 ) -> Result<bool> {
     let asks = !args.yes && args.flags.dry_run.is_none();
-    if !asks || !plans.iter().any(|plan| plan.policy.patch.is_none()) {
-        return Ok(false);
-    }
-    let (_, Some(seen)) = state.repository(args.repository.as_deref())? else {
+    let adopting = plans
+        .iter()
+        .find(|plan| plan.policy.patch.is_none() || !plan.sources.added.is_empty());
+    let repository =
+        adopting.and_then(|plan| state.find_repository(plan.policy.object.spec.repository_refs().next()?));
+    let (true, Some(seen)) = (asks, repository) else {
         return Ok(false);
     };
     // A scan may have been requested or completed while the Snapshots were listed.

@@ -1,13 +1,15 @@
 //! Decides which policies `protect` creates and which it updates, and writes them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
+use super::sources::SourceChanges;
 use super::state::NamespaceState;
 use super::{Args, create, update};
 use crate::backups::runs;
@@ -17,7 +19,7 @@ use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
 use crate::client::patch::MergePatch;
 use crate::diagnosis::inventory;
-use crate::workloads::pvc_group::Group;
+use crate::workloads::pvc_group::{Group, backs_up};
 
 /// An object as it will be after the command.
 pub struct PlannedObject<K> {
@@ -67,6 +69,10 @@ pub struct PolicyPlan {
     /// `None` if the policy has several schedules, or shares one with other policies.
     pub schedule: Option<PlannedObject<SnapshotSchedule>>,
     pub pvcs: Vec<String>,
+    /// Empty for a new policy.
+    pub sources: SourceChanges,
+    /// Whether the command takes a backup after it has written the policy.
+    pub takes_backup: bool,
     /// The choices and their reasons.
     pub summary: String,
     /// The warnings that end the summary of a new policy, one per line.
@@ -100,71 +106,46 @@ impl PolicyPlan {
     }
 }
 
-/// Plans a new policy for the unprotected PVCs of each group. If a group has none, plans an update of its policies.
-/// Also returns a note for each PVC that gets no new policy.
+/// Adds the unprotected PVCs of each group to the policy that has the group's name, or else plans a new policy for them.
+/// If a group has none, plans an update of its policies. Also returns a note for each PVC that gets no new policy.
 pub fn for_groups(
     state: &NamespaceState,
     args: &Args,
     groups: &[Group],
 ) -> Result<(Vec<PolicyPlan>, Vec<String>)> {
-    let namespace = &state.namespace;
-    let policies = state.inventory.typed::<SnapshotPolicy>();
     let mut plans = Vec::new();
     let mut notes = Vec::new();
-    let mut unprotected = state.unprotected();
-    let mut to_update = BTreeSet::new();
+    // A PVC that the user names is protected even if its namespace is labelled as unprotected.
+    let mut unprotected = state
+        .inventory
+        .pvcs_without_policy()
+        .iter()
+        .map(|pvc| pvc.name_any())
+        .collect();
+    let mut updates = BTreeMap::<String, SourceChanges>::new();
     for group in groups {
-        let mut pvcs = Vec::new();
-        let mut protected = Vec::new();
-        for name in &group.pvcs {
-            let pvc = state.pvc(name).with_context(|| {
-                format!("there is no PVC {name} in namespace {namespace}: list them with `kubectl get pvc -n {namespace}`")
-            })?;
-            let covering = policies
-                .iter()
-                .filter(|policy| policy.reported_pvcs().contains(&name.as_str()));
-            let covering: Vec<_> = covering.map(|policy| policy.name_any()).collect();
-            if let Some(policy) = covering.first() {
-                notes.push(format!("Policy {policy} already backs up PVC {name}."));
-                protected.push((name, covering));
-            } else if inventory::is_opted_out(pvc) {
-                notes.push(format!(
-                    "Skipped PVC {name}, which is labelled as unprotected. To remove the label:\n    kubectl label \
-                     pvc/{name} -n {namespace} {}-",
-                    names::UNPROTECTED_LABEL
-                ));
-            } else if !unprotected.remove(name) {
-                notes.push(format!(
-                    "Skipped PVC {name}, which is temporary, stores a repository or was named twice."
-                ));
-            } else if pvc.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some()) {
-                pvcs.push(pvc);
-            } else {
-                ensure!(
-                    args.all,
-                    "PVC {name} has no volume yet: start its application first"
-                );
-                notes.push(format!(
-                    "Skipped PVC {name}, which has no volume yet. Protect it once it is bound."
-                ));
-            }
-        }
-        if pvcs.is_empty() {
-            for (pvc, covering) in protected {
-                to_update.insert(policy_to_update(args, pvc, &covering)?);
-            }
-        } else {
+        let pvcs = new_pvcs(state, args, group, &mut unprotected, &mut notes)?;
+        let existing = policies_to_update(state, args, group, !pvcs.is_empty())?;
+        if existing.is_empty() && !pvcs.is_empty() {
             let plan = create::plan(state, args, group, &pvcs)?;
             plan.check_readable(state)?;
             plans.push(plan);
         }
+        for (name, policy) in existing {
+            let new = pvcs.iter().map(|pvc| pvc.name_any()).collect();
+            updates
+                .entry(name)
+                .or_default()
+                .follow(state, args, policy, group, new);
+        }
     }
-    for policy in policies
-        .iter()
-        .filter(|policy| to_update.contains(&policy.name_any()))
-    {
-        let plan = update::plan(state, args, policy)?;
-        if args.copy_method.is_some() {
+    for policy in state.inventory.iter::<SnapshotPolicy>() {
+        let Some(sources) = updates.remove(&policy.name_any()) else {
+            continue;
+        };
+        notes.extend(sources.describe(&policy.name_any(), &state.namespace));
+        let plan = update::plan(state, args, policy, sources)?;
+        if args.copy_method.is_some() || !plan.sources.added.is_empty() {
             plan.check_readable(state)?;
         }
         plans.push(plan);
@@ -172,17 +153,96 @@ pub fn for_groups(
     Ok((plans, notes))
 }
 
-/// The only one of the PVC's policies, or the one that `--name` selects.
-fn policy_to_update(args: &Args, pvc: &str, policies: &[String]) -> Result<String> {
-    let chosen = match &args.flags.name {
-        Some(name) => policies.iter().find(|policy| *policy == name),
-        None if policies.len() == 1 => policies.first(),
-        None => None,
-    };
-    chosen.cloned().with_context(|| {
-        format!(
-            "PVC {pvc} is already protected. To change its policy, use --name {}",
-            policies.join(" or --name ")
-        )
-    })
+/// Takes the group's PVCs that can get a policy out of `unprotected`, and adds a note for each of the others.
+fn new_pvcs<'a>(
+    state: &'a NamespaceState,
+    args: &Args,
+    group: &Group,
+    unprotected: &mut BTreeSet<String>,
+    notes: &mut Vec<String>,
+) -> Result<Vec<&'a PersistentVolumeClaim>> {
+    let namespace = &state.namespace;
+    let mut pvcs = Vec::new();
+    for name in &group.pvcs {
+        let Some(pvc) = state.pvc(name) else {
+            ensure!(
+                group.is_workload
+                    && state
+                        .inventory
+                        .iter::<SnapshotPolicy>()
+                        .any(|policy| policy.is_retired(name)),
+                "there is no PVC {name} in namespace {namespace}: list them with `kubectl get pvc -n {namespace}`"
+            );
+            continue;
+        };
+        if let Some(policy) = policies_of(state, pvc).first() {
+            notes.push(format!(
+                "Policy {} already backs up PVC {name}.",
+                policy.name_any()
+            ));
+        } else if inventory::is_opted_out(pvc.labels()) {
+            notes.push(format!(
+                "Skipped PVC {name}, which is labelled as unprotected. To remove the label:\n    kubectl label \
+                 pvc/{name} -n {namespace} {}-",
+                names::UNPROTECTED_LABEL
+            ));
+        } else if !unprotected.remove(name) {
+            notes.push(format!(
+                "Skipped PVC {name}, which is temporary, stores a repository or was named twice."
+            ));
+        } else if pvc.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some()) {
+            pvcs.push(pvc);
+        } else {
+            ensure!(
+                args.all,
+                "PVC {name} has no volume yet: start its application first"
+            );
+            notes.push(format!(
+                "Skipped PVC {name}, which has no volume yet. Protect it once it is bound."
+            ));
+        }
+    }
+    Ok(pvcs)
+}
+
+fn policies_of<'a>(state: &'a NamespaceState, pvc: &PersistentVolumeClaim) -> Vec<&'a SnapshotPolicy> {
+    let policies = state.inventory.iter::<SnapshotPolicy>();
+    policies.filter(|policy| backs_up(&policy.spec, pvc)).collect()
+}
+
+/// The existing policies that the group changes, by name. Fails if a PVC has several, and `--name` selects none of them.
+fn policies_to_update<'a>(
+    state: &'a NamespaceState,
+    args: &Args,
+    group: &Group,
+    has_new_pvcs: bool,
+) -> Result<BTreeMap<String, &'a SnapshotPolicy>> {
+    let wanted = args.flags.name.as_ref();
+    if has_new_pvcs {
+        let wanted = wanted.or(group.is_workload.then_some(&group.name));
+        let policies = state
+            .inventory
+            .iter::<SnapshotPolicy>()
+            .map(|policy| (policy.name_any(), policy));
+        return Ok(policies.filter(|(name, _)| wanted == Some(name)).collect());
+    }
+    let mut chosen = BTreeMap::new();
+    for pvc in group.pvcs.iter().filter_map(|name| state.pvc(name)) {
+        let policies = policies_of(state, pvc);
+        let policy = match (wanted, policies.as_slice()) {
+            (_, []) => continue,
+            (None, [only]) => Some(only),
+            (_, all) => all.iter().find(|policy| policy.metadata.name.as_ref() == wanted),
+        };
+        let policy = *policy.with_context(|| {
+            let names: Vec<_> = policies.iter().map(|policy| policy.name_any()).collect();
+            format!(
+                "PVC {} is already protected. To change its policy, use --name {}",
+                pvc.name_any(),
+                names.join(" or --name ")
+            )
+        })?;
+        chosen.insert(policy.name_any(), policy);
+    }
+    Ok(chosen)
 }

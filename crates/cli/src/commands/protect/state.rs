@@ -173,15 +173,19 @@ impl NamespaceState {
             Some(text) => parse_repository(text)?,
             None => self.only_repository()?,
         };
-        let found = self.repositories(kind).find(|object| object.name_any() == name);
-        Ok((
-            RepositoryRef {
-                kind,
-                name,
-                namespace: None,
-            },
-            found,
-        ))
+        let reference = RepositoryRef {
+            kind,
+            name,
+            namespace: None,
+        };
+        let found = self.find_repository(&reference);
+        Ok((reference, found))
+    }
+
+    /// The repository, if it exists and the user may read it.
+    pub fn find_repository(&self, reference: &RepositoryRef) -> Option<&AnyObject> {
+        self.repositories(reference.kind)
+            .find(|object| object.name_any() == reference.name)
     }
 
     /// Whether the namespace has a Repository, or is known to have access to a ClusterRepository.

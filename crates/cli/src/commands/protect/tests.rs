@@ -95,6 +95,7 @@ fn pvc_without_csi_gets_a_policy_that_can_run() {
 #[test]
 fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
     let set = || Group {
+        is_workload: true,
         name: "db".to_owned(),
         pvcs: vec!["db-0".to_owned(), "db-1".to_owned()],
         labels: Some([("app".to_owned(), "db".to_owned())].into()),

@@ -9,6 +9,7 @@ use kube::ResourceExt as _;
 use serde::Serialize;
 
 use super::plan::{PlannedObject, PolicyPlan};
+use super::sources::SourceChanges;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create, describe_schedule};
 use crate::backups::retention;
@@ -17,24 +18,36 @@ use crate::client::objects::Object;
 use crate::client::patch::MergePatch;
 use crate::protection::schedule;
 
-/// Plans the update of an existing policy. Only the settings that the flags name are changed.
-pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Result<PolicyPlan> {
+/// Plans the update of an existing policy. Only its sources and the settings that the flags name are changed.
+pub fn plan(
+    state: &NamespaceState,
+    args: &Args,
+    current: &SnapshotPolicy,
+    sources: SourceChanges,
+) -> Result<PolicyPlan> {
     let name = current.name_any();
     let schedule = schedule(state, args, current)?;
     let cron = schedule
         .as_ref()
         .map_or(NIGHTLY, |own| &own.object.spec.schedule.cron);
     let mut policy = with_flags(state, args, current)?;
+    sources.apply(state, args, &mut policy.spec)?;
     let cache = if args.schedule.is_some() || args.repository.is_some() {
         create::cache_line(state, &mut policy.spec, cron)
     } else {
         String::new()
     };
     let policy = updated(args, current, policy)?;
-    let pvcs: Vec<_> = current.reported_pvcs().into_iter().map(str::to_owned).collect();
+    let pvcs: Vec<_> = policy
+        .object
+        .active_pvcs()
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     let (old, new) = (&current.spec, &policy.object.spec);
     let changes_retention = old.retention != new.retention;
     let changed: Vec<&str> = [
+        ("sources", !sources.is_empty()),
         ("repository", old.repository != new.repository),
         ("copyMethod", old.copy_method != new.copy_method),
         ("retention", changes_retention),
@@ -68,11 +81,23 @@ pub fn plan(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> Re
     }
     summary.push_str(&suspension_notes(state, current));
     let may_prune = changes_retention && !args.keep.is_empty() && state.has_backups(&name);
+    if may_prune {
+        summary.push_str("\nNo backup is taken now, because it could displace an earlier one.");
+    }
+    let warnings = [
+        may_prune.then(|| pruning_warning(state, &policy.object)),
+        create::adoption_warning(state, args, &sources.added),
+    ];
     Ok(PolicyPlan {
+        takes_backup: !new.suspend && !may_prune && (policy.changes() || !state.has_backups(&name)),
+        sources,
         summary,
         remarks: String::new(),
         requests_root: args.privileged == Some(true),
-        pruning_warning: may_prune.then(|| pruning_warning(state, &policy.object)),
+        pruning_warning: warnings
+            .into_iter()
+            .flatten()
+            .reduce(|first, second| format!("{first}\n{second}")),
         policy,
         schedule,
         pvcs,

@@ -36,9 +36,18 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
         !troubled.contains(&ObjectName::of(*pvc))
             && !troubled.contains(&namespace(&pvc.namespace().unwrap_or_default()))
     });
+    let mut findings = Vec::new();
+    let mut others = Vec::new();
+    for pvc in pvcs {
+        match of_protected_workload(inventory, pvc) {
+            Some(finding) => findings.push(finding),
+            None => others.push(pvc),
+        }
+    }
     unscheduled
         .map(no_schedule)
-        .chain(unprotected(inventory, &pvcs))
+        .chain(findings)
+        .chain(unprotected(inventory, &others))
         .collect()
 }
 
@@ -59,6 +68,33 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
         Command::new("backup").object(&object),
         "or backs up once",
     )])
+}
+
+/// A finding if the PVC's workload has a policy, because `protect --all` would create a second one.
+fn of_protected_workload(inventory: &Inventory, pvc: &PersistentVolumeClaim) -> Option<Finding> {
+    let (object, namespace) = (ObjectName::of(pvc), &pvc.metadata.namespace);
+    let mut workloads = inventory.applications.iter();
+    let workload = workloads
+        .find(|workload| workload.namespace == *namespace && workload.pod_with(&object.name).is_some())?;
+    let mut policies = inventory.iter::<SnapshotPolicy>();
+    policies.find(|policy| policy.metadata.namespace == *namespace && policy.name_any() == workload.name)?;
+    let protect = Command::new("protect")
+        .arg(format!("{}/{}", workload.kind, workload.name))
+        .scope(namespace.as_deref());
+    let message = format!("No policy backs up PVC {}.", object.name);
+    Some(
+        Finding::new(Warning, &object, Reason::PvcNotProtected, &message).with([
+            Step::new(protect, "adds it to the workload's policy"),
+            accept(&object),
+        ]),
+    )
+}
+
+fn accept(pvc: &ObjectName) -> Step {
+    Step::new(
+        Command::new("accept").object(pvc),
+        "or, if this PVC needs no backups",
+    )
 }
 
 /// One finding for all the PVCs, because one command protects them.
@@ -96,13 +132,9 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
         Some(namespace) => Command::new("init URL").namespace(namespace),
         None => Command::new("init URL --cluster"),
     };
-    let accept = Step::new(
-        Command::new("accept").object(&first),
-        "or, if this PVC needs no backups",
-    );
     let mut finding = Finding::new(Warning, &first, Reason::PvcNotProtected, &message)
         .with((!has_repository).then(|| Step::new(init, "such as s3://BUCKET/PREFIX")))
-        .with([protect.scope(scope).into(), accept]);
+        .with([protect.scope(scope).into(), accept(&first)]);
     finding.similar = pvcs.len() - 1;
     Some(finding)
 }

@@ -14,6 +14,7 @@ use crate::backups::snapshots;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
 use crate::commands::protect::plan::{self, PlannedObject, PolicyPlan};
+use crate::commands::protect::sources::SourceChanges;
 use crate::commands::protect::state::NamespaceState;
 use crate::commands::protect::{Args, create, recorded, update};
 use crate::protection::persistent_cache;
@@ -214,6 +215,8 @@ fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Resul
         remarks: String::new(),
         requests_root: update::is_privileged(policy),
         pruning_warning: None,
+        sources: SourceChanges::default(),
+        takes_backup: true,
     })
 }
 

@@ -16,6 +16,7 @@ fn workload(name: &str, pvcs: &[&str]) -> Group {
     Group {
         name: name.to_owned(),
         pvcs: pvcs.iter().map(|pvc| (*pvc).to_owned()).collect(),
+        is_workload: true,
         labels: None,
     }
 }

@@ -67,9 +67,8 @@ impl TestPlan {
         plans: &[PolicyPlan],
     ) -> Result<Self> {
         let mut accounts = Vec::new();
-        if args.test.test.is_some()
-            || (args.flags.dry_run.is_some() && !state.inventory.restore_tests.is_empty())
-        {
+        let may_rebuild = args.flags.dry_run.is_some() || plans.iter().any(|plan| !plan.sources.is_empty());
+        if args.test.test.is_some() || (may_rebuild && !state.inventory.restore_tests.is_empty()) {
             accounts = objects::list(connection, Some(&state.namespace), None).await?;
         }
         let mut this = Self::default();
@@ -101,7 +100,8 @@ impl TestPlan {
         let is_dry_run = args.flags.dry_run.is_some();
         // The printed manifests replace those in Git, so they must include the existing tests.
         let prints_existing = is_dry_run && args.flags.output.is_structured() && !existing.is_empty();
-        if test.is_none() && !no_test && !prints_existing {
+        let follows_sources = !plan.sources.is_empty() && !existing.is_empty();
+        if test.is_none() && !no_test && !prints_existing && !follows_sources {
             return Ok(());
         }
         if !is_dry_run
