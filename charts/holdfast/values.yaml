@@ -80,6 +80,13 @@ features:
   workloadIdentity:
     serviceAccountNames: []
 
+autoProtect:
+  repository: ""
+  namespaceSelector: null
+  schedule: H 2 * * *
+  retention: {}
+  gracePeriod: 1h
+
 notifications:
   secretName: ""
 

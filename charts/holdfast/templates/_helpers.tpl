@@ -47,6 +47,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | include "holdfast.
 {{- if and .Values.features.centralMovers.enabled (not .Values.admissionPolicies.enabled) }}
 {{- fail "features.centralMovers.enabled separates tenants only with the admission policies: set admissionPolicies.enabled: true, or leave the feature off" }}
 {{- end }}
+{{- if .Values.autoProtect.repository }}
+{{- if not .Values.backup.enabled }}
+{{- fail "autoProtect requires backup.enabled" }}
+{{- end }}
+{{- if not (kindIs "map" .Values.autoProtect.namespaceSelector) }}
+{{- fail "autoProtect.namespaceSelector is required: give a label selector, or select all namespaces but those of the system with --set-json 'autoProtect.namespaceSelector={}'" }}
+{{- end }}
+{{- end }}
 {{- range $name, $url := omit .Values.proxy "noProxy" }}
 {{- if contains "@" $url }}
 {{- fail (printf "proxy.%s contains credentials, which every tenant could read in its Jobs: remove them, and put the complete URL in the Secret holdfast-proxy (see docs/networks.md)" $name) }}
@@ -83,7 +91,7 @@ in the namespaces that have it. Workload identity uses the link-local addresses 
   value: {{ list "localhost,127.0.0.1,.svc,.cluster.local,169.254.0.0/16,fd00:ec2::23" .noProxy | compact | join "," | quote }}
 {{- end }}
 
-{{- /* The pod settings that the operator and the notification Job share. */}}
+{{- /* The pod settings that the operator and the CronJobs share. */}}
 {{- define "holdfast.podSettings" -}}
 enableServiceLinks: false
 securityContext:

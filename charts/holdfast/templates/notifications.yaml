@@ -1,49 +1,6 @@
 {{- if .Values.notifications.secretName }}
 # Checks the backups without the operator, so that it can also report a stopped operator.
-apiVersion: batch/v1
-kind: CronJob
-metadata:
-  name: holdfast-notify
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "holdfast.labels" . | nindent 4 }}
-spec:
-  schedule: "*/10 * * * *"
-  concurrencyPolicy: Forbid
-  startingDeadlineSeconds: 300
-  successfulJobsHistoryLimit: 1
-  failedJobsHistoryLimit: 1
-  jobTemplate:
-    spec:
-      # The next run is the retry, and a pod that cannot start must not block it.
-      backoffLimit: 0
-      activeDeadlineSeconds: 540
-      ttlSecondsAfterFinished: 3600
-      template:
-        metadata:
-          labels:
-            app.kubernetes.io/name: holdfast
-            app.kubernetes.io/component: notify
-            {{- with .Values.podLabels }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          {{- with .Values.podAnnotations }}
-          annotations:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-        spec:
-          serviceAccountName: holdfast-notify
-          restartPolicy: Never
-          {{- include "holdfast.podSettings" . | nindent 10 }}
-          {{- with (.Values.affinity).nodeAffinity }}
-          affinity:
-            nodeAffinity:
-              {{- toYaml . | nindent 14 }}
-          {{- end }}
-          containers:
-            - name: notify
-              image: {{ .Values.image.operator | quote }}
-              imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{ include "holdfast.pluginCronJob" (list . "notify" "*/10 * * * *") }}
               command: [/usr/bin/kubectl-holdfast, notify]
               env:
                 {{- range list "WEBHOOK_URL" "SLACK_WEBHOOK_URL" "HEARTBEAT_URL" "CA_BUNDLE" }}
@@ -56,23 +13,10 @@ spec:
                 {{- $noProxy := list "$(KUBERNETES_SERVICE_HOST)" .Values.proxy.noProxy | compact | join "," }}
                 {{- include "holdfast.proxyEnv" (merge (dict "noProxy" $noProxy) .Values.proxy) | trim | nindent 16 }}
                 {{- end }}
-              resources:
-                {{- toYaml .Values.resources | nindent 16 }}
-              securityContext:
-                {{- toYaml .Values.securityContext | nindent 16 }}
-              terminationMessagePolicy: FallbackToLogsOnError
 ---
 # The Job records here which errors it has sent. The chart sets no data, so an upgrade keeps the record.
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: holdfast-notify
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "holdfast.labels" . | nindent 4 }}
----
-apiVersion: v1
-kind: ServiceAccount
 metadata:
   name: holdfast-notify
   namespace: {{ .Release.Namespace }}
@@ -107,21 +51,6 @@ rules:
     verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: holdfast-notify
-  labels:
-    {{- include "holdfast.labels" . | nindent 4 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: holdfast-notify
-subjects:
-  - kind: ServiceAccount
-    name: holdfast-notify
-    namespace: {{ .Release.Namespace }}
----
-apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: holdfast-notify
@@ -136,6 +65,10 @@ rules:
   - apiGroups: [apps]
     resources: [deployments]
     resourceNames: [holdfast-operator]
+    verbs: [get]
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    resourceNames: [holdfast-auto-protect]
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -293,6 +293,10 @@ pub const OPERATOR_NAMESPACE: &str = "holdfast-system";
 pub const FOREIGN_LEASE: &str = "kopiur-leader";
 /// Name of the ConfigMap that records which errors were sent to the notification webhook.
 pub const NOTIFY_CONFIG_MAP: &str = "holdfast-notify";
+/// Name of the CronJob that the Helm values `autoProtect` create.
+pub const AUTO_PROTECT_CRON_JOB: &str = "holdfast-auto-protect";
+/// Label on a SnapshotPolicy: `"true"` means that this CronJob created it.
+pub const AUTO_PROTECTED_LABEL: &str = "kopiur.home-operations.com/auto-protected";
 /// Name of the leader Lease.
 pub const LEADER_LEASE: &str = "holdfast-leader";
 /// Name prefix of the deletion queue Leases (`docs/design/deletion.md#delete-jobs`).

@@ -22,9 +22,9 @@ use crate::backups::runs::{self, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
 use crate::commands::{protect, undelete};
-use crate::diagnosis::Finding;
 use crate::diagnosis::health::{self, Tone};
 use crate::diagnosis::report::PvcRow;
+use crate::diagnosis::{Finding, Severity};
 use crate::protection::schedule;
 use crate::terminal::findings;
 
@@ -219,7 +219,8 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     });
     let mut problems: Vec<_> = status.problems.iter().collect();
     // The table offers to protect each PVC.
-    problems.retain(|finding| !finding.reason.is(Reason::PvcNotProtected));
+    problems
+        .retain(|finding| !finding.reason.is(Reason::PvcNotProtected) || finding.severity == Severity::Error);
     let volumes = paged(&rows, params, |row| volume_row(data, row));
     let deletions = data.listing.deletions();
     let held = deletions.iter().filter(|one| one.state.is_held()).count();

@@ -4,6 +4,7 @@ use anyhow::Result;
 use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use crate::client::clock;
@@ -41,6 +42,8 @@ pub struct Operator {
     pub pauses_deletions: bool,
     /// The Helm value `quota.enforcement`, if the Deployment is readable.
     pub enforces_quota: Option<bool>,
+    /// The CronJob of the Helm values `autoProtect`, if it exists and is readable.
+    pub auto_protect: Option<Box<CronJob>>,
 }
 
 impl Default for Operator {
@@ -50,12 +53,13 @@ impl Default for Operator {
             liveness: None,
             pauses_deletions: false,
             enforces_quota: None,
+            auto_protect: None,
         }
     }
 }
 
 impl Operator {
-    /// Gets the Deployment and the leader's Lease in `namespace`. The chart lets every user get the Lease.
+    /// Gets the Deployment, the CronJob and the leader's Lease in `namespace`. The chart lets every user get the Lease.
     ///
     /// # Errors
     /// If a request fails for another reason than a missing permission.
@@ -63,6 +67,8 @@ impl Operator {
         let connection = connection.in_namespace(namespace);
         let deployment = if_permitted(objects::find::<Deployment>(&connection, DEPLOYMENT).await)?;
         let lease = if_permitted(objects::find::<Lease>(&connection, names::LEADER_LEASE).await)?;
+        let auto_protect =
+            if_permitted(objects::find::<CronJob>(&connection, names::AUTO_PROTECT_CRON_JOB).await)?;
         let available = |found: &Deployment| found.status.as_ref()?.available_replicas;
         let has_replica = deployment
             .as_ref()
@@ -73,6 +79,7 @@ impl Operator {
             liveness: Some(liveness(has_replica, lease.flatten(), clock::now())),
             pauses_deletions: deployment.as_ref().is_some_and(is_paused),
             enforces_quota: deployment.as_ref().map(enforces_quota),
+            auto_protect: auto_protect.flatten().map(Box::new),
         })
     }
 

@@ -1,5 +1,6 @@
 //! Builds new policies, schedules, restore tests and caches.
 
+pub mod auto;
 pub mod copy_method;
 pub mod mover_resources;
 pub mod new_policy;

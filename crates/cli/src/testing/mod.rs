@@ -6,6 +6,7 @@
 pub mod terminal;
 mod history;
 mod listing;
+mod auto_protect;
 mod coverage;
 mod properties;
 mod provenance;

@@ -25,6 +25,7 @@ use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
+use crate::protection::auto::AutoProtect;
 use crate::protection::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::namespaces::NamespaceFlags;
@@ -61,6 +62,15 @@ pub struct Args {
     all: bool,
     #[command(flatten)]
     namespaces: NamespaceFlags,
+    /// Create only the policies and schedules that need no decision. The chart's CronJob passes the Helm values autoProtect.
+    #[arg(
+        long,
+        hide = true,
+        value_name = "JSON",
+        requires = "all_namespaces",
+        conflicts_with = "dry_run"
+    )]
+    unattended: Option<AutoProtect>,
     /// NAME or clusterrepository/NAME. Needed only if there are several.
     #[arg(long)]
     repository: Option<String>,

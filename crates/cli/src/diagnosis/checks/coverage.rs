@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::{Resource as _, ResourceExt as _};
 
+use super::auto_protect;
 use crate::client::object_name::ObjectName;
 use crate::client::text::some_of;
-use crate::diagnosis::Severity::Warning;
+use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::{Finding, Step};
@@ -19,7 +21,7 @@ use crate::protection::schedule;
 /// Maximum PVCs that a message names.
 const NAMED: usize = 4;
 
-pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
+pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
     let schedules: Vec<_> = inventory.iter().collect();
     let unscheduled = inventory
         .iter()
@@ -39,7 +41,7 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut others = Vec::new();
     for pvc in pvcs {
-        match of_protected_workload(inventory, pvc) {
+        match separate_finding(inventory, pvc, now) {
             Some(finding) => findings.push(finding),
             None => others.push(pvc),
         }
@@ -70,23 +72,40 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
     )])
 }
 
-/// A finding if the PVC's workload has a policy, because `protect --all` would create a second one.
-fn of_protected_workload(inventory: &Inventory, pvc: &PersistentVolumeClaim) -> Option<Finding> {
+/// A finding for one PVC, if automatic protection has left it out or if its workload has a policy, beside which
+/// `protect --all` would create a second one.
+fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Finding> {
     let (object, namespace) = (ObjectName::of(pvc), &pvc.metadata.namespace);
     let mut workloads = inventory.applications.iter();
     let workload = workloads
-        .find(|workload| workload.namespace == *namespace && workload.pod_with(&object.name).is_some())?;
-    let mut policies = inventory.iter::<SnapshotPolicy>();
-    policies.find(|policy| policy.metadata.namespace == *namespace && policy.name_any() == workload.name)?;
-    let protect = Command::new("protect")
-        .arg(format!("{}/{}", workload.kind, workload.name))
-        .scope(namespace.as_deref());
+        .find(|workload| workload.namespace == *namespace && workload.pod_with(&object.name).is_some());
+    let has_policy = workload.is_some_and(|workload| {
+        let mut policies = inventory.iter::<SnapshotPolicy>();
+        policies.any(|policy| policy.metadata.namespace == *namespace && policy.name_any() == workload.name)
+    });
+    let target = workload.map_or_else(
+        || object.name.clone(),
+        |workload| format!("{}/{}", workload.kind, workload.name),
+    );
+    let protect = Command::new("protect").arg(target).scope(namespace.as_deref());
+    let overdue = auto_protect::overdue(inventory, pvc, now);
+    let step = if has_policy {
+        Step::new(protect, "adds it to the workload's policy")
+    } else {
+        let settings = overdue.as_ref()?;
+        protect
+            .option("--repository", settings.repository_argument())
+            .options("--schedule", &settings.schedule)
+            .options("--keep", settings.keep_arguments())
+            .into()
+    };
+    let severity = if overdue.is_some() { Error } else { Warning };
+    let cause = overdue.map(|_| "It was not protected automatically, for example because it may need root or has earlier backups.");
     let message = format!("No policy backs up PVC {}.", object.name);
     Some(
-        Finding::new(Warning, &object, Reason::PvcNotProtected, &message).with([
-            Step::new(protect, "adds it to the workload's policy"),
-            accept(&object),
-        ]),
+        Finding::new(severity, &object, Reason::PvcNotProtected, &message)
+            .explain(cause)
+            .with([step, accept(&object)]),
     )
 }
 

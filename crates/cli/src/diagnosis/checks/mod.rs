@@ -1,5 +1,6 @@
 //! Turns an inventory into findings. Each module checks one subject, and none performs I/O.
 
+mod auto_protect;
 mod conditions;
 mod coverage;
 mod operator;
@@ -34,7 +35,8 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         repositories::findings(inventory),
         conditions::findings(&index, &volumes, now),
         restore_tests::findings(inventory, now),
-        coverage::findings(inventory, &volumes),
+        auto_protect::failing(inventory, now).into_iter().collect(),
+        coverage::findings(inventory, &volumes, now),
         quota::findings(inventory),
     ];
     let mut findings: Vec<_> = checks.into_iter().flatten().collect();

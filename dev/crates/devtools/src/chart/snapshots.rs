@@ -47,6 +47,11 @@ const VARIANTS: &[&[&str]] = &[
         "notifications.secretName=urls",
         "proxy.httpsProxy=http://proxy:3128",
     ],
+    &[
+        "autoProtect.repository=shared",
+        "autoProtect.namespaceSelector.matchLabels.backup=daily",
+        "autoProtect.retention.keepDaily=30",
+    ],
     &["openshift=true"],
     &["proxy.httpsProxy=http://proxy:3128", "proxy.noProxy=.corp"],
     &["webhook.tls.mode=cert-manager"],

@@ -6,6 +6,7 @@
 mod plan;
 #[cfg(test)]
 mod tests;
+mod unattended;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +42,9 @@ const CONCURRENT_READS: usize = 8;
 /// Changes nothing if a flag is invalid or the user declines. Fails with [`Code::Partial`] if some PVCs were protected
 /// and others were not.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    if let Some(settings) = &args.unattended {
+        return unattended::run(connection, args, settings).await;
+    }
     let flags = &args.flags;
     let settings = describe_settings(args)?;
     let mut problems = Vec::new();

@@ -36,6 +36,29 @@ fn notification_job_reads_no_secrets_and_writes_only_its_state() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "needs helm"]
+fn automatic_protection_reads_no_secrets_and_only_creates_policies_and_schedules() -> Result<()> {
+    let mut objects =
+        chart()?.render(&["autoProtect.repository=shared,autoProtect.namespaceSelector.matchLabels.a=b"])?;
+    objects.retain(|object| object["metadata"]["name"] == names::AUTO_PROTECT_CRON_JOB);
+    least_privilege(&objects)?;
+    for rule in objects
+        .iter()
+        .filter_map(|role| role["rules"].as_array())
+        .flatten()
+    {
+        let resources = rule["resources"].to_string();
+        let only_reads = rule["verbs"] == json!(["list"]) || rule["verbs"] == json!(["get", "list"]);
+        let protects = rule["verbs"] == json!(["create"])
+            && rule["resources"] == json!(["snapshotpolicies", "snapshotschedules"]);
+        if resources.contains("secrets") || resources.contains('/') || !(only_reads || protects) {
+            bail!("unnecessary permission: {rule}");
+        }
+    }
+    Ok(())
+}
+
 /// No wildcards, no listing of Secrets and no privilege escalation.
 fn least_privilege(objects: &[Value]) -> Result<()> {
     let mut rules = 0;

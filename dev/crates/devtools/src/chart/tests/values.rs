@@ -22,6 +22,12 @@ const INVALID: &[(&str, &str)] = &[
         "proxy.httpsProxy contains credentials",
     ),
     ("proxy.httpProxy=socks5://proxy:1080", "proxy.httpProxy"),
+    (
+        "autoProtect.repository=shared",
+        "autoProtect.namespaceSelector is required",
+    ),
+    ("autoProtect.namespaceSelector.team=a", "team"),
+    ("autoProtect.gracePeriod=1d", "gracePeriod"),
     ("logging.format=xml", "format"),
     ("monitoring.dashboard.enabled=true", "dashboard"),
     ("monitoring.serviceMonitor.interval=often", "interval"),

@@ -1,6 +1,7 @@
 //! Scenarios that need the whole cluster: they restart or reconfigure the operator, delete CRDs, or saturate
 //! the node. `.config/nextest.toml` runs each of them alone.
 
+mod auto_protect;
 mod deletion_race;
 mod job_limit;
 mod mass_prune;

@@ -1,0 +1,154 @@
+//! Runs `protect --all -A` for the chart's CronJob. It creates the policies and schedules that need no decision, and
+//! leaves the others to a user (`docs/design/plugin.md#automatic-protection`).
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, names};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::backups::snapshots;
+use crate::client::any_object::AnyObject;
+use crate::client::connect::Connection;
+use crate::client::text::printable;
+use crate::client::{clock, objects};
+use crate::commands::protect::Args;
+use crate::commands::protect::plan::PolicyPlan;
+use crate::commands::protect::state::NamespaceState;
+use crate::diagnosis::inventory;
+use crate::protection::auto::AutoProtect;
+use crate::terminal::output::print;
+use crate::workloads::namespaces;
+use crate::workloads::pvc_group::backs_up;
+
+/// Keeps one namespace from using up the deadline of the chart's Job.
+const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Protects the selected namespaces one at a time, and prints what it creates and what it leaves out.
+///
+/// # Errors
+/// If a value is invalid, the repository does not exist or the namespaces cannot be listed. The problem of a namespace is
+/// only printed, because a tenant can cause it, and `doctor` reports its PVCs after a day.
+pub async fn run(connection: &Connection, args: &Args, settings: &AutoProtect) -> Result<String> {
+    let args = &Args {
+        repository: Some(settings.repository_argument()),
+        schedule: settings.schedule.clone(),
+        keep: settings.keep_arguments(),
+        ..args.clone()
+    };
+    super::describe_settings(args).context("correct the Helm value autoProtect.schedule")?;
+    AnyObject::named(connection, &settings.repository_argument())
+        .await
+        .context("cannot read the repository in the Helm value autoProtect.repository")?;
+    for (name, labels) in namespaces::labels(connection).await? {
+        if !settings.selects(&name, &labels) || inventory::is_opted_out(&labels) {
+            continue;
+        }
+        let connection = connection.in_namespace(&name);
+        let result =
+            tokio::time::timeout(NAMESPACE_TIMEOUT, Box::pin(protect(&connection, args, settings))).await;
+        let result = result.context("the API server did not answer in time").flatten();
+        for line in result.unwrap_or_else(|error| vec![format!("{error:#}")]) {
+            print(&format!("Namespace {name}: {}\n", printable(&line)))?;
+        }
+    }
+    Ok(String::new())
+}
+
+/// Protects one namespace, and returns the lines to print.
+async fn protect(connection: &Connection, args: &Args, settings: &AutoProtect) -> Result<Vec<String>> {
+    if !may_have_work(connection).await? {
+        return Ok(Vec::new());
+    }
+    let plan = super::read(connection, args).await?;
+    let mut lines = [plan.notes, plan.problems].concat();
+    for mut planned in plan.policies {
+        let is_ours = planned.policy.patch.is_none() || may_lack_schedule(&planned.policy.object);
+        let (true, Some(schedule)) = (is_ours, &mut planned.schedule) else {
+            continue;
+        };
+        // The role cannot create Snapshots, so the schedule takes the first backup.
+        schedule.object.spec.schedule.run_on_create = true;
+        planned
+            .policy
+            .object
+            .labels_mut()
+            .insert(names::AUTO_PROTECTED_LABEL.to_owned(), "true".to_owned());
+        let created = async {
+            check(&plan.state, &planned, settings, clock::now())?;
+            // A rejected schedule must not leave a policy that never runs.
+            planned.write(connection, true).await?;
+            planned.write(connection, false).await
+        };
+        let pvcs = planned.pvcs.join(", ");
+        lines.push(match created.await {
+            Ok(_) => format!("Policy {} now backs up PVC {pvcs}.", planned.name()),
+            Err(error) => format!("Skipped PVC {pvcs}: {error:#}"),
+        });
+    }
+    Ok(lines)
+}
+
+/// Spares a protected namespace the listing of its Snapshots and pods on every run.
+async fn may_have_work(connection: &Connection) -> Result<bool> {
+    let namespace = Some(connection.namespace.as_str());
+    let mut pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, namespace, None).await?;
+    pvcs.retain(inventory::needs_backups);
+    if pvcs.is_empty() {
+        return Ok(false);
+    }
+    let mut policies: Vec<SnapshotPolicy> = objects::list(connection, namespace, None).await?;
+    policies.retain(|policy| !may_lack_schedule(policy));
+    Ok(pvcs
+        .iter()
+        .any(|pvc| !policies.iter().any(|policy| backs_up(&policy.spec, pvc))))
+}
+
+/// Whether an earlier run may have been interrupted after it created the policy.
+fn may_lack_schedule(policy: &SnapshotPolicy) -> bool {
+    policy.labels().contains_key(names::AUTO_PROTECTED_LABEL)
+        && policy
+            .status
+            .as_ref()
+            .is_none_or(|status| status.last_successful_snapshot.is_none())
+}
+
+/// Fails with the reason why the policy has to wait, or needs a user's decision. Performs no I/O.
+fn check(state: &NamespaceState, planned: &PolicyPlan, settings: &AutoProtect, now: Timestamp) -> Result<()> {
+    let mut created = planned
+        .pvcs
+        .iter()
+        .filter_map(|pvc| state.pvc(pvc)?.creation_timestamp());
+    ensure!(
+        created.all(|time| now.duration_since(time.0) >= settings.grace_period),
+        "the grace period of {:#} has not ended",
+        settings.grace_period
+    );
+    ensure!(
+        !has_earlier_backups(state, planned),
+        "it has earlier backups, which a user may want to restore first"
+    );
+    ensure!(
+        !planned.requests_root || state.allows_root,
+        "its backups may need root, which the namespace does not allow"
+    );
+    Ok(())
+}
+
+/// Whether a backup, even a deleted one, is of one of the PVCs or of a policy with this name, which a recovery needs.
+fn has_earlier_backups(state: &NamespaceState, planned: &PolicyPlan) -> bool {
+    let listed = state
+        .inventory
+        .iter::<Snapshot>()
+        .filter_map(|snapshot| Some((snapshots::pvc(snapshot), snapshots::identity(snapshot)?)));
+    let deleted = state
+        .inventory
+        .iter::<DeletedSnapshot>()
+        .map(|entry| (entry.spec.snapshot.pvc.as_deref(), &entry.spec.snapshot.identity));
+    planned.pruning_warning.is_some()
+        || listed.chain(deleted).any(|(pvc, identity)| {
+            identity.username == planned.name() || planned.pvcs.iter().any(|name| pvc == Some(name.as_str()))
+        })
+}

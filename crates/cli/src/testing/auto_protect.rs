@@ -1,0 +1,120 @@
+//! Tests the command of the chart's CronJob `holdfast-auto-protect`, and the errors for what it leaves undone.
+
+use holdfast_api::names;
+use serde_json::json;
+
+use super::{Fault, Op, Output, TestEnv};
+
+const CRON_JOB: &str = "cronjobs/holdfast-system/holdfast-auto-protect";
+const FLAG: &str = r#"--unattended={"repository":"nas","namespaceSelector":{},"gracePeriod":"1h","retention":{"keepDaily":30}}"#;
+
+/// A cluster with the CronJob, its repository and the new application `wiki`.
+async fn enabled() -> TestEnv {
+    let env = TestEnv::new().await;
+    let pod = json!({ "spec": { "containers": [{ "name": "auto-protect", "command": [FLAG] }] } });
+    env.put(
+        CRON_JOB,
+        json!({ "spec": { "schedule": "*/5 * * * *", "jobTemplate": { "spec": { "template": pod } } } }),
+    );
+    env.init_shared().await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env
+}
+
+async fn run_after(env: &TestEnv, time: &str) -> Output {
+    env.advance(time).await;
+    let output = env.run(&format!("protect --all -A '{FLAG}'")).await;
+    if output.code == 0 {
+        env.put(CRON_JOB, json!({ "status": { "lastSuccessfulTime": env.now() } }));
+    }
+    env.settle().await;
+    output
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_application_is_backed_up_after_the_grace_period_and_recovered_after_a_reinstallation() {
+    let env = enabled().await;
+    env.set_files("data", &[("original", 1 << 30)]);
+    let files = env.files("data");
+    for namespace in ["kube-addon", "preview"] {
+        env.add_application(namespace, "other", &["data"]).await;
+    }
+    env.put(
+        "namespaces/preview",
+        json!({ "metadata": { "labels": { names::UNPROTECTED_LABEL: "true" } } }),
+    );
+    run_after(&env, "30m").await.assert_has("grace period");
+    run_after(&env, "30m").await;
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+    assert_eq!(env.list("snapshots")[0]["status"]["phase"], "Succeeded");
+    assert_eq!(run_after(&env, "25h").await.text, "");
+    env.ok("doctor -A").await;
+
+    env.set_fault(Op::List, Fault::Stall);
+    env.delete("namespaces/shop");
+    env.settle().await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    run_after(&env, "1h").await.assert_has("not all listed");
+    env.clear_faults();
+    env.settle().await;
+    run_after(&env, "1h").await.assert_has("earlier backups");
+    assert!(env.names("snapshotpolicies").is_empty());
+    env.ok("restore --all --yes --original-gone --overwrite-pvc data")
+        .await;
+    assert_eq!(env.files("data"), files);
+    assert_eq!(
+        env.get("snapshotpolicies/wiki")["spec"]["retention"]["keepDaily"],
+        30
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_its_own_policy_gets_a_missing_schedule() {
+    let env = enabled().await;
+    env.add_application("shop", "db", &["tables"]).await;
+    for (name, pvc, label) in [
+        ("wiki", "data", names::AUTO_PROTECTED_LABEL),
+        ("db", "tables", "manual"),
+    ] {
+        let spec = json!({ "repository": { "kind": "ClusterRepository", "name": "nas" }, "sources": [{ "pvc": { "name": pvc } }] });
+        env.put(
+            &format!("snapshotpolicies/{name}"),
+            json!({ "metadata": { "labels": { label: "true" } }, "spec": spec }),
+        );
+    }
+    run_after(&env, "1h").await;
+    assert_eq!(env.names("snapshotschedules"), ["wiki"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_needs_root_is_one_error_after_a_day() {
+    let env = enabled().await;
+    env.put(
+        "pods/wiki-0",
+        json!({ "spec": { "securityContext": { "runAsUser": 0 } } }),
+    );
+    env.put(
+        "persistentvolumeclaims/unbound",
+        json!({ "spec": { "storageClassName": "none" } }),
+    );
+    run_after(&env, "1h").await.assert_has("may need root");
+    env.ok("doctor -A").await;
+    run_after(&env, "1d").await;
+    let report = env.run("doctor -A").await;
+    report.assert_has("1 error");
+    assert_eq!(env.answer(&report.command("protect"), &["yes"]).await.code, 0);
+    assert_eq!(
+        env.get("snapshotpolicies/wiki")["spec"]["retention"]["keepDaily"],
+        30
+    );
+    env.ok("doctor -A").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_cron_job_is_an_error() {
+    let env = enabled().await;
+    env.delete("clusterrepositories/nas");
+    run_after(&env, "20m").await.assert_has("autoProtect.repository");
+    assert_eq!(env.run("doctor -A").await.assert_has("has not succeeded").code, 6);
+    env.ok("doctor").await;
+}
