@@ -54,4 +54,31 @@ rules:
   - apiGroups: [kopiur.home-operations.com]
     resources: [deletedsnapshots]
     verbs: [patch]
+---
+# `kubectl holdfast protect` chooses how to read a volume from these cluster-scoped objects, which no RoleBinding can grant.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-snapshot-classes
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses]
+    verbs: [list]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-snapshot-classes
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: holdfast-snapshot-classes
+subjects:
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: system:authenticated
 {{- end }}

@@ -17,6 +17,7 @@ use super::Console;
 use super::http::{Params, Reply};
 use super::render::{Page, paged};
 use super::task::Task;
+use crate::backups::deletions::Deletion;
 use crate::backups::runs;
 use crate::backups::selection::Selection;
 use crate::client::clock;
@@ -239,6 +240,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         Some(named) => objects::find::<Snapshot>(&connection, &named.name).await?,
         None => None,
     };
+    let backup = snapshot.as_ref().map(Deletion::of_snapshot);
     let policy = source.policy.as_ref();
     Ok(Page::new(
         "restore.html",
@@ -249,6 +251,8 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
             "has_several_pvcs": policy.is_some_and(|policy| policy.active_pvcs().len() > 1),
             "is_safety_backup": source.is_safety_backup, "excluded": restore_check::excluded_rules(&source),
             "loss": data.loss_before(name), "contents": snapshot.as_ref().map(runs::message),
+            "central": backup.as_ref().is_some_and(|backup| data.has_central_movers(backup)),
+            "can_browse": backup.as_ref().is_none_or(|backup| data.can_browse(backup)),
         }),
     ))
 }

@@ -1,18 +1,20 @@
 //! Reads the objects that the console's pages show, with the code of `status` and `deletions`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use anyhow::Result;
 use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule};
+use holdfast_cache::keys::RepositoryKey;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::Console;
 use super::http::Params;
-use crate::backups::deletions::Listing;
+use crate::backups::deletions::{Deletion, Listing};
 use crate::backups::history::PvcHistory;
 use crate::backups::snapshots;
 use crate::client::clock;
@@ -41,6 +43,10 @@ pub struct Data {
     pub locations: BTreeMap<String, String>,
     /// The requested size of each PVC, by `namespace/name`.
     pub capacities: BTreeMap<String, String>,
+    /// The names of the ClusterRepositories that have central movers.
+    central: BTreeSet<String>,
+    /// Whether the user can find the browse sessions of central movers.
+    can_reach_central_movers: bool,
 }
 
 impl Console {
@@ -61,7 +67,20 @@ impl Console {
         };
         let inventory = Inventory::read_for_report(&connection, &scope, &self.operator_namespace).await?;
         let is_large = inventory.objects.len() > LARGE;
-        let data = Rc::new(Data::new(&inventory, namespace));
+        let mut data = Data::new(&inventory, namespace);
+        if !data.central.is_empty() {
+            let sessions = ResourceAttributes {
+                namespace: Some(self.operator_namespace.clone()),
+                resource: Some("pods".to_owned()),
+                verb: Some("list".to_owned()),
+                ..ResourceAttributes::default()
+            };
+            data.can_reach_central_movers = connection
+                .require_permissions([(sessions, String::new())])
+                .await
+                .is_ok();
+        }
+        let data = Rc::new(data);
         self.cache.replace(is_large.then(|| Rc::clone(&data)));
         Ok(data)
     }
@@ -110,6 +129,8 @@ impl Data {
             namespace: namespace.map(str::to_owned),
             listing,
             capacities,
+            central: inventory.central_repositories(),
+            can_reach_central_movers: false,
             policies,
             schedules,
             status,
@@ -147,6 +168,16 @@ impl Data {
         let history = self.history(snapshots::pvc(backup)?);
         let earlier = history.lost_before(backup).first()?.snapshot;
         Some(json!({ "note": history.note(backup), "source": snapshots::argument(earlier) }))
+    }
+
+    /// Whether the backup can be restored only into a new PVC (`docs/central-movers.md#what-is-not-available`).
+    pub fn has_central_movers(&self, backup: &Deletion) -> bool {
+        matches!(&backup.repository, Some(RepositoryKey::ClusterRepository { name }) if self.central.contains(name))
+    }
+
+    /// Whether the user can look inside the backup.
+    pub fn can_browse(&self, backup: &Deletion) -> bool {
+        self.can_reach_central_movers || !self.has_central_movers(backup)
     }
 
     /// The backups that have data, newest first.

@@ -371,7 +371,8 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             "problems": first_problems(&problems),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
             "newest": newest.map(|backup| backup.name_any()),
-            "backups": paged(&own, params, |snapshot| backup_row(snapshot)),
+            "can_browse": good.first().is_some_and(|newest| data.can_browse(&Deletion::of_snapshot(newest))),
+            "backups": paged(&own, params, |snapshot| backup_row(data, snapshot)),
         }),
     ))
 }
@@ -380,7 +381,7 @@ fn duration(snapshot: &Snapshot) -> Option<i64> {
     snapshot.status.as_ref()?.timing.as_ref()?.duration_seconds
 }
 
-fn backup_row(snapshot: &Snapshot) -> Value {
+fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
     let status = snapshot.status.as_ref();
     let phase = status
         .and_then(|status| status.phase)
@@ -407,6 +408,7 @@ fn backup_row(snapshot: &Snapshot) -> Value {
         "name": snapshot.name_any(), "started": snapshots::started(snapshot), "state": state, "usable": usable,
         "size": size(snapshot), "duration": duration(snapshot), "pinned": deletion.pinned,
         "cause": is_deleted.then_some(&deletion.cause), "kept_until": kept_until, "needs_quota": needs_quota,
+        "can_browse": data.can_browse(&deletion), "central": data.has_central_movers(&deletion),
         "added": status.and_then(|status| status.stats.as_ref()?.bytes_new),
         "note": if usable { snapshot.spec.description.clone() } else { Some(runs::message(snapshot)) },
     })
@@ -445,7 +447,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
         json!({
             "namespace": one.namespace, "object": format!("{}/{}", one.kind.to_lowercase(), one.name),
             "name": one.snapshot, "pvc": one.pvc, "started": one.started_at, "size": one.size_bytes,
-            "state": one.state, "cause": one.cause, "expires": one.expires_at,
+            "state": one.state, "cause": one.cause, "expires": one.expires_at, "can_browse": data.can_browse(one),
         })
     });
     Page::new(

@@ -647,3 +647,41 @@ async fn overview_shows_when_the_restore_test_passed_and_how_long_it_took() {
         "{page}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn tenant_of_central_movers_is_offered_only_a_restore_into_a_new_pvc() {
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env.ok("protect deployment/wiki").await;
+    let source = format!("snapshot/{}", env.names("snapshots")[0]);
+    env.set_files("data", &[]);
+    env.ok("backup wiki").await;
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "execution": { "mode": "Central" }, "credentialProjection": null } }),
+    );
+    env.settle().await;
+    env.confine_to("shop");
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+    for (page, offered) in [
+        ("history?ns=shop&policy=wiki".to_owned(), "--to data-restored"),
+        (
+            format!("restore?ns=shop&source={source}"),
+            "Restore into a new PVC",
+        ),
+    ] {
+        let html = browser.get(&page).await;
+        assert!(html.contains(offered), "{html}");
+        for refused in [
+            "files?",
+            "diff?",
+            "#rollback",
+            "holdfast rollback",
+            "Restore in place",
+        ] {
+            assert!(!html.contains(refused), "{refused}: {html}");
+        }
+    }
+}

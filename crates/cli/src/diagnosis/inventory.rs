@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use futures::StreamExt as _;
 use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::shared::RepositoryKind;
-use holdfast_api::{ClusterRepository, RepositoryReplication, SnapshotPolicy, conditions, names};
+use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, Secret};
 use kube::api::ListParams;
@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use super::health;
 use super::operator::Operator;
-use crate::backups::catalog;
 use crate::backups::quota::Limit;
+use crate::backups::{catalog, snapshots};
 use crate::client::any_object::{AnyObject, Typed};
 use crate::client::budget::Budget;
 use crate::client::clock;
@@ -508,6 +508,32 @@ impl Inventory {
                 .namespace
                 .as_ref()
                 .is_none_or(|selected| selected == namespace)
+    }
+
+    /// The names of the ClusterRepositories that accept the backups of a user who may not list them.
+    pub fn offered_repositories(&self) -> BTreeSet<String> {
+        let usable = self.usable_repositories.iter().flatten();
+        usable
+            .filter(|usable| usable.writable)
+            .map(|usable| usable.name.clone())
+            .collect()
+    }
+
+    /// The names of the ClusterRepositories that have central movers.
+    pub fn central_repositories(&self) -> BTreeSet<String> {
+        let listed = self
+            .all_objects()
+            .into_iter()
+            .filter(|object| object.has_central_movers());
+        let recorded = self
+            .usable_repositories
+            .iter()
+            .flatten()
+            .filter(|usable| usable.central_movers);
+        listed
+            .map(|object| object.name_any())
+            .chain(recorded.map(|usable| usable.name.clone()))
+            .collect()
     }
 
     /// The backup limits of all ResourceQuotas.

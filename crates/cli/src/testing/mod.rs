@@ -4,10 +4,10 @@
 
 #[macro_use]
 pub mod terminal;
-mod history;
-mod listing;
 mod auto_protect;
 mod coverage;
+mod history;
+mod listing;
 mod properties;
 mod provenance;
 mod published_health;

@@ -20,7 +20,7 @@ pub async fn record(
     let volume = provenance::read_volume(ctx, pvc).await?;
     let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
     let policy_pvcs = policy.as_ref().map(|policy| {
-        let all = targets::of(&ctx.cache, policy);
+        let all = targets::active(&ctx.cache, policy);
         all.iter()
             .map(targets::Target::pvc_name)
             .collect::<BTreeSet<_>>()

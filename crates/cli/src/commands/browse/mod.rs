@@ -395,7 +395,7 @@ async fn pvcs_to_search(connection: &Connection, backup: &Selection) -> Vec<Opti
     if backup.pvc.is_none()
         && let Ok(target) = SelectedPolicy::get(connection, &backup.source).await
     {
-        let all = target.policy.reported_pvcs().into_iter();
+        let all = target.policy.active_pvcs().into_iter();
         let pvcs: BTreeSet<_> = all.filter(|pvc| target.selects(Some(pvc))).collect();
         if pvcs.len() > 1 {
             return pvcs.into_iter().map(|pvc| Some(pvc.to_owned())).collect();

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use holdfast_api::policy::CopyMethod;
-use holdfast_api::shared::LabelSelector;
+use holdfast_api::shared::{LabelSelector, RepositoryKind};
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -12,7 +12,6 @@ use super::plan::{PlannedObject, PolicyPlan};
 use super::sources::SourceChanges;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule};
-use crate::client::any_object::AnyObject;
 use crate::client::objects;
 use crate::protection::copy_method;
 use crate::protection::new_policy::{fixed_settings, sources};
@@ -42,10 +41,12 @@ pub fn plan(
         None => copy_method::choose(pvcs, state.classes.as_deref())?,
     };
     let (reference, repository) = state.repository(args.repository.as_deref())?;
+    let is_central = reference.kind == RepositoryKind::ClusterRepository
+        && state.inventory.central_repositories().contains(&reference.name);
     ensure!(
-        method == CopyMethod::Snapshot || !repository.is_some_and(AnyObject::has_central_movers),
+        method == CopyMethod::Snapshot || !is_central,
         "repository {} has central movers, which read only VolumeSnapshots, but a backup of PVC {} would read {reads}. \
-         Install a VolumeSnapshotClass, or give the namespace its own repository:\n    {}",
+         Have an administrator install a VolumeSnapshotClass, or give the namespace its own repository:\n    {}",
         reference.name,
         pvc_names.join(", "),
         Command::new("init s3://BUCKET/PREFIX").namespace(&state.namespace)
@@ -61,7 +62,7 @@ pub fn plan(
         retention: Some(retention),
         ..fixed_settings()
     };
-    let (requests_root, user) = user(state, args, &pvc_names, repository);
+    let (requests_root, user) = user(state, args, &pvc_names, is_central);
     if requests_root {
         spec.mover.get_or_insert_default().privileged_mode = Some(true);
     }
@@ -115,19 +116,13 @@ pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &
 }
 
 /// Whether to back up as root, and the description of the user.
-fn user(
-    state: &NamespaceState,
-    args: &Args,
-    pvcs: &[String],
-    repository: Option<&AnyObject>,
-) -> (bool, &'static str) {
+fn user(state: &NamespaceState, args: &Args, pvcs: &[String], is_central: bool) -> (bool, &'static str) {
     let needs: Vec<Option<bool>> = pvcs.iter().map(|pvc| state.may_need_root(pvc)).collect();
     let may_need_root = needs.contains(&Some(true));
     let is_unknown = needs.contains(&None);
     // Root can read the files of any application that is deployed later, but that alone is no reason to ask for it.
     let prefers_root = may_need_root || (is_unknown && state.allows_root);
     // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
-    let is_central = repository.is_some_and(AnyObject::has_central_movers);
     let requests_root = args.privileged.unwrap_or(prefers_root && !is_central);
     let description = if requests_root {
         "root"

@@ -193,8 +193,7 @@ impl NamespaceState {
         !self.default_repositories().1.is_empty()
     }
 
-    /// The namespace's Repositories or, if it has none, the ClusterRepositories that it may use. For a user who may not
-    /// list the latter, those are the ones that the namespace's policies use or, without policies, its backups.
+    /// The namespace's Repositories or, if it has none, the ClusterRepositories that it may use.
     fn default_repositories(&self) -> (RepositoryKind, BTreeSet<String>) {
         for kind in [RepositoryKind::Repository, RepositoryKind::ClusterRepository] {
             let names: BTreeSet<_> = self.repositories(kind).map(|object| object.name_any()).collect();
@@ -202,31 +201,31 @@ impl NamespaceState {
                 return (kind, names);
             }
         }
-        let kind = RepositoryKind::ClusterRepository;
-        let policies = self.inventory.iter::<SnapshotPolicy>();
-        let mut used: Vec<_> = policies
-            .flat_map(|policy| policy.spec.repository_refs())
-            .collect();
-        if used.is_empty() {
-            used.extend(
-                self.inventory
-                    .iter::<Snapshot>()
-                    .filter_map(snapshots::repository_ref),
-            );
-        }
-        let shared = used.into_iter().filter(|reference| reference.kind == kind);
-        (kind, shared.map(|reference| reference.name.clone()).collect())
+        (
+            RepositoryKind::ClusterRepository,
+            self.inventory.offered_repositories(),
+        )
     }
 
+    /// Of several ClusterRepositories, prefers those that the namespace's policies use.
     fn only_repository(&self) -> Result<(RepositoryKind, String)> {
         let namespace = &self.namespace;
         let (kind, all) = self.default_repositories();
-        let all: Vec<String> = all.into_iter().collect();
+        let is_used = |name: &String| {
+            let policies = self.inventory.iter::<SnapshotPolicy>();
+            policies
+                .flat_map(|policy| policy.spec.repository_refs())
+                .any(|used| used.kind == kind && used.name == *name)
+        };
+        let mut all: Vec<String> = all.into_iter().collect();
+        if kind == RepositoryKind::ClusterRepository && all.iter().any(is_used) {
+            all.retain(is_used);
+        }
         match all.as_slice() {
             [only] => Ok((kind, only.clone())),
             [] => bail!(
                 "namespace {namespace} has no repository. Add --repository NAME for one that you will apply later \
-                 (init names it backups), or --repository clusterrepository/NAME, or create one:\n    {}",
+                 (init names it backups), or --repository clusterrepository/NAME, or have an administrator create one:\n    {}",
                 Command::new("init s3://BUCKET/PREFIX").namespace(namespace)
             ),
             _ => bail!(

@@ -55,7 +55,7 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -
 
 fn no_schedule(policy: &SnapshotPolicy) -> Finding {
     let object = ObjectName::of(policy);
-    let create = policy.reported_pvcs().into_iter().next().map(|pvc| {
+    let create = policy.active_pvcs().into_iter().next().map(|pvc| {
         let protect = Command::new("protect").arg(pvc).option("--name", &object.name);
         Step::new(protect.scope(object.namespace.as_deref()), "adds a schedule")
     });
@@ -145,14 +145,20 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
         .into_iter()
         .filter(|object| object.is_repository());
     let served: BTreeSet<_> = repositories.map(|object| &object.meta().namespace).collect();
-    let has_repository =
-        served.contains(&None) || pvcs.iter().all(|pvc| served.contains(&pvc.metadata.namespace));
+    let has_repository = served.contains(&None)
+        || !inventory.offered_repositories().is_empty()
+        || pvcs.iter().all(|pvc| served.contains(&pvc.metadata.namespace));
+    let init_note = if inventory.lacks_cluster_repositories {
+        "ask an administrator to run this"
+    } else {
+        "such as s3://BUCKET/PREFIX"
+    };
     let init = match scope {
         Some(namespace) => Command::new("init URL").namespace(namespace),
         None => Command::new("init URL --cluster"),
     };
     let mut finding = Finding::new(Warning, &first, Reason::PvcNotProtected, &message)
-        .with((!has_repository).then(|| Step::new(init, "such as s3://BUCKET/PREFIX")))
+        .with((!has_repository).then(|| Step::new(init, init_note)))
         .with([protect.scope(scope).into(), accept(&first)]);
     finding.similar = pvcs.len() - 1;
     Some(finding)

@@ -80,7 +80,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         Some(kind @ (Kind::Missing | Kind::Recreated | Kind::Shrunk)) => finding
             .explain(last_good(volume))
             .with(compare(index, volume, problem))
-            .with([bring_back(volume, kind)])
+            .with([bring_back(index, volume, kind)])
             .with(accept(volume, kind)),
         Some(Kind::HalfRestored) => match run {
             // A Restore that is being retried continues once its obstacle is gone.
@@ -89,11 +89,11 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 let again = rollbacks::repeat(index.inventory, restore);
                 finding
                     .explain(cause)
-                    .with([again.unwrap_or_else(|| bring_back(volume, Kind::HalfRestored))])
+                    .with([again.unwrap_or_else(|| bring_back(index, volume, Kind::HalfRestored))])
             }
             None => finding
                 .explain(last_good(volume))
-                .with([bring_back(volume, Kind::HalfRestored)]),
+                .with([bring_back(index, volume, Kind::HalfRestored)]),
         },
         Some(Kind::Held) => usual(finding.explain([conditions::DATA_IS_KEPT])),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
@@ -190,11 +190,25 @@ fn compare(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Vec<Ste
 }
 
 /// The command that gives the PVC its data back. A rollback can be undone, because it takes a safety backup.
-fn bring_back(volume: &Volume<'_>, kind: Kind) -> Step {
+fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
     let namespace = &volume.health.namespace;
     match &volume.health.last_good_backup {
         Some(backup) if kind != Kind::Missing => {
             let backup = ObjectName::new::<Snapshot>(Some(namespace), &backup.snapshot);
+            let central = index.inventory.central_repositories();
+            if volume
+                .repository
+                .iter()
+                .any(|repository| repository.namespace.is_none() && central.contains(&repository.name))
+            {
+                let restore = Command::new("restore")
+                    .object(&backup)
+                    .option("--to", format!("{}-restored", volume.health.pvc));
+                return Step::new(
+                    restore,
+                    "central movers restore only into a new PVC; make the workload use it",
+                );
+            }
             Step::new(
                 Command::new("rollback").object(&backup),
                 "saves the current files, then restores the last good backup",

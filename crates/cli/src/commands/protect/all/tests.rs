@@ -151,9 +151,11 @@ fn cluster_repository_is_used_without_a_flag() {
         json!({ "kind": "ClusterRepository", "name": "shared" })
     );
 
-    // A tenant cannot list ClusterRepositories, but sees the policy.
+    // Of several, the one that the namespace already uses.
     let mut state = with_cluster_repository(json!({}));
-    state.inventory.objects.clear();
+    state
+        .inventory
+        .insert("ClusterRepository", "other", 1, json!({}), json!({}));
     state
         .inventory
         .insert("SnapshotPolicy", "app", 1, spec.clone(), json!({}));

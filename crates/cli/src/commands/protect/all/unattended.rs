@@ -126,6 +126,12 @@ fn check(state: &NamespaceState, planned: &PolicyPlan, settings: &AutoProtect, n
         "the grace period of {:#} has not ended",
         settings.grace_period
     );
+    for (repository, listing) in state.inventory.listings(&state.namespace) {
+        ensure!(
+            listing.is_complete(),
+            "the backups in repository {repository} are not all listed yet"
+        );
+    }
     ensure!(
         !has_earlier_backups(state, planned),
         "it has earlier backups, which a user may want to restore first"
