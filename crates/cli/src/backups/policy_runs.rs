@@ -6,10 +6,9 @@ use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::restore::Backup;
 use kube::ResourceExt as _;
 
-use crate::backups::catalog::{catalog, imminent_request, usable_repositories};
+use crate::backups::catalog::{listing, usable_repositories};
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
-use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
 
@@ -67,14 +66,14 @@ pub async fn history(
     Ok(all)
 }
 
-/// Whether the Snapshot's repository is known to be due for a scan, and can therefore have backups without a Snapshot.
+/// Whether the Snapshot's repository is known to have an incomplete list of the namespace's backups.
 pub async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
     let view = snapshots::view_of(snapshot).ok();
     let Some(key) = view.and_then(|view| view.recorded_repository()) else {
         return false;
     };
     match AnyObject::named(connection, &format!("{}/{}", key.kind(), key.name())).await {
-        Ok(repository) => imminent_request(&catalog(&repository), clock::now()).is_some(),
+        Ok(repository) => !listing(&repository, &connection.namespace).is_complete(),
         Err(_) => {
             let usable = usable_repositories(connection).await.unwrap_or_default();
             usable

@@ -3,10 +3,12 @@
 use anyhow::Result;
 use holdfast_api::Snapshot;
 use holdfast_core::command::Command;
+use holdfast_core::history::Choice;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
+use crate::backups::policy_runs::awaits_scan;
 use crate::backups::selection::SelectedBackup;
 use crate::backups::snapshots::{self, argument, describe};
 use crate::client::connect::Connection;
@@ -59,6 +61,12 @@ pub async fn review(
         .filter_map(|newest| Some((snapshots::pvc(newest)?, &**newest)))
     {
         let history = PvcHistory::new(pvc, &all, &pvcs, &policies);
+        let is_listed = !awaits_scan(connection, newest).await;
+        if let Choice::ListIncomplete(_) = history.history.choose(at, is_listed) {
+            transcript::warn(&format!(
+                "the repository has not listed all backups yet, so PVC {pvc} may have a newer one, or one with lost data."
+            ));
+        }
         let replacement = history.replacement(newest, at);
         if let Some(earlier) = replacement {
             tell!(

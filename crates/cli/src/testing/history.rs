@@ -156,6 +156,9 @@ async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
     env.set_files("data", &[("fresh", 700 << 20)]);
     env.put("snapshotpolicies/wiki", json!({ "spec": spec }));
     env.ok("backup wiki").await;
+    env.run("rollback pvc/data")
+        .await
+        .assert_has("has not listed all backups");
     env.delete("namespaces/shop");
     env.clear_faults();
     env.advance("2m").await;

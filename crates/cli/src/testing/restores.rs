@@ -54,7 +54,7 @@ async fn second_recovery_waits_for_the_restores_of_the_first() {
 async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
     let env = TestEnv::protected().await;
     env.stop_operator().await;
-    let due = json!({ "since": env.now(), "at": env.now() });
+    let due = json!({ "shop": { "since": env.now() } });
     for (flags, origin, scan_due, field) in [
         ("--to copy", "manual", None, "snapshotRef"),
         ("--to copy", "adopted", None, "fromPolicy"),
@@ -69,7 +69,7 @@ async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
         );
         env.put(
             "repositories/nas",
-            json!({ "status": { "catalog": { "scanDue": scan_due } } }),
+            json!({ "status": { "catalog": { "incompleteNamespaces": scan_due } } }),
         );
         env.run(&format!("restore wiki {flags} --name r --timeout 1s --yes"))
             .await;
