@@ -9,7 +9,6 @@ use holdfast_cache::keys::ObjectKey;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt as _;
 
 use super::namespace::NamespaceObjects;
 use super::protection::{self, LostPolicy};

@@ -54,7 +54,7 @@ async fn second_recovery_waits_for_the_restores_of_the_first() {
 async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
     let env = TestEnv::protected().await;
     env.stop_operator().await;
-    let due = json!({ "shop": { "since": env.now() } });
+    let due = json!({ "shop": { "time": env.now() } });
     for (flags, origin, scan_due, field) in [
         ("--to copy", "manual", None, "snapshotRef"),
         ("--to copy", "adopted", None, "fromPolicy"),
