@@ -473,7 +473,7 @@ impl Inventory {
     pub fn unprotected_pvcs(&self) -> Vec<&PersistentVolumeClaim> {
         let backups = self
             .iter::<Snapshot>()
-            .filter(|snapshot| snapshots::is_restore_point(snapshot));
+            .filter(|snapshot| snapshots::id(snapshot).is_some());
         let backed_up: BTreeSet<_> = backups
             .map(|snapshot| (snapshot.metadata.namespace.as_deref(), snapshots::pvc(snapshot)))
             .collect();

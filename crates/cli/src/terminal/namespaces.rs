@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::terminal::prompt;
 use crate::terminal::submit::Flags;
-pub use crate::workloads::namespaces::is_system;
+use crate::workloads::namespaces::is_system;
 
 /// What root changes, for every question about it.
 pub const ROOT_CONSEQUENCES: &str = "Without root, backups and restores work only if one other user owns all files. \

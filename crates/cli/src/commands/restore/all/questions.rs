@@ -17,6 +17,7 @@ use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection::Setting;
 use crate::terminal::{choose, namespaces, prompt};
+use crate::workloads::namespaces::is_system;
 
 /// The action for a PVC about which the user has answered no.
 const DECLINED: Action<'_> = Action::Skip("You chose to leave it out.");
@@ -59,7 +60,7 @@ pub fn includes(
     if !flags.all_namespaces || recovery.consent.namespaces.contains(name) {
         return Ok(true);
     }
-    let (doubt, mut answer) = if namespaces::is_system(name) && flags.system_namespaces != Some(true) {
+    let (doubt, mut answer) = if is_system(name) && flags.system_namespaces != Some(true) {
         ("It is a system namespace.".to_owned(), flags.system_namespaces)
     } else if recovery.backups.is_fallback(name) {
         (
