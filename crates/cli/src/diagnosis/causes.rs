@@ -266,6 +266,9 @@ impl<'a> Subject<'a> {
             Some(Reason::BackupsOverdue | Reason::NoBackup) => {
                 let vanished = Fact::Shared(repository, self.finding.namespace(), Reason::SnapshotVanished);
                 facts.extend([Fact::BackupsStopped(related), vanished, no_operator]);
+                for lost in [Reason::RepositoryNotInitialized, Reason::RepositoryReplaced] {
+                    facts.extend(reported_by_owner(lost.into()));
+                }
             }
             Some(Reason::PolicyNotReady) => facts.extend(policy.map(Fact::NotReady)),
             Some(Reason::RepositoryNotReady | Reason::MaintenancePending | Reason::SnapshotVanished) => {

@@ -216,7 +216,10 @@ async fn unreachable_backup_is_not_good_until_its_storage_is_connected_again() {
         let health = env.get("snapshotpolicies/wiki")["status"]["health"].take();
         assert_eq!(health["pvcs"][0]["lastGoodBackup"], Value::Null);
         let remedy = if is_deleted { "--existing" } else { "spec.backend" };
-        env.run("doctor").await.assert_has(remedy);
+        env.run("doctor")
+            .await
+            .assert_has(remedy)
+            .assert_has("\n1 error, ");
         env.run(&format!("restore snapshot/{first} --to copy"))
             .await
             .assert_has(remedy);
