@@ -1,5 +1,6 @@
 //! Tests of how stopped backups are reported, brought back and accepted.
 
+use holdfast_protocol::metadata::PROTECTION_TAG;
 use serde_json::{Value, json};
 
 use super::TestEnv;
@@ -85,6 +86,29 @@ async fn protect_all_brings_back_a_schedule_that_never_ran() {
         env.ok("protect --all -A --yes").await.assert_has("Flux");
         assert_eq!(crons(&env), [CRON]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn protect_waits_for_the_record_and_yes_confirms_no_forged_setting() {
+    let env = protected().await;
+    env.ok("backup wiki").await;
+    env.edit_backups(|backup| {
+        let hook = json!({ "podSelector": { "matchLabels": { "app": "wiki" } }, "command": ["steal"] });
+        let mut record: Value = serde_json::from_str(&backup.tags[PROTECTION_TAG]).unwrap();
+        record["hooks"] = json!({ "beforeSnapshot": [{ "workloadExec": hook }] });
+        record["retention"] = json!({ "keepLatest": 1 });
+        record["user"] = json!({ "privilegedMode": true });
+        backup.tags.insert(PROTECTION_TAG.to_owned(), record.to_string());
+    });
+    env.confine_to("shop");
+    env.delete(SCHEDULE);
+    env.delete(POLICY);
+    tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+    env.ok("protect deployment/wiki --yes").await.assert_has("steal");
+    assert_eq!(crons(&env), [CRON]);
+    let spec = env.get(POLICY)["spec"].take();
+    assert!(spec["hooks"].is_null() && spec["retention"].is_null(), "{spec}");
+    assert_ne!(spec["mover"]["privilegedMode"], true);
 }
 
 #[tokio::test(start_paused = true)]

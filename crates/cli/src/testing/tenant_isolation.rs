@@ -148,6 +148,10 @@ async fn held_deletions_concern_only_their_namespace() {
 #[tokio::test(start_paused = true)]
 async fn namespace_with_its_own_storage_key_receives_only_the_password() {
     let env = shared(&["shop"]).await;
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "execution": { "mode": "InNamespace" } } }),
+    );
     let narrow = "bmFycm93";
     env.put(
         "secrets/keys",

@@ -205,6 +205,9 @@ async fn resume_stopped(
     groups: &[Group],
 ) -> Result<Option<String>> {
     let is_named = |pvc: &String| groups.iter().any(|group| group.pvcs.contains(pvc));
+    if state.unprotected().iter().any(is_named) {
+        recorded::wait_for_records(connection, state, args).await?;
+    }
     let stopped = recorded::find(state, args, is_named);
     if stopped.is_empty() {
         return Ok(None);

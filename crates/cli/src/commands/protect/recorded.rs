@@ -2,6 +2,7 @@
 //! (`docs/design/health.md#stopped-backups`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_api::protection::{Manager, RecordedProtection};
@@ -25,6 +26,42 @@ use crate::recovery::protection::{self, LostPolicy, Setting};
 use crate::recovery::{review, write};
 use crate::terminal::output::print;
 use crate::terminal::prompt;
+
+/// How often to check whether a scan has listed the backups, which usually takes a minute.
+const LISTING_POLLS: u32 = 40;
+const LISTING_POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Updates `state` until a pending scan has ended, for at most two minutes. The settings of a policy that was just deleted
+/// are unknown before that scan.
+pub async fn wait_for_records(
+    connection: &Connection,
+    state: &mut NamespaceState,
+    args: &Args,
+) -> Result<()> {
+    // A repository that has never connected may not do so for long.
+    let is_connecting = state.inventory.all_objects().iter().any(|object| {
+        object.is_repository()
+            && object
+                .repository_status()
+                .is_none_or(|status| status.unique_id.is_none())
+    });
+    if is_connecting
+        || args.has_settings()
+        || args.flags.dry_run.is_some()
+        || !state.inventory.is_being_listed()
+    {
+        return Ok(());
+    }
+    args.flags.say("Waiting for the list of earlier backups.")?;
+    for _ in 0..LISTING_POLLS {
+        tokio::time::sleep(LISTING_POLL_INTERVAL).await;
+        *state = NamespaceState::read(connection).await?;
+        if !state.inventory.is_being_listed() {
+            break;
+        }
+    }
+    Ok(())
+}
 
 /// The policies that lack their schedules or one of the `wanted` PVCs, or that no longer exist. `--all` skips an
 /// accepted stop. For a named PVC, flags that describe a new policy or schedule take precedence over the record.
