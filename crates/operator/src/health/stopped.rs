@@ -125,10 +125,12 @@ impl<'a> Checker<'a> {
         {
             return None;
         }
+        // Renaming the repository does not start a new stop.
+        let is_former = |name: &str| policy.spec.repository_refs().all(|named| named.name != name);
         // The PVCs of a policy share the time, so that an acceptance also covers a PVC that is added later.
         let previous = published(policy).into_iter().flat_map(|health| &health.pvcs);
         let since = previous
-            .filter(|previous| previous.repository == entry.repository)
+            .filter(|previous| previous.repository == entry.repository || is_former(&previous.repository))
             .find_map(|previous| previous.stopped_since)
             .unwrap_or(self.now);
         entry.stopped_since = Some(since);
