@@ -11,7 +11,7 @@ const DATA: &str = "persistentvolumeclaims/data";
 /// Settles, and returns the reason of the PVC's first problem.
 async fn problem(env: &TestEnv) -> Value {
     env.settle().await;
-    env.get("snapshotpolicies/wiki")["status"]["health"]["pvcs"][0]["problems"][0]["reason"].take()
+    env.get("snapshotpolicies/wiki")["status"]["health"]["pvcs"][0]["problems"][0]["reason"].clone()
 }
 
 /// Restores the backup before the newest one with a manifest.
