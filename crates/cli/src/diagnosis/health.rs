@@ -80,7 +80,9 @@ impl Volume<'_> {
             .min_by_key(|problem| Severity::from(problem.severity));
         if !self.is_evaluated || index.inventory.operator.may_be_stopped() {
             State::new("Unknown", "Unknown", Tone::Warn)
-        } else if let Some(problem) = urgent {
+        } else if let Some(problem) = urgent
+            && (problem.severity == ProblemSeverity::Error || !self.is_being_listed(index, repository))
+        {
             let tone = match problem.severity {
                 ProblemSeverity::Error => Tone::Bad,
                 ProblemSeverity::Warning => Tone::Warn,

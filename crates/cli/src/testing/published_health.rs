@@ -169,7 +169,7 @@ async fn accepted_namespace_can_be_lost_again() {
     install(&env).await;
     let scan = json!({ "metadata": { "annotations": { names::SCAN_REQUESTED_AT: env.now() } } });
     env.put("clusterrepositories/nas", scan);
-    assert_eq!(problems(&env).await, "");
+    assert_eq!(problems(&env).await, "data BackupsStopped warning");
     delete(&env, &["namespaces/shop"]).await;
     assert_eq!(problems(&env).await, "shop NamespaceMissing");
 }

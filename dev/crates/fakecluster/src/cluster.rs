@@ -62,7 +62,7 @@ impl Cluster {
         cluster.put(&format!("nodes/{NODE}"), ready);
         let class = json!({ "metadata": { "annotations": { DEFAULT_CLASS: "true" } }, "provisioner": "example.com/disk" });
         cluster.put("storageclasses/standard", class);
-        for plural in ["snapshots", "deletedsnapshots"] {
+        for plural in ["snapshots", "deletedsnapshots", "snapshotpolicies"] {
             cluster.put(
                 &format!("customresourcedefinitions/{plural}.{}", names::GROUP),
                 json!({}),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 
@@ -35,11 +35,15 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
         }
     }
     findings.retain(|finding| {
+        // A schedule creates one more Snapshot after its repository is suspended.
+        let waits_for_repository =
+            finding.object.is::<Snapshot>() && finding.reason.is(Reason::RepositoryNotReady);
         let owner = match &finding.related.policy {
-            Some(policy) if finding.object.is::<SnapshotSchedule>() => policy,
+            Some(policy) if finding.object.is::<SnapshotSchedule>() || waits_for_repository => policy,
             Some(_) | None => &finding.object,
         };
-        let describes_stop = finding.reason.is(Reason::NoSchedule)
+        let describes_stop = waits_for_repository
+            || finding.reason.is(Reason::NoSchedule)
             || finding.reason.is(Reason::Suspended)
             || (finding.reason.is(Reason::PolicyNotReady) && index.get(owner).is_none());
         !(describes_stop && owners.contains(owner))

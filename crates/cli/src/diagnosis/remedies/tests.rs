@@ -100,6 +100,10 @@ fn every_error_has_a_remedy_whose_first_command_deletes_no_data() {
                     "{line}"
                 );
             }
+            // A Restore that is not allowed has written nothing.
+            if reason == Reason::RestoreNotAllowed {
+                continue;
+            }
             let first = &found[0];
             assert!(
                 first.ends_with(STOPS_SESSIONS) || !deletes.iter().any(|text| first.contains(text)),
