@@ -743,8 +743,11 @@ impl State {
             link(&mut self.policies_by_repository, repository, key.clone());
         }
         dirty.insert(Dirty::Policy(key.clone()));
-        // A schedule's `Ready` condition presents the health of its policies.
-        let summary = |p: &SnapshotPolicy| Some(p.status.as_ref()?.health.as_ref()?.summary.clone());
+        // A schedule's `Ready` condition presents the health of its policies, and a run waits while all PVCs are retired.
+        let summary = |p: &SnapshotPolicy| {
+            let health = p.status.as_ref()?.health.as_ref()?;
+            Some((health.summary.clone(), health.pvcs.iter().all(|pvc| pvc.retired)))
+        };
         if old.as_deref().and_then(summary) != summary(&new) {
             dirty.extend(self.schedules_of(&key));
         }

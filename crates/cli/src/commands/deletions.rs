@@ -192,8 +192,7 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
             command(
                 namespace
                     .into_iter()
-                    .fold(Command::new("undelete"), Command::namespace)
-                    .object(key)
+                    .fold(Command::new("undelete").object(key), Command::namespace)
             ),
             command(Command::new("approve").object(key)),
         ));

@@ -96,8 +96,9 @@ pub async fn report(
     {
         (ready, reason, message) = (false, state, problem);
     }
+    let is_retired = !observed.health.is_empty() && observed.health.iter().all(|pvc| pvc.entry.retired);
     ctx.metrics
-        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(!ready));
+        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(!ready && !is_retired));
     // The metric still reports the missing backups, but a deliberate pause must not fail a GitOps health check.
     if !ready && observed.policies_suspended {
         ready = true;

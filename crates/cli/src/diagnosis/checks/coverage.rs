@@ -87,7 +87,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
         || object.name.clone(),
         |workload| format!("{}/{}", workload.kind, workload.name),
     );
-    let protect = Command::new("protect").arg(target).scope(namespace.as_deref());
+    let protect = Command::new("protect").arg(target).namespace(namespace.as_ref()?);
     let overdue = auto_protect::overdue(inventory, pvc, now);
     let step = if has_policy {
         Step::new(protect, "adds it to the workload's policy")

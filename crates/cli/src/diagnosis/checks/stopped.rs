@@ -89,7 +89,9 @@ fn with_remedy(finding: Finding, owner: &ObjectName, pvcs: &BTreeSet<String>) ->
         Command::new("resume").object(owner).into()
     } else {
         Step::new(
-            Command::new("protect").args(pvcs).scope(finding.namespace()),
+            Command::new("protect")
+                .args(pvcs)
+                .namespace(finding.namespace().unwrap_or_default()),
             "brings back the recorded settings",
         )
     };

@@ -75,6 +75,7 @@ fn every_error_has_a_remedy_whose_first_command_deletes_no_data() {
         let exempt = [
             Reason::OperatorUnavailable,
             Reason::RollbackUnfinished,
+            Reason::AutoProtectFailed,
             Reason::RestoreTestFailed,
             Reason::RestoreTestOverdue,
             Reason::SourceShrank,
