@@ -238,17 +238,22 @@ impl<'a> Candidates<'a> {
         labels.zip(&self.all)
     }
 
-    /// The explanation, and the `commands` that restore each candidate. The earlier data comes first, because users paste
-    /// the first command.
+    /// The explanation, and the `commands` that restore each candidate: one for all backups, or one for each. The earlier
+    /// data comes first, because users paste the first command.
     pub fn offer(&self, commands: impl Fn(&[&Snapshot]) -> Vec<Command>) -> String {
         let mut text = format!("{}\nChoose the data to restore:", self.explanation);
         for (label, candidate) in self.labelled() {
             let backups: Vec<_> = candidate.values().copied().collect();
-            for command in commands(&backups) {
-                text += &format!(
-                    "\n    {}",
-                    command.comment(format!("{label}, {}", summary(&backups)))
-                );
+            let commands = commands(&backups);
+            let comments: Vec<_> = match commands.len() {
+                1 => vec![format!("{label}, {}", summary(&backups))],
+                _ => candidate
+                    .iter()
+                    .map(|(pvc, backup)| format!("{label} of PVC {pvc}, {}", summary(&[*backup])))
+                    .collect(),
+            };
+            for (command, comment) in commands.into_iter().zip(comments) {
+                text += &format!("\n    {}", command.comment(comment));
             }
         }
         text

@@ -1,6 +1,7 @@
 //! Finds the Snapshots among which [`holdfast_core::restore::choose`] chooses a run of a policy.
 
 use anyhow::Result;
+use holdfast_api::listing::Listing;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::restore::Backup;
@@ -66,20 +67,22 @@ pub async fn history(
     Ok(all)
 }
 
+/// The state of the namespace's list of backups in a repository, or `None` if the user cannot find out.
+pub async fn listing_in(connection: &Connection, repository: &RepositoryRef) -> Option<Listing> {
+    let name = &repository.name;
+    if let Ok(found) = AnyObject::named(connection, &format!("{}/{name}", repository.kind.as_str())).await {
+        return Some(listing(&found, &connection.namespace));
+    }
+    let usable = usable_repositories(connection).await.ok()??;
+    Some(usable.into_iter().find(|usable| usable.name == *name)?.listing)
+}
+
 /// Whether the Snapshot's repository is known to have an incomplete list of the namespace's backups.
 pub async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
-    let view = snapshots::view_of(snapshot).ok();
-    let Some(key) = view.and_then(|view| view.recorded_repository()) else {
+    let Some(repository) = snapshots::repository_ref(snapshot) else {
         return false;
     };
-    match AnyObject::named(connection, &format!("{}/{}", key.kind(), key.name())).await {
-        Ok(repository) => !listing(&repository, &connection.namespace).is_complete(),
-        Err(_) => {
-            let usable = usable_repositories(connection).await.unwrap_or_default();
-            usable
-                .iter()
-                .flatten()
-                .any(|usable| usable.name == key.name() && !usable.listing.is_complete())
-        }
-    }
+    listing_in(connection, repository)
+        .await
+        .is_some_and(|listing| !listing.is_complete())
 }

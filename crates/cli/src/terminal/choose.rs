@@ -1,14 +1,18 @@
 //! Lets the user choose between the earlier and the newer data of a PVC (`docs/design/plugin.md#choosing-a-backup`).
 
+use std::time::Duration;
+
 use anyhow::Result;
 use holdfast_api::Snapshot;
+use holdfast_api::listing::Listing;
 use holdfast_core::command::Command;
 use holdfast_core::history::Choice;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
+use tokio::time::{Instant, sleep};
 
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
-use crate::backups::policy_runs::awaits_scan;
+use crate::backups::policy_runs::{awaits_scan, listing_in};
 use crate::backups::selection::SelectedBackup;
 use crate::backups::snapshots::{self, argument, describe};
 use crate::client::connect::Connection;
@@ -16,6 +20,45 @@ use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::terminal::prompt;
 use crate::terminal::transcript::{self, tell};
+
+/// How long a command waits for a scan. It then chooses among the backups that are listed.
+const MAX_WAIT: Duration = Duration::from_mins(5);
+
+/// Waits for a scan that may reveal a loss, unless the user has named all `sources`. Returns whether it has waited, in
+/// which case the caller selects its backups again.
+pub async fn wait_for_scan(
+    connection: &Connection,
+    sources: &[SelectedBackup],
+    deadline: Option<Instant>,
+) -> bool {
+    let limit = Instant::now() + MAX_WAIT;
+    let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
+    let repositories =
+        sources.iter().filter_map(
+            |source| match (&source.proposed, &source.spec.source.from_policy) {
+                (Some(snapshot), _) => snapshots::repository_ref(snapshot),
+                (None, Some(_)) => source.spec.repository.as_ref().or(source
+                    .policy
+                    .as_ref()?
+                    .spec
+                    .repository_refs()
+                    .next()),
+                (None, None) => None,
+            },
+        );
+    let mut has_waited = false;
+    for repository in repositories {
+        while Instant::now() < deadline && listing_in(connection, repository).await == Some(Listing::Pending)
+        {
+            if !has_waited {
+                tell!("Waiting for the repository to list the backups. To start at once, name a Snapshot.");
+                has_waited = true;
+            }
+            sleep(Duration::from_secs(2)).await;
+        }
+    }
+    has_waited
+}
 
 /// What a command does with its backups.
 pub enum Access<'a> {

@@ -145,8 +145,8 @@ async fn command_that_only_reads_names_the_earlier_backup() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
+/// A cluster whose namespace was re-created and backed up, and whose scans stall.
+async fn redeployed_before_the_scan() -> TestEnv {
     let env = protected(&["data"]).await;
     let spec = env.get("snapshotpolicies/wiki")["spec"].take();
     env.set_fault(Op::List, Fault::Stall);
@@ -156,6 +156,24 @@ async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
     env.set_files("data", &[("fresh", 700 << 20)]);
     env.put("snapshotpolicies/wiki", json!({ "spec": spec }));
     env.ok("backup wiki").await;
+    env
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_that_writes_waits_for_the_scan_that_reveals_a_loss() {
+    for line in ["restore wiki --to copy", "rollback pvc/data --yes"] {
+        let env = redeployed_before_the_scan().await;
+        let (output, ()) = tokio::join!(env.run(line), async {
+            tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+            env.clear_faults();
+        });
+        assert_eq!(output.assert_has(EARLIER).code, 4);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
+    let env = redeployed_before_the_scan().await;
     env.run("rollback pvc/data")
         .await
         .assert_has("has not listed all backups");

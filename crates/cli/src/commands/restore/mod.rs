@@ -192,6 +192,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 /// it stays valid after retention has pruned the Snapshot.
 async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedBackup> {
     let mut source = args.backup.resolve(connection).await?;
+    if args.flags.dry_run.is_none()
+        && choose::wait_for_scan(connection, std::slice::from_ref(&source), args.flags.deadline()).await
+    {
+        source = args.backup.resolve(connection).await?;
+    }
     let command = &|backups: &[&Snapshot]| args.with_backups(backups).namespace(&connection.namespace);
     let access = match args.flags.dry_run {
         Some(_) => Access::Read,

@@ -20,8 +20,8 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{arguments, objects};
-use crate::terminal::choose::{Access, review};
-use crate::terminal::transcript;
+use crate::terminal::choose::{Access, review, wait_for_scan};
+use crate::terminal::{submit, transcript};
 
 /// An existing PVC and the backup that it returns to.
 pub struct Volume {
@@ -45,6 +45,9 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
         ..
     } = args;
     let mut sources = backups(connection, selection).await?;
+    if wait_for_scan(connection, &sources, args.timeout.and_then(submit::deadline)).await {
+        sources = backups(connection, selection).await?;
+    }
     for name in others {
         sources.extend(backups(connection, &Selection::named(name)).await?);
     }
