@@ -660,6 +660,12 @@ spec:
                 description: Limits the Jobs that use the repository at the same time.
                 nullable: true
                 properties:
+                  maxConcurrentDeleteJobs:
+                    description: Always met, because a repository runs one delete Job at a time.
+                    maximum: 100000.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   maxConcurrentJobs:
                     default: 0
                     description: >-
@@ -839,8 +845,9 @@ spec:
                 nullable: true
                 properties:
                   mode:
-                    description: A placement other than the default.
+                    description: Where Jobs run.
                     enum:
+                    - InNamespace
                     - Central
                     nullable: true
                     type: string
@@ -978,31 +985,41 @@ spec:
                         nullable: true
                         properties:
                           capacity:
-                            description: Size of the cache volume, such as 2Gi.
+                            description: See spec.moverDefaults.
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                          contentCacheSize:
+                            description: See spec.moverDefaults.
                             maxLength: 32
                             nullable: true
                             type: string
                           contentCacheSizeMb:
-                            description: Size of the content cache in MiB.
+                            description: See spec.moverDefaults.
                             maximum: 1048576.0
                             minimum: 1.0
                             nullable: true
                             type: integer
+                          metadataCacheSize:
+                            description: See spec.moverDefaults.
+                            maxLength: 32
+                            nullable: true
+                            type: string
                           metadataCacheSizeMb:
-                            description: Size of the metadata cache in MiB.
+                            description: See spec.moverDefaults.
                             maximum: 1048576.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           mode:
-                            description: Lifetime of the cache.
+                            description: See spec.moverDefaults.
                             enum:
                             - Ephemeral
                             - Persistent
                             nullable: true
                             type: string
                           storageClassName:
-                            description: StorageClass of the cache volume.
+                            description: See spec.moverDefaults.
                             maxLength: 253
                             minLength: 1
                             nullable: true
@@ -1012,6 +1029,10 @@ spec:
                         x-kubernetes-validations:
                         - message: spec.maintenance.mover.cache.capacity must be a size such as 5Gi
                           rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                        - message: "spec.maintenance.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
+                          rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                        - message: "spec.maintenance.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
+                          rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
                       inheritSecurityContextFrom:
                         description: Not supported.
                         type: object
@@ -1045,94 +1066,86 @@ spec:
                         nullable: true
                         properties:
                           appArmorProfile:
-                            description: appArmorProfile is the AppArmor options to use by the containers in this pod.
+                            description: See spec.moverDefaults.
                             properties:
                               localhostProfile:
-                                description: localhostProfile indicates a profile loaded on the node that should be used.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: type indicates which kind of AppArmor profile will be applied.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           fsGroup:
-                            description: A special supplemental group that applies to all containers in a pod.
+                            description: See spec.moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           fsGroupChangePolicy:
-                            description: >-
-                              fsGroupChangePolicy defines behavior of changing ownership and permission of
-                              the volume before being exposed inside Pod.
+                            description: See spec.moverDefaults.
                             enum:
                             - OnRootMismatch
                             - Always
                             type: string
                           runAsGroup:
-                            description: The GID to run the entrypoint of the container process.
+                            description: See spec.moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
-                            description: Indicates that the container must run as a non-root user.
+                            description: See spec.moverDefaults.
                             type: boolean
                           runAsUser:
-                            description: The UID to run the entrypoint of the container process.
+                            description: See spec.moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           seLinuxChangePolicy:
-                            description: >-
-                              seLinuxChangePolicy defines how the container's SELinux label is applied to all
-                              volumes used by the Pod.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           seLinuxOptions:
-                            description: The SELinux context to be applied to all containers.
+                            description: See spec.moverDefaults.
                             properties:
                               level:
-                                description: Level is SELinux level label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               role:
-                                description: Role is a SELinux role label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: Type is a SELinux type label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               user:
-                                description: User is a SELinux user label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
-                            description: The seccomp options to use by the containers in this pod.
+                            description: See spec.moverDefaults.
                             properties:
                               localhostProfile:
-                                description: >-
-                                  localhostProfile indicates a profile defined in a file on the node should be
-                                  used.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: type indicates which kind of seccomp profile will be applied.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           supplementalGroups:
-                            description: >-
-                              A list of groups applied to the first process run in each container, in
-                              addition to the container's primary GID and fsGroup (if specified).
+                            description: See spec.moverDefaults.
                             items:
                               format: int64
                               maximum: 9007199254740992.0
@@ -1141,20 +1154,20 @@ spec:
                             maxItems: 32
                             type: array
                           supplementalGroupsPolicy:
-                            description: Defines how supplemental groups of the first container processes are calculated.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           sysctls:
-                            description: Sysctls hold a list of namespaced sysctls used for the pod.
+                            description: See spec.moverDefaults.
                             items:
-                              description: Sysctl defines a kernel parameter to be set
+                              description: See spec.moverDefaults.
                               properties:
                                 name:
-                                  description: Name of a property to set
+                                  description: See spec.moverDefaults.
                                   maxLength: 4096
                                   type: string
                                 value:
-                                  description: Value of a property to set
+                                  description: See spec.moverDefaults.
                                   maxLength: 4096
                                   type: string
                               required:
@@ -1164,26 +1177,21 @@ spec:
                             maxItems: 64
                             type: array
                           windowsOptions:
-                            description: The Windows specific settings applied to all containers.
+                            description: See spec.moverDefaults.
                             properties:
                               gmsaCredentialSpec:
-                                description: >-
-                                  GMSACredentialSpec is where the GMSA admission webhook
-                                  (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
-                                  by the GMSACredentialSpecName field.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
-                                description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               hostProcess:
-                                description: >-
-                                  HostProcess determines if a container should be run as a 'Host Process'
-                                  container.
+                                description: See spec.moverDefaults.
                                 type: boolean
                               runAsUserName:
-                                description: The UserName in Windows to run the entrypoint of the container process.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
@@ -1232,36 +1240,34 @@ spec:
                         nullable: true
                         properties:
                           allowPrivilegeEscalation:
-                            description: >-
-                              AllowPrivilegeEscalation controls whether a process can gain more privileges
-                              than its parent process.
+                            description: See spec.moverDefaults.
                             type: boolean
                           appArmorProfile:
-                            description: appArmorProfile is the AppArmor options to use by this container.
+                            description: See spec.moverDefaults.
                             properties:
                               localhostProfile:
-                                description: localhostProfile indicates a profile loaded on the node that should be used.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: type indicates which kind of AppArmor profile will be applied.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           capabilities:
-                            description: The capabilities to add/drop when running containers.
+                            description: See spec.moverDefaults.
                             properties:
                               add:
-                                description: Added capabilities
+                                description: See spec.moverDefaults.
                                 items:
                                   maxLength: 4096
                                   type: string
                                 maxItems: 64
                                 type: array
                               drop:
-                                description: Removed capabilities
+                                description: See spec.moverDefaults.
                                 items:
                                   maxLength: 4096
                                   type: string
@@ -1269,87 +1275,80 @@ spec:
                                 type: array
                             type: object
                           privileged:
-                            description: Run container in privileged mode.
+                            description: See spec.moverDefaults.
                             type: boolean
                           procMount:
-                            description: procMount denotes the type of proc mount to use for the containers.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           readOnlyRootFilesystem:
-                            description: Whether this container has a read-only root filesystem.
+                            description: See spec.moverDefaults.
                             type: boolean
                           runAsGroup:
-                            description: The GID to run the entrypoint of the container process.
+                            description: See spec.moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
-                            description: Indicates that the container must run as a non-root user.
+                            description: See spec.moverDefaults.
                             type: boolean
                           runAsUser:
-                            description: The UID to run the entrypoint of the container process.
+                            description: See spec.moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           seLinuxOptions:
-                            description: The SELinux context to be applied to the container.
+                            description: See spec.moverDefaults.
                             properties:
                               level:
-                                description: Level is SELinux level label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               role:
-                                description: Role is a SELinux role label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: Type is a SELinux type label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               user:
-                                description: User is a SELinux user label that applies to the container.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
-                            description: The seccomp options to use by this container.
+                            description: See spec.moverDefaults.
                             properties:
                               localhostProfile:
-                                description: >-
-                                  localhostProfile indicates a profile defined in a file on the node should be
-                                  used.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: type indicates which kind of seccomp profile will be applied.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           windowsOptions:
-                            description: The Windows specific settings applied to all containers.
+                            description: See spec.moverDefaults.
                             properties:
                               gmsaCredentialSpec:
-                                description: >-
-                                  GMSACredentialSpec is where the GMSA admission webhook
-                                  (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
-                                  by the GMSACredentialSpecName field.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
-                                description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                               hostProcess:
-                                description: >-
-                                  HostProcess determines if a container should be run as a 'Host Process'
-                                  container.
+                                description: See spec.moverDefaults.
                                 type: boolean
                               runAsUserName:
-                                description: The UserName in Windows to run the entrypoint of the container process.
+                                description: See spec.moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
@@ -1370,27 +1369,25 @@ spec:
                             triple <key,value,effect> using the matching operator <operator>.
                           properties:
                             effect:
-                              description: Effect indicates the taint effect to match.
+                              description: See spec.moverDefaults.
                               maxLength: 4096
                               type: string
                             key:
-                              description: Key is the taint key that the toleration applies to.
+                              description: See spec.moverDefaults.
                               maxLength: 4096
                               type: string
                             operator:
-                              description: Operator represents a key's relationship to the value.
+                              description: See spec.moverDefaults.
                               maxLength: 4096
                               type: string
                             tolerationSeconds:
-                              description: >-
-                                TolerationSeconds represents the period of time the toleration (which must be
-                                of effect NoExecute, otherwise this field is ignored) tolerates the taint.
+                              description: See spec.moverDefaults.
                               format: int64
                               maximum: 9007199254740992.0
                               minimum: -9007199254740992.0
                               type: integer
                             value:
-                              description: Value is the taint value the toleration matches to.
+                              description: See spec.moverDefaults.
                               maxLength: 4096
                               type: string
                           type: object
@@ -1544,12 +1541,22 @@ spec:
                         maxLength: 32
                         nullable: true
                         type: string
+                      contentCacheSize:
+                        description: "`contentCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       contentCacheSizeMb:
                         description: Size of the content cache in MiB.
                         maximum: 1048576.0
                         minimum: 1.0
                         nullable: true
                         type: integer
+                      metadataCacheSize:
+                        description: "`metadataCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       metadataCacheSizeMb:
                         description: Size of the metadata cache in MiB.
                         maximum: 1048576.0
@@ -1574,6 +1581,10 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.moverDefaults.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                    - message: "spec.moverDefaults.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                    - message: "spec.moverDefaults.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
                   nodeSelector:
                     additionalProperties:
                       maxLength: 63
@@ -1952,8 +1963,12 @@ spec:
                         enum:
                         - Auto
                         - Disabled
+                        - Required
                         type: string
                     type: object
+                    x-kubernetes-validations:
+                    - message: "spec.moverDefaults.sourceColocation.mode: Required is not supported by this release: use Auto"
+                      rule: "!has(self.mode) || self.mode != 'Required'"
                   throttle:
                     description: >-
                       Bandwidth limits of each Job. Kopia only, and only in a repository's
@@ -2243,94 +2258,86 @@ spec:
                     nullable: true
                     properties:
                       appArmorProfile:
-                        description: appArmorProfile is the AppArmor options to use by the containers in this pod.
+                        description: See spec.moverDefaults.
                         properties:
                           localhostProfile:
-                            description: localhostProfile indicates a profile loaded on the node that should be used.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: type indicates which kind of AppArmor profile will be applied.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       fsGroup:
-                        description: A special supplemental group that applies to all containers in a pod.
+                        description: See spec.moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
-                        description: >-
-                          fsGroupChangePolicy defines behavior of changing ownership and permission of
-                          the volume before being exposed inside Pod.
+                        description: See spec.moverDefaults.
                         enum:
                         - OnRootMismatch
                         - Always
                         type: string
                       runAsGroup:
-                        description: The GID to run the entrypoint of the container process.
+                        description: See spec.moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
-                        description: Indicates that the container must run as a non-root user.
+                        description: See spec.moverDefaults.
                         type: boolean
                       runAsUser:
-                        description: The UID to run the entrypoint of the container process.
+                        description: See spec.moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
-                        description: >-
-                          seLinuxChangePolicy defines how the container's SELinux label is applied to all
-                          volumes used by the Pod.
+                        description: See spec.moverDefaults.
                         maxLength: 4096
                         type: string
                       seLinuxOptions:
-                        description: The SELinux context to be applied to all containers.
+                        description: See spec.moverDefaults.
                         properties:
                           level:
-                            description: Level is SELinux level label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           role:
-                            description: Role is a SELinux role label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: Type is a SELinux type label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           user:
-                            description: User is a SELinux user label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
-                        description: The seccomp options to use by the containers in this pod.
+                        description: See spec.moverDefaults.
                         properties:
                           localhostProfile:
-                            description: >-
-                              localhostProfile indicates a profile defined in a file on the node should be
-                              used.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: type indicates which kind of seccomp profile will be applied.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       supplementalGroups:
-                        description: >-
-                          A list of groups applied to the first process run in each container, in
-                          addition to the container's primary GID and fsGroup (if specified).
+                        description: See spec.moverDefaults.
                         items:
                           format: int64
                           maximum: 9007199254740992.0
@@ -2339,20 +2346,20 @@ spec:
                         maxItems: 32
                         type: array
                       supplementalGroupsPolicy:
-                        description: Defines how supplemental groups of the first container processes are calculated.
+                        description: See spec.moverDefaults.
                         maxLength: 4096
                         type: string
                       sysctls:
-                        description: Sysctls hold a list of namespaced sysctls used for the pod.
+                        description: See spec.moverDefaults.
                         items:
-                          description: Sysctl defines a kernel parameter to be set
+                          description: See spec.moverDefaults.
                           properties:
                             name:
-                              description: Name of a property to set
+                              description: See spec.moverDefaults.
                               maxLength: 4096
                               type: string
                             value:
-                              description: Value of a property to set
+                              description: See spec.moverDefaults.
                               maxLength: 4096
                               type: string
                           required:
@@ -2362,26 +2369,21 @@ spec:
                         maxItems: 64
                         type: array
                       windowsOptions:
-                        description: The Windows specific settings applied to all containers.
+                        description: See spec.moverDefaults.
                         properties:
                           gmsaCredentialSpec:
-                            description: >-
-                              GMSACredentialSpec is where the GMSA admission webhook
-                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
-                              by the GMSACredentialSpecName field.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
-                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           hostProcess:
-                            description: >-
-                              HostProcess determines if a container should be run as a 'Host Process'
-                              container.
+                            description: See spec.moverDefaults.
                             type: boolean
                           runAsUserName:
-                            description: The UserName in Windows to run the entrypoint of the container process.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object
@@ -2429,36 +2431,34 @@ spec:
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
-                        description: >-
-                          AllowPrivilegeEscalation controls whether a process can gain more privileges
-                          than its parent process.
+                        description: See spec.moverDefaults.
                         type: boolean
                       appArmorProfile:
-                        description: appArmorProfile is the AppArmor options to use by this container.
+                        description: See spec.moverDefaults.
                         properties:
                           localhostProfile:
-                            description: localhostProfile indicates a profile loaded on the node that should be used.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: type indicates which kind of AppArmor profile will be applied.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       capabilities:
-                        description: The capabilities to add/drop when running containers.
+                        description: See spec.moverDefaults.
                         properties:
                           add:
-                            description: Added capabilities
+                            description: See spec.moverDefaults.
                             items:
                               maxLength: 4096
                               type: string
                             maxItems: 64
                             type: array
                           drop:
-                            description: Removed capabilities
+                            description: See spec.moverDefaults.
                             items:
                               maxLength: 4096
                               type: string
@@ -2466,87 +2466,80 @@ spec:
                             type: array
                         type: object
                       privileged:
-                        description: Run container in privileged mode.
+                        description: See spec.moverDefaults.
                         type: boolean
                       procMount:
-                        description: procMount denotes the type of proc mount to use for the containers.
+                        description: See spec.moverDefaults.
                         maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
-                        description: Whether this container has a read-only root filesystem.
+                        description: See spec.moverDefaults.
                         type: boolean
                       runAsGroup:
-                        description: The GID to run the entrypoint of the container process.
+                        description: See spec.moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
-                        description: Indicates that the container must run as a non-root user.
+                        description: See spec.moverDefaults.
                         type: boolean
                       runAsUser:
-                        description: The UID to run the entrypoint of the container process.
+                        description: See spec.moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
-                        description: The SELinux context to be applied to the container.
+                        description: See spec.moverDefaults.
                         properties:
                           level:
-                            description: Level is SELinux level label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           role:
-                            description: Role is a SELinux role label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: Type is a SELinux type label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           user:
-                            description: User is a SELinux user label that applies to the container.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
-                        description: The seccomp options to use by this container.
+                        description: See spec.moverDefaults.
                         properties:
                           localhostProfile:
-                            description: >-
-                              localhostProfile indicates a profile defined in a file on the node should be
-                              used.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: type indicates which kind of seccomp profile will be applied.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       windowsOptions:
-                        description: The Windows specific settings applied to all containers.
+                        description: See spec.moverDefaults.
                         properties:
                           gmsaCredentialSpec:
-                            description: >-
-                              GMSACredentialSpec is where the GMSA admission webhook
-                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
-                              by the GMSACredentialSpecName field.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
-                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                           hostProcess:
-                            description: >-
-                              HostProcess determines if a container should be run as a 'Host Process'
-                              container.
+                            description: See spec.moverDefaults.
                             type: boolean
                           runAsUserName:
-                            description: The UserName in Windows to run the entrypoint of the container process.
+                            description: See spec.moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object
@@ -2673,6 +2666,25 @@ spec:
                     description: Consecutive failed scans.
                     minimum: 0.0
                     type: integer
+                  incompleteNamespaces:
+                    additionalProperties:
+                      description: Why a namespace may lack Snapshots.
+                      properties:
+                        error:
+                          description: Error that kept the last scan from creating a Snapshot.
+                          nullable: true
+                          type: string
+                        time:
+                          description: Last time a Snapshot was removed without its data, or could not be created.
+                          format: date-time
+                          type: string
+                      required:
+                      - time
+                      type: object
+                    description: >-
+                      Namespaces that may lack Snapshots until the next scan, at most 500. The key
+                      `*` stands for all namespaces.
+                    type: object
                   journalConfigMaps:
                     description: ConfigMaps that record retained backups. Used to detect their loss.
                     items:
@@ -2840,14 +2852,15 @@ spec:
                       Namespaces with PVCs whose backups have no Snapshot objects for this
                       repository, at most 2000. For a ClusterRepository, the namespace does not exist or is not
                       allowed. For a Repository, it has the objects. A name of the form
-                      `NAMESPACE.CLUSTER` stands for the backups of another named cluster.
+                      `NAMESPACE.CLUSTER` stands for the backups of a cluster whose `identityDefaults.cluster` is
+                      CLUSTER.
                     items:
                       description: A namespace whose backups have no Snapshot objects.
                       properties:
                         name:
                           description: >-
-                            Name of the namespace, or `NAMESPACE.CLUSTER` for the backups of another named
-                            cluster.
+                            Name of the namespace, or `NAMESPACE.CLUSTER` for the backups of a cluster
+                            whose `identityDefaults.cluster` is CLUSTER.
                           type: string
                         needsRoot:
                           description: One of those backups ran as root, or only root can restore it.
@@ -3260,8 +3273,8 @@ spec:
                               reason:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
-                                  SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup or
-                                  RestoreTestFailed.
+                                  SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
+                                  RestoreTestFailed or BackupsStopped.
                                 type: string
                               restore:
                                 description: Restore that has the details.
@@ -3297,6 +3310,11 @@ spec:
                         retired:
                           description: The PVC does not exist, and a user has accepted that.
                           type: boolean
+                        stoppedSince:
+                          description: Since when the policy has been suspended or without its schedule.
+                          format: date-time
+                          nullable: true
+                          type: string
                       required:
                       - namespace
                       - pvc
@@ -3338,6 +3356,12 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              storage:
+                description: >-
+                  Hash of the storage location at the last successful connection. A replica has
+                  the same unique ID but another location.
+                nullable: true
+                type: string
               storageStats:
                 description: Last observed size of the repository.
                 nullable: true

@@ -137,6 +137,10 @@ spec:
                     description: Name of the SnapshotPolicy.
                     nullable: true
                     type: string
+                  provenance:
+                    description: The Snapshot's `status.provenance`.
+                    nullable: true
+                    type: string
                   pvc:
                     description: Name of the PVC that was backed up.
                     nullable: true
@@ -281,12 +285,6 @@ spec:
                   uniqueId:
                     description: Unique ID of the physical repository.
                     type: string
-                  unrestoredBackupTime:
-                    description: The Snapshot's `status.unrestoredBackupTime`.
-                    format: date-time
-                    nullable: true
-                    pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
-                    type: string
                   unverified:
                     description: The Snapshot recorded no unique ID, so its data may be in another repository.
                     type: boolean
@@ -372,6 +370,32 @@ spec:
                 required:
                 - reason
                 - since
+                type: object
+              repository:
+                description: Repository object that has taken the place of `spec.snapshot.repository`.
+                nullable: true
+                properties:
+                  kind:
+                    default: Repository
+                    description: Repository (default) or ClusterRepository.
+                    enum:
+                    - Repository
+                    - ClusterRepository
+                    type: string
+                  name:
+                    description: Name of the repository.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  namespace:
+                    description: >-
+                      Namespace of the Repository. Defaults to this object's namespace. Not allowed
+                      for a ClusterRepository.
+                    maxLength: 63
+                    nullable: true
+                    type: string
+                required:
+                - name
                 type: object
             type: object
         required:

@@ -119,12 +119,22 @@ spec:
                         maxLength: 32
                         nullable: true
                         type: string
+                      contentCacheSize:
+                        description: "`contentCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       contentCacheSizeMb:
                         description: Size of the content cache in MiB. Defaults to 128.
                         maximum: 1048576.0
                         minimum: 1.0
                         nullable: true
                         type: integer
+                      metadataCacheSize:
+                        description: "`metadataCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       metadataCacheSizeMb:
                         description: Size of the metadata cache in MiB. Defaults to 512.
                         maximum: 1048576.0
@@ -154,6 +164,10 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                    - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                    - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
                   inheritSecurityContextFrom:
                     description: Not supported.
                     type: object

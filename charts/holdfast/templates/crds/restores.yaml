@@ -135,12 +135,22 @@ spec:
                         maxLength: 32
                         nullable: true
                         type: string
+                      contentCacheSize:
+                        description: "`contentCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       contentCacheSizeMb:
                         description: Size of the content cache in MiB. Defaults to 128.
                         maximum: 1048576.0
                         minimum: 1.0
                         nullable: true
                         type: integer
+                      metadataCacheSize:
+                        description: "`metadataCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       metadataCacheSizeMb:
                         description: Size of the metadata cache in MiB. Defaults to 512.
                         maximum: 1048576.0
@@ -170,6 +180,10 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                    - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                    - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
                   inheritSecurityContextFrom:
                     description: >-
                       Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit
@@ -1316,6 +1330,13 @@ spec:
                         nullable: true
                         type: integer
                     type: object
+                  earlierDataTime:
+                    description: >-
+                      Start time of an earlier backup whose data this one lacks, because the PVC was
+                      re-created or emptied in between. Unset if the Restore names its backup.
+                    format: date-time
+                    nullable: true
+                    type: string
                   identity:
                     description: Username, hostname and path of the backup.
                     nullable: true
@@ -1336,13 +1357,6 @@ spec:
                     type: object
                   kopiaSnapshotID:
                     description: Snapshot ID in the repository, for both Kopia and Restic.
-                    nullable: true
-                    type: string
-                  largerSnapshotTime:
-                    description: >-
-                      Start time of an earlier backup that is more than ten times as large, if the
-                      newest backup was selected.
-                    format: date-time
                     nullable: true
                     type: string
                   omitted:
@@ -1383,6 +1397,12 @@ spec:
                     default: "1970-01-01T00:00:00Z"
                     description: Time the backup was selected.
                     format: date-time
+                    type: string
+                  provenance:
+                    description: >-
+                      The backup's PVC and lineage, in the format of a Snapshot's
+                      `status.provenance`. A whole restore passes the lineage on.
+                    nullable: true
                     type: string
                   repository:
                     description: Repository or ClusterRepository in use.
@@ -1512,6 +1532,11 @@ spec:
                 description: PVC being restored.
                 nullable: true
                 properties:
+                  inPlace:
+                    description: >-
+                      The Job writes directly to the PVC of `spec.target.pvc`, because a
+                      ResourceQuota has no room for a temporary PVC.
+                    type: boolean
                   pvcPrime:
                     description: Temporary PVC that is populated before its volume is rebound to the target.
                     nullable: true

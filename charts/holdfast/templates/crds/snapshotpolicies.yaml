@@ -525,12 +525,22 @@ spec:
                         maxLength: 32
                         nullable: true
                         type: string
+                      contentCacheSize:
+                        description: "`contentCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       contentCacheSizeMb:
                         description: Size of the content cache in MiB. Defaults to 128.
                         maximum: 1048576.0
                         minimum: 1.0
                         nullable: true
                         type: integer
+                      metadataCacheSize:
+                        description: "`metadataCacheSizeMb` as a size, such as 1Gi."
+                        maxLength: 32
+                        nullable: true
+                        type: string
                       metadataCacheSizeMb:
                         description: Size of the metadata cache in MiB. Defaults to 512.
                         maximum: 1048576.0
@@ -560,6 +570,10 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                    - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                    - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
                   inheritSecurityContextFrom:
                     description: >-
                       Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit
@@ -1008,8 +1022,12 @@ spec:
                         enum:
                         - Auto
                         - Disabled
+                        - Required
                         type: string
                     type: object
+                    x-kubernetes-validations:
+                    - message: "spec.mover.sourceColocation.mode: Required is not supported by this release: use Auto"
+                      rule: "!has(self.mode) || self.mode != 'Required'"
                   throttle:
                     description: Not supported.
                     type: object
@@ -1782,8 +1800,8 @@ spec:
                               reason:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
-                                  SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup or
-                                  RestoreTestFailed. Later versions can add reasons.
+                                  SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
+                                  RestoreTestFailed or BackupsStopped. Later versions can add reasons.
                                 type: string
                               restore:
                                 description: Restore that has the details. It may have been deleted.
@@ -1819,10 +1837,49 @@ spec:
                         retired:
                           description: The PVC does not exist, and a user has accepted that.
                           type: boolean
+                        stoppedSince:
+                          description: >-
+                            Since when the policy has been suspended or without its schedule. Also set if a
+                            user has accepted that.
+                          format: date-time
+                          nullable: true
+                          type: string
                       required:
                       - namespace
                       - pvc
                       - repository
+                      type: object
+                    type: array
+                  schedules:
+                    description: >-
+                      Settings of at most 8 schedules that run the policy or, if none does, that last
+                      ran it.
+                    items:
+                      description: The recorded settings of a SnapshotSchedule.
+                      properties:
+                        cron:
+                          default: ""
+                          description: "`spec.schedule.cron`."
+                          type: string
+                        jitter:
+                          description: "`spec.schedule.jitter`."
+                          nullable: true
+                          type: string
+                        managedBy:
+                          description: A deployment tool that creates objects from its own manifests.
+                          enum:
+                          - Flux
+                          - ArgoCd
+                          - Helm
+                          nullable: true
+                          type: string
+                        suspend:
+                          description: "`spec.schedule.suspend`."
+                          type: boolean
+                        timezone:
+                          description: "`spec.schedule.timezone`."
+                          nullable: true
+                          type: string
                       type: object
                     type: array
                   summary:
@@ -2047,6 +2104,13 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
+                  exemptBackups:
+                    description: >-
+                      IDs of the backups that are kept because their PVC has lost their data. At most
+                      three for each PVC and repository.
+                    items:
+                      type: string
+                    type: array
                   lastPruneAt:
                     description: Time of the last prune.
                     format: date-time
@@ -2081,12 +2145,10 @@ spec:
                       Recent backup sizes of each source, from which retention detects that a source
                       shrank.
                     items:
-                      description: Recent backup sizes of one source in one repository.
+                      description: Recent backup sizes of one lineage of a source in one repository.
                       properties:
                         exempt:
-                          description: >-
-                            The backups that retention keeps because a later one was much smaller, or is of
-                            a re-created PVC.
+                          description: The backups that retention keeps because a later one was much smaller.
                           items:
                             description: The size of one backup.
                             properties:
@@ -2112,6 +2174,9 @@ spec:
                             - id
                             type: object
                           type: array
+                        lineage:
+                          description: ID of the lineage.
+                          type: string
                         recent:
                           default: []
                           description: The last ten backups, oldest first, including pruned ones.
@@ -2144,6 +2209,7 @@ spec:
                           description: The repository and the source path.
                           type: string
                       required:
+                      - lineage
                       - source
                       type: object
                     type: array

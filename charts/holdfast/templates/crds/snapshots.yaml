@@ -127,6 +127,10 @@ spec:
                     nullable: true
                     type: integer
                 type: object
+              mover:
+                description: Not supported.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               onScheduleDelete:
                 description: >-
                   Effect of deleting a Snapshot's owner on the data. Retain (default) keeps it.
@@ -208,6 +212,10 @@ spec:
                 required:
                 - name
                 type: object
+              source:
+                description: Not supported.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               tags:
                 additionalProperties:
                   maxLength: 256
@@ -217,6 +225,10 @@ spec:
                 type: object
             type: object
             x-kubernetes-validations:
+            - message: "spec.mover is not supported by this release: set spec.mover in the SnapshotPolicy"
+              rule: "!has(self.mover)"
+            - message: "spec.source is not supported by this release: name one of the policy's PVCs in spec.pvc"
+              rule: "!has(self.source)"
             - message: >-
                 spec.tags allows at most 10 tags; keys must have 1 to 63 bytes, contain no ':'
                 or '=' and not start with kopiur or holdfast; values must have at most 256 bytes
@@ -314,11 +326,6 @@ spec:
                   inconsistent:
                     description: A pod restarted between the hooks, so the backup is restored only by name.
                     type: boolean
-                  lastGoodBackupTime:
-                    description: Start of what was the PVC's last good backup when this backup began.
-                    format: date-time
-                    nullable: true
-                    type: string
                   otherCluster:
                     description: ID of the cluster that took the backup, unless that is this cluster.
                     nullable: true
@@ -329,6 +336,9 @@ spec:
                       of a source show them.
                     nullable: true
                     type: string
+                  scheduled:
+                    description: The settings in `protection` include a schedule.
+                    type: boolean
                   volume:
                     description: Size, StorageClass and modes of the PVC that was backed up.
                     nullable: true
@@ -713,6 +723,10 @@ spec:
                     nullable: true
                     type: integer
                 type: object
+              provenance:
+                description: "Which data the backup holds, as `key=value` pairs: the UIDs of the source PVC and its PersistentVolume, the lineage (where the data began), and the data that was given up. Unset if another tool took the backup."
+                nullable: true
+                type: string
               resolved:
                 description: Repository, sources and identity, fixed when the backup started.
                 nullable: true
@@ -808,6 +822,12 @@ spec:
                           type: string
                       type: object
                     type: array
+                  storage:
+                    description: >-
+                      The repository's `status.storage`. If the repository object is deleted, one
+                      with the same unique ID and storage takes its place.
+                    nullable: true
+                    type: string
                   uniqueId:
                     description: Unique id of the physical repository.
                     nullable: true
@@ -1071,11 +1091,6 @@ spec:
                     nullable: true
                     type: string
                 type: object
-              unrestoredBackupTime:
-                description: "Set if the PVC had been re-created and not restored: the start of the last good backup, whose data this one lacks."
-                format: date-time
-                nullable: true
-                type: string
             type: object
         required:
         - spec
