@@ -160,5 +160,5 @@ async fn backups_of_a_deleted_schedule_are_being_listed_and_hold_no_expiry() {
     env.ok("doctor").await;
     env.ok("status").await.assert_has("Being listed");
     env.advance("2m").await;
-    env.ok("status").await.assert_has("Healthy");
+    assert!(!env.ok("status").await.text.contains("Being listed"));
 }

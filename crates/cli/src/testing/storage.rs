@@ -218,7 +218,11 @@ async fn unreachable_backup_is_not_good_until_its_storage_is_connected_again() {
         let remedy = if is_deleted { "--existing" } else { "spec.backend" };
         env.run("doctor")
             .await
-            .assert_has(remedy)
+            .assert_has(if is_deleted {
+                remedy
+            } else {
+                "RepositoryNotInitialized"
+            })
             .assert_has("\n1 error, ");
         env.run(&format!("restore snapshot/{first} --to copy"))
             .await

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// What a Snapshot, a bin entry or a Restore records about where a backup is.
 pub struct Address<'a> {
-    /// The namespace that owns the backup.
+    /// The namespace whose access to repositories applies.
     pub namespace: &'a str,
     pub repository: RepositoryKey,
     pub unique_id: &'a str,

@@ -120,7 +120,7 @@ async fn observe_repository(ctx: &Context, facts: &mut RestoreFacts) -> Result<(
 fn reader(ctx: &Context, facts: &RestoreFacts) -> Option<Arc<RepositoryView>> {
     let resolved = facts.resolved()?;
     let address = Address {
-        namespace: facts.source_namespace(),
+        namespace: facts.namespace(),
         repository: facts.repository_key()?,
         unique_id: resolved.unique_id.as_deref()?,
         storage: None,

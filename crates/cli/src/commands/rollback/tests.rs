@@ -130,10 +130,7 @@ async fn backup_that_the_check_looked_up_is_the_one_restored() {
     );
     expect(&env, ROLLBACK, DONE, ALL_STEPS).await;
     let source = &env.list("restores")[0]["spec"]["source"];
-    assert_eq!(
-        source["identity"]["snapshotID"],
-        backup["status"]["snapshot"]["kopiaSnapshotID"]
-    );
+    assert_eq!(source["snapshotRef"]["name"], backup["metadata"]["name"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -541,7 +541,7 @@ async fn repository_that_cannot_be_listed_makes_the_recovery_incomplete() {
     env.stop_operator().await;
     env.put(
         "repositories/nas",
-        json!({ "status": { "catalog": { "lastError": "timeout" } } }),
+        json!({ "status": { "catalog": { "lastError": "timeout", "failures": 1 } } }),
     );
     assert_eq!(env.run(RECOVER).await.code, 5);
 }
