@@ -201,6 +201,23 @@ async fn populator_takes_the_newest_backup_of_a_policy_that_has_moved() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn populator_names_earlier_data_in_a_former_repository() {
+    let env = TestEnv::protected().await;
+    let lost = env.list("snapshots")[0]["status"]["timing"]["startTime"].clone();
+    connect(&env, NEW, bucket("other")).await;
+    point_policy_at(&env, NEW).await;
+    env.delete("deployments/wiki");
+    delete(&env, PVC).await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    back_up(&env, "fresh").await;
+    recreate_with_populator(&env).await;
+    assert_eq!(
+        env.get("restores/fill")["status"]["resolved"]["earlierDataTime"],
+        lost
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn unreachable_backup_is_not_good_until_its_storage_is_connected_again() {
     for is_deleted in [true, false] {
         let env = TestEnv::protected().await;

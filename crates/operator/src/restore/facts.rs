@@ -78,6 +78,8 @@ pub struct Query {
     pub wanted: SnapshotQuery,
     /// The snapshot, if it is already known and the Job only reads what the backup recorded about its source.
     pub known: Option<Box<ResolvedRestore>>,
+    /// The start of the last backup with lost data, if it is in a repository that the Job does not search.
+    pub loss_elsewhere: Option<jiff::Timestamp>,
 }
 
 impl RestoreFacts {

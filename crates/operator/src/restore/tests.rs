@@ -68,6 +68,7 @@ fn repository(unique_id: &str) -> Arc<RepositoryView> {
 
 fn query() -> SourceLookup {
     SourceLookup::Query(Box::new(Query {
+        loss_elsewhere: None,
         repository: Some(RepositoryKey::Repository {
             namespace: "a".into(),
             name: "r".into(),

@@ -118,7 +118,9 @@ fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timest
         start_time: Some(found.start_time),
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
         provenance: found.provenance.clone(),
-        earlier_data_time: found.earlier_data_time,
+        earlier_data_time: found
+            .earlier_data_time
+            .or(query.loss_elsewhere.filter(|time| *time < found.start_time)),
         pinned_at: now,
         ..ResolvedRestore::default()
     };

@@ -4,7 +4,8 @@
 use super::approval;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, ResolvedTo};
+use crate::cache::{Cache, ResolvedTo, history};
+use crate::context::Context;
 use crate::repository_state::storage::Address;
 use crate::restore::facts::RestoreFacts;
 use holdfast_api::conditions::{self, HasConditions as _};
@@ -13,6 +14,7 @@ use holdfast_api::restore::{FromPolicy, OnMissingSnapshot};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::SourceId;
+use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -114,7 +116,24 @@ pub fn former(
     })
 }
 
-/// Whether the Snapshot is a backup of the source that `spec` can select.
+/// The start of the last backup before the source's oldest open loss, if a lookup in `searched` cannot see that backup.
+pub fn loss_elsewhere(
+    ctx: &Context,
+    namespace: &str,
+    spec: &FromPolicy,
+    searched: &RepositoryView,
+    source: &SourceId,
+) -> Option<Timestamp> {
+    let mut backups = ctx.cache.snapshots_in(namespace);
+    backups.retain(|view| is_candidate(view, spec, source));
+    let history = history::of_pvc(None, &backups, std::iter::empty(), ctx.clock.now());
+    let lost = &history.losses().first()?.backup;
+    let view = backups.iter().find(|view| view.key().name == lost.name)?;
+    (view.recorded_unique_id()? != searched.unique_id()?).then_some(lost.started_at)
+}
+
+/// Whether the Snapshot is a backup of the source that `spec` can select. Unlike [`SnapshotView::is_usable`], this
+/// includes unreachable and terminating Snapshots, whose data must also prevent an empty volume.
 fn is_candidate(view: &SnapshotView, spec: &FromPolicy, source: &SourceId) -> bool {
     let is_of_source = view.source().is_some_and(|recorded| match view.policy() {
         Some(policy) => policy.name == spec.name && recorded.path == source.path,
@@ -124,5 +143,6 @@ fn is_candidate(view: &SnapshotView, spec: &FromPolicy, source: &SourceId) -> bo
         && view.phase() != Some(SnapshotPhase::Failed)
         && !view.is_safety_backup()
         && !view.is_vanished()
+        && !view.is_inconsistent()
         && spec.as_of.is_none_or(|time| view.started_at() <= time)
 }

@@ -156,6 +156,7 @@ fn complete_or_look_up(
         repository: Some(repository),
         wanted,
         known: Some(Box::new(snapshot)),
+        loss_elsewhere: None,
     }))
 }
 
@@ -181,7 +182,7 @@ fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> So
         as_of,
         ..newest(username, hostname, source_path)
     };
-    authorize(ctx, facts, named_repository(facts), wanted)
+    authorize(ctx, facts, named_repository(facts), wanted, None)
 }
 
 fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> SourceLookup {
@@ -249,6 +250,9 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         }
         None => {}
     }
+    let loss_elsewhere = view
+        .as_ref()
+        .and_then(|view| repository::loss_elsewhere(ctx, namespace, spec, view, &source));
     let binned = view.as_ref().map_or_else(Vec::new, |view| {
         binned::ids_of(&ctx.cache, view, namespace, source.clone())
     });
@@ -274,7 +278,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         others: Some(others(ctx, repository.as_ref(), &policy)),
         ..newest(source.username, source.hostname, Some(source.path))
     };
-    authorize(ctx, facts, repository, wanted)
+    authorize(ctx, facts, repository, wanted, loss_elsewhere)
 }
 
 /// The query for the newest snapshot of a source.
@@ -357,6 +361,7 @@ fn authorize(
     facts: &RestoreFacts,
     repository: Option<RepositoryKey>,
     wanted: SnapshotQuery,
+    loss_elsewhere: Option<jiff::Timestamp>,
 ) -> SourceLookup {
     if let Some(view) = repository.as_ref().and_then(|key| ctx.cache.repository(key)) {
         let named = SourceIdentity {
@@ -378,6 +383,7 @@ fn authorize(
         repository,
         wanted,
         known: None,
+        loss_elsewhere,
     }))
 }
 
