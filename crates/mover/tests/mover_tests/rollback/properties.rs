@@ -100,13 +100,16 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             let found = path.symlink_metadata().unwrap();
+            // kopia rounds the time of a symlink that it writes up to a microsecond.
+            let precision = if found.is_symlink() { 1_000 } else { 1 };
+            let modified = found.modified().unwrap().duration_since(UNIX_EPOCH).unwrap();
             let description = format!(
-                "mode {:o}, owner {}:{}, {} links, {:?}, {} bytes of attribute names, contents {:?}, target {:?}",
+                "mode {:o}, owner {}:{}, {} links, time {}, {} bytes of attribute names, contents {:?}, target {:?}",
                 found.mode(),
                 found.uid(),
                 found.gid(),
                 found.nlink(),
-                found.modified().unwrap(),
+                modified.as_nanos().next_multiple_of(precision),
                 llistxattr(&path, &mut [0_u8; 100][..]).unwrap(),
                 found.is_file().then(|| fs::read(&path).unwrap()),
                 fs::read_link(&path).ok(),
