@@ -30,9 +30,7 @@ async fn time_that_the_api_server_rejects_hides_no_loss() {
     env.put("persistentvolumeclaims/data", accepted);
     env.add_application("shop", "other", &["forged"]).await;
     let uid = env.get("persistentvolumeclaims/forged")["metadata"]["uid"].take();
-    let record =
-        json!({ "job": "restore", "pvcUid": uid, "restore": "x", "job": "x", "time": NEGATIVE_YEAR })
-            .to_string();
+    let record = json!({ "pvcUid": uid, "restore": "x", "job": "x", "time": NEGATIVE_YEAR }).to_string();
     env.put(
         "persistentvolumeclaims/forged",
         json!({ "metadata": { "annotations": { names::RESTORE_UNFINISHED: record } } }),

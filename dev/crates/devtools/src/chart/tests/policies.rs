@@ -61,7 +61,6 @@ fn policies_use_the_names_of_the_source() -> Result<()> {
         names::MOVER_SERVICE_ACCOUNT,
         names::OPERATOR_NAMESPACE,
         names::OP_LABEL,
-        names::OP_PIN,
         names::PRIME_PREFIX,
         names::PRIVILEGED_MOVERS,
         names::PRUNED_AT,
