@@ -97,7 +97,7 @@ async fn command_runs_on_a_copy_with_config_maps_and_without_secrets() -> Result
     )
     .await?;
     only_results_remain(scenario).await?;
-    reader.follow("stop-protecting", "Stop the backups").await?;
+    scenario.kubectl("delete kopiasched,kopiasp wiki").await?;
     scenario.kubectl("wait --for=delete cronjob/wiki-restore-test netpol/wiki-restore-test kopiarestore/wiki-restore-test").await?;
     reader.scenario.end().await
 }
