@@ -1,7 +1,6 @@
 //! Keeps the restore of a whole existing volume from overlapping with another pod
 //! (`docs/design/backups.md#exclusive-use`).
 
-use super::Target;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
@@ -26,10 +25,16 @@ const POD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 /// Without a limit, a forgotten Restore would overwrite newer data the next time that the application restarts.
 const MAX_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
+/// Whether the PVC of `spec.target.pvc` is restored like an existing one.
+pub fn is_in_place(restore: &Restore) -> bool {
+    let target = restore.status.as_ref().and_then(|status| status.target.as_ref());
+    target.is_some_and(|target| target.in_place)
+}
+
 /// The PVC that the Restore needs for itself. The admission policy `holdfast-restore-targets` has the same rule.
 pub fn exclusive_pvc(restore: &Restore) -> Option<&str> {
-    if let Target::NewPvcInPlace(new) = Target::of(restore) {
-        return Some(&new.name);
+    if is_in_place(restore) {
+        return Some(&restore.spec.target.pvc.as_ref()?.name);
     }
     let pvc = restore.spec.target.pvc_ref.as_ref()?;
     (restore.spec.selection.is_none() && !restore.spec.dry_run).then_some(&pvc.name)

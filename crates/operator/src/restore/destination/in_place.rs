@@ -1,7 +1,7 @@
 //! Fills the PVC of `spec.target.pvc` like an existing one, if a ResourceQuota has no room for a prime PVC as well
 //! (`docs/design/backups.md#new-pvcs`).
 
-use super::{Target, existing_pvc, new_pvc};
+use super::{existing_pvc, new_pvc};
 use crate::context::{Context, Error};
 use crate::jobs::{StartError, Workloads, blocked};
 use crate::restore::facts::RestoreFacts;
@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 
-/// Whether the Restore has to switch to [`Target::NewPvcInPlace`].
+/// Whether the Restore has to switch to restoring in place.
 ///
 /// # Errors
 /// Blocks if a pod names the target PVC, because that pod would start on the empty volume.
@@ -26,10 +26,12 @@ pub async fn is_needed(
     facts: &RestoreFacts,
     workloads: &Workloads,
 ) -> Result<bool, StartError> {
-    let (Target::NewPvc(new), None, None) = (Target::of(&facts.restore), &facts.central, &facts.named_pvc)
-    else {
+    let (Some(new), None, None) = (&facts.restore.spec.target.pvc, &facts.central, &facts.named_pvc) else {
         return Ok(false);
     };
+    if existing_pvc::is_in_place(&facts.restore) {
+        return Ok(false);
+    }
     let api = ctx.api::<ResourceQuota>(facts.namespace());
     let quotas = read::list(&api, &ListParams::default())
         .await

@@ -59,9 +59,8 @@ impl<'a> Target<'a> {
             browse: _,      // Has no volume.
             stream_exec: _, // Unsupported.
         } = &restore.spec.target;
-        let recorded = restore.status.as_ref().and_then(|status| status.target.as_ref());
         match (pvc, pvc_ref, populator) {
-            (Some(new), _, _) if recorded.is_some_and(|target| target.in_place) => Self::NewPvcInPlace(new),
+            (Some(new), _, _) if existing_pvc::is_in_place(restore) => Self::NewPvcInPlace(new),
             (Some(new), _, _) => Self::NewPvc(new),
             (None, Some(existing), _) => Self::ExistingPvc(existing),
             (None, None, Some(_)) => Self::Populator,

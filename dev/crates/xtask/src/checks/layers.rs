@@ -59,6 +59,7 @@ const RESTORE_LAYERS: &[&str] = &[
     "cleanup",
     "destination::existing_pvc",
     "destination::new_pvc",
+    "destination::in_place",
     "destination::placement",
     "destination::prime",
     "destination::populator",
