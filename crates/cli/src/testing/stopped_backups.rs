@@ -55,7 +55,7 @@ async fn deleted_schedule_or_policy_is_one_error_whose_remedy_brings_back_the_se
         let env = protected().await;
         env.advance("2m").await;
         if is_tenant {
-            env.confine_to("shop");
+            env.forbid("list", "clusterrepositories");
         }
         delete(&env, objects).await;
         assert_eq!(env.findings("").await, [WARNING], "{objects:?}");
@@ -138,7 +138,7 @@ async fn suspension_is_an_error_after_a_week_and_its_acceptance_ends_with_it() {
             env.advance("25h").await;
             assert_eq!(env.findings("").await, [ERROR], "{object}");
             follow(&env, verb, &[]).await;
-            env.advance("1m").await;
+            env.advance("5m").await;
             env.ok("doctor").await;
             env.ok(&format!("resume {object}")).await;
             env.settle().await;

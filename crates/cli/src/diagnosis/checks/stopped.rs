@@ -35,9 +35,9 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
         }
     }
     findings.retain(|finding| {
-        // A schedule creates one more Snapshot after its repository is suspended.
-        let waits_for_repository =
-            finding.object.is::<Snapshot>() && finding.reason.is(Reason::RepositoryNotReady);
+        // The next backup and the next verification wait for a suspended repository.
+        let waits_for_repository = (finding.object.is::<Snapshot>() || finding.object.is::<SnapshotPolicy>())
+            && finding.reason.is(Reason::RepositoryNotReady);
         let owner = match &finding.related.policy {
             Some(policy) if finding.object.is::<SnapshotSchedule>() || waits_for_repository => policy,
             Some(_) | None => &finding.object,
