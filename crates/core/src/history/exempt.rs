@@ -57,14 +57,19 @@ impl History {
         }
     }
 
-    /// Accepting a loss deletes nothing. After a restore, both of its candidates stay for a week.
+    /// Accepting a loss deletes nothing. After a restore, both of its candidates stay for a week. A restore that gave up
+    /// several lineages counts as accepting their loss, because the user may have overlooked one.
     fn kept_after_loss<'a>(&'a self, lineage: &'a LineageBackups, sizes: &SizeHistory) -> Vec<&'a Backup> {
         let id = &lineage.lineage.id;
         let before_drops = lineage
             .backups
             .iter()
             .filter(|backup| sizes.is_exempt(&backup.id));
-        match self.replaced_at(id) {
+        let given_up = &self.given_up.by_lineage;
+        let replaced_alone = self
+            .replaced_at(id)
+            .filter(|time| given_up.values().filter(|other| **other == *time).count() == 1);
+        match replaced_alone {
             None if *id == self.current.id => before_drops.collect(),
             None => before_drops.chain(lineage.last_with_data()).collect(),
             Some(time) if self.now.duration_since(time) < RECOVERY => {

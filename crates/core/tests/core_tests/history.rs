@@ -308,6 +308,12 @@ fn both_candidates_are_exempt_until_a_week_after_the_lost_data_is_restored() {
 }
 
 #[test]
+fn loss_that_a_restore_passes_over_stays_exempt() {
+    let restored = vec![Own(300), Recreate, Own(900), Recreate, Rollback(2)];
+    assert_eq!(retained(&[restored, vec![Own(250); 20]].concat()), [900, 250]);
+}
+
+#[test]
 fn forged_record_gives_up_no_later_backup() {
     let mut facts = after(&[Own(9), Own(9), Recreate]);
     let record = facts.backups[0].provenance.as_mut().unwrap();
