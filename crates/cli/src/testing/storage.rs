@@ -304,3 +304,17 @@ async fn gauges_of_the_last_success_ignore_a_vanished_backup() {
     scan(&env, NAS).await;
     assert_eq!(gauges(), before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn doctor_reconnects_the_repository_that_a_policy_names() {
+    let env = TestEnv::protected().await;
+    let original = json!({ "spec": env.get(NAS)["spec"] });
+    delete(&env, NAS).await;
+    env.run("doctor")
+        .await
+        .assert_has("--existing --password-file FILE --name nas");
+    env.set_fault(Op::Connect, Fault::Stall);
+    env.put(NAS, original);
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    assert!(!env.run("status").await.text.contains("NoBackup"));
+}

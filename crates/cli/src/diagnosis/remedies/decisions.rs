@@ -101,7 +101,8 @@ impl Context<'_> {
             return self.remove_maintenance();
         }
         let note = "refer to an existing repository that this namespace may use";
-        let mut steps = vec![self.edit(Target::JobSettings, note)];
+        let mut steps: Vec<Step> = self.reconnect().into_iter().collect();
+        steps.push(self.edit(Target::JobSettings, note));
         if self.uses_cluster_repository() && self.repository_object().is_some() {
             let note = format!(
                 "or add {} to spec.allowedNamespaces, if you trust that namespace",
@@ -110,6 +111,28 @@ impl Context<'_> {
             steps.push(edit(&self.repository, &note).widens_access());
         }
         steps
+    }
+
+    /// Creates a deleted repository object again, if the namespace has unreachable backups. The object gets the name
+    /// that the policy refers to.
+    fn reconnect(&self) -> Option<Step> {
+        let mut pvcs = self.index.unreachable.keys();
+        let has_unreachable = pvcs.any(|pvc| pvc.namespace.as_deref() == Some(self.namespace));
+        let is_hidden = self.uses_cluster_repository() && self.index.inventory.lacks_cluster_repositories;
+        if !has_unreachable || is_hidden || self.repository_object().is_some() {
+            return None;
+        }
+        let init =
+            Command::new("init URL --existing --password-file FILE").option("--name", &self.repository.name);
+        let init = if self.uses_cluster_repository() {
+            init.flag("--cluster")
+        } else {
+            init.namespace(self.namespace)
+        };
+        Some(Step::new(
+            init,
+            "connects to the storage of the earlier backups again",
+        ))
     }
 
     pub(super) fn free_name(&self) -> Vec<Step> {
