@@ -192,6 +192,8 @@ pub struct Candidates<'a> {
     pub explanation: String,
     /// At least two, oldest first.
     pub all: Vec<Candidate<'a>>,
+    /// Whether the last candidate is lost data too, because a PVC was re-created or emptied again.
+    is_last_lost: bool,
 }
 
 impl<'a> Candidates<'a> {
@@ -224,6 +226,9 @@ impl<'a> Candidates<'a> {
         (all.len() > 1).then(|| Self {
             explanation: lines.join("\n"),
             all,
+            is_last_lost: proposed
+                .iter()
+                .any(|(history, newest)| history.losses().len() > history.lost_before(newest).len()),
         })
     }
 
@@ -234,7 +239,12 @@ impl<'a> Candidates<'a> {
 
     /// Each candidate with its name.
     pub fn labelled(&self) -> impl Iterator<Item = (&'static str, &Candidate<'a>)> {
-        let labels = std::iter::repeat_n("the earlier data", self.all.len() - 1).chain(["the newer data"]);
+        let last = if self.is_last_lost {
+            "the data before the last loss"
+        } else {
+            "the newer data"
+        };
+        let labels = std::iter::repeat_n("the earlier data", self.all.len() - 1).chain([last]);
         labels.zip(&self.all)
     }
 

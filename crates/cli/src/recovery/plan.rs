@@ -138,7 +138,12 @@ impl<'a> Step<'a> {
     /// What the user should know about the backup, as sentences.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks = self.choice.remarks();
-        remarks.extend(self.history.note(self.choice.snapshot));
+        for lost in self.history.lost_before(self.choice.snapshot) {
+            remarks.push(format!(
+                "Its earlier data is in {}.",
+                snapshots::describe(lost.snapshot)
+            ));
+        }
         remarks.extend(self.history.comparison());
         remarks
     }

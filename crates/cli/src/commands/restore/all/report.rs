@@ -23,7 +23,14 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
             if let Some(candidates) = undecided.iter().find(|candidates| candidates.covers(choice.pvc)) {
                 let offer = candidates
                     .offer(|backups| choice::restore_commands(backups, namespace, action.overwrites()));
-                tally.fail(subject, offer);
+                let mut reason = format!("It needs your decision.\n{offer}");
+                if action.overwrites() {
+                    let accept = Command::new("accept")
+                        .arg(format!("pvc/{}", choice.pvc))
+                        .namespace(namespace);
+                    reason += &format!("\nTo keep the current data instead:\n    {accept}");
+                }
+                tally.fail(subject, reason);
                 continue;
             }
             match *action {

@@ -105,7 +105,7 @@ impl Tally {
         }
         Err(failure(
             Code::Partial,
-            format!("the recovery is incomplete. You can repeat the command.{text}"),
+            format!("the recovery is incomplete. Resolve the following, and then repeat the command.{text}"),
         ))
     }
 }
