@@ -58,7 +58,8 @@ pub fn violations(object: &Value) -> Result<Vec<Violation>, ManifestError> {
         "ClusterRepository" => read::<ClusterRepository>(object, |o| validate::cluster_repository(&o.spec)),
         "SnapshotPolicy" => read::<SnapshotPolicy>(object, |o| {
             let mut violations = validate::policy(&o.spec);
-            violations.extend(namespace.and_then(|own| validate::selected_namespaces(&o.spec, own)));
+            violations
+                .extend(namespace.and_then(|namespace| validate::selected_namespaces(&o.spec, namespace)));
             violations.dedup();
             violations
         }),

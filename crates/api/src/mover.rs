@@ -298,14 +298,14 @@ impl MoverDefaults {
     #[must_use]
     pub fn over(&self, defaults: &Self) -> Self {
         let mut merged = serde_json::to_value(defaults).unwrap_or_default();
-        let mut own = self.clone();
+        let mut overrides = self.clone();
         // A cache size overrides the default in either notation.
-        if let Some(cache) = &mut own.cache {
+        if let Some(cache) = &mut overrides.cache {
             (cache.content_cache_size_mb, cache.metadata_cache_size_mb) =
                 (cache.content_mib(), cache.metadata_mib());
         }
-        let own = serde_json::to_value(own).unwrap_or_default();
-        merge(&mut merged, &own);
+        let overrides = serde_json::to_value(overrides).unwrap_or_default();
+        merge(&mut merged, &overrides);
         serde_json::from_value(merged).unwrap_or_default()
     }
 }
@@ -326,20 +326,20 @@ impl MoverSpec {
     /// Only the user, the groups and `privilegedMode`, which is all that a tenant decides in a central pod.
     #[must_use]
     pub fn identity_only(&self) -> Self {
-        let container = self.own.security_context.as_ref().map(|own| SecurityContext {
-            run_as_user: own.run_as_user,
-            run_as_group: own.run_as_group,
+        let container = self.own.security_context.as_ref().map(|context| SecurityContext {
+            run_as_user: context.run_as_user,
+            run_as_group: context.run_as_group,
             ..SecurityContext::default()
         });
         let pod = self
             .own
             .pod_security_context
             .as_ref()
-            .map(|own| PodSecurityContext {
-                run_as_user: own.run_as_user,
-                run_as_group: own.run_as_group,
-                fs_group: own.fs_group,
-                supplemental_groups: own.supplemental_groups.clone(),
+            .map(|context| PodSecurityContext {
+                run_as_user: context.run_as_user,
+                run_as_group: context.run_as_group,
+                fs_group: context.fs_group,
+                supplemental_groups: context.supplemental_groups.clone(),
                 ..PodSecurityContext::default()
             });
         Self {
@@ -373,14 +373,14 @@ impl MoverSpec {
     /// must not change the owner of the repository's files.
     #[must_use]
     pub fn over(&self, defaults: &MoverDefaults) -> MoverDefaults {
-        let mut own = self.own.clone();
-        if let Some(context) = &mut own.security_context {
+        let mut settings = self.own.clone();
+        if let Some(context) = &mut settings.security_context {
             context.run_as_user = context.run_as_user.filter(|user| *user > 0);
         }
-        if let Some(context) = &mut own.pod_security_context {
+        if let Some(context) = &mut settings.pod_security_context {
             context.run_as_user = context.run_as_user.filter(|user| *user > 0);
         }
-        own.over(defaults)
+        settings.over(defaults)
     }
 }
 
@@ -421,9 +421,9 @@ fn merge(base: &mut serde_json::Value, over: &serde_json::Value) {
 mod tests {
     use super::*;
 
-    fn merged(own: Value, defaults: Value) -> Value {
+    fn merged(overrides: Value, defaults: Value) -> Value {
         let read = |value: Value| serde_json::from_value::<MoverDefaults>(value).expect("decodes");
-        serde_json::to_value(read(own).over(&read(defaults))).expect("JSON")
+        serde_json::to_value(read(overrides).over(&read(defaults))).expect("JSON")
     }
 
     #[test]
@@ -440,7 +440,7 @@ mod tests {
         });
         assert_eq!(merged(json!({}), defaults.clone()), defaults);
         assert_eq!(merged(defaults.clone(), json!({})), defaults);
-        let own = json!({
+        let overrides = json!({
             "securityContext": { "runAsUser": 1050 },
             "podSecurityContext": { "supplementalGroups": [] },
             "resources": { "limits": { "memory": "2Gi" } },
@@ -449,7 +449,7 @@ mod tests {
             "podLabels": { "app": "shop" },
         });
         assert_eq!(
-            merged(own, defaults),
+            merged(overrides, defaults),
             json!({
                 "securityContext": { "runAsUser": 1050, "runAsGroup": 1000 },
                 "podSecurityContext": { "fsGroup": 1000, "supplementalGroups": [] },
@@ -495,11 +495,11 @@ mod tests {
         let defaults: MoverDefaults =
             serde_json::from_value(json!({ "securityContext": { "runAsUser": 1000, "runAsGroup": 1000 } }))
                 .expect("decodes");
-        for (own, user, group) in [
+        for (overrides, user, group) in [
             (json!({ "runAsUser": 0, "runAsGroup": 0 }), 1000, 0),
             (json!({ "runAsUser": 1050 }), 1050, 1000),
         ] {
-            let merged = read(json!({ "securityContext": own })).over(&defaults);
+            let merged = read(json!({ "securityContext": overrides })).over(&defaults);
             let context = merged.security_context.expect("a context");
             assert_eq!(
                 (context.run_as_user, context.run_as_group),

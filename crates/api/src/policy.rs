@@ -136,7 +136,7 @@ impl SnapshotPolicySpec {
     /// selectors of a valid policy give a PVC the same path.
     #[must_use]
     pub fn source_index_of(&self, pvc: &str) -> Option<usize> {
-        let is_named = |source: &PolicySource| source.pvc.as_ref().is_some_and(|own| own.name == pvc);
+        let is_named = |source: &PolicySource| source.pvc.as_ref().is_some_and(|named| named.name == pvc);
         let named = self.sources.iter().position(is_named);
         named.or_else(|| {
             self.sources

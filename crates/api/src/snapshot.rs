@@ -97,15 +97,17 @@ impl SnapshotSpec {
     /// The Snapshot's `failurePolicy`, with unset fields taken from its policy's.
     #[must_use]
     pub fn effective_failure_policy(&self, policy: &crate::SnapshotPolicySpec) -> FailurePolicy {
-        let own = self.failure_policy.clone().unwrap_or_default();
+        let configured = self.failure_policy.clone().unwrap_or_default();
         let default = policy.failure_policy.clone().unwrap_or_default();
         FailurePolicy {
-            backoff_limit: own.backoff_limit.or(default.backoff_limit),
-            active_deadline_seconds: own.active_deadline_seconds.or(default.active_deadline_seconds),
-            progress_deadline_seconds: own
+            backoff_limit: configured.backoff_limit.or(default.backoff_limit),
+            active_deadline_seconds: configured
+                .active_deadline_seconds
+                .or(default.active_deadline_seconds),
+            progress_deadline_seconds: configured
                 .progress_deadline_seconds
                 .or(default.progress_deadline_seconds),
-            pod_startup_deadline_seconds: own
+            pod_startup_deadline_seconds: configured
                 .pod_startup_deadline_seconds
                 .or(default.pod_startup_deadline_seconds),
         }

@@ -14,12 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 #[must_use]
 pub fn container_user(pod: &PodSpec, container: &Container, status: Option<&PodStatus>) -> RecordedUser {
     let shared = pod.security_context.clone().unwrap_or_default();
-    let own = container.security_context.as_ref();
+    let context = container.security_context.as_ref();
     let statuses = status.and_then(|status| status.container_statuses.as_ref());
     let status = statuses.and_then(|all| all.iter().find(|status| status.name == container.name));
     let actual = status.and_then(|status| status.user.as_ref()?.linux.as_ref());
-    let uid = own.and_then(|own| own.run_as_user).or(shared.run_as_user);
-    let gid = own.and_then(|own| own.run_as_group).or(shared.run_as_group);
+    let uid = context
+        .and_then(|context| context.run_as_user)
+        .or(shared.run_as_user);
+    let gid = context
+        .and_then(|context| context.run_as_group)
+        .or(shared.run_as_group);
     RecordedUser {
         uid: uid.or(actual.map(|user| user.uid)),
         gid: gid.or(actual.map(|user| user.gid)),
@@ -85,15 +89,15 @@ fn writes(pod: &PodSpec, container: &Container, pvc: &str) -> bool {
 
 /// Whether the container may run as root, but without the capability that overrides file permissions.
 fn is_confined_root(pod: &PodSpec, container: &Container) -> bool {
-    let own = container.security_context.clone().unwrap_or_default();
+    let context = container.security_context.clone().unwrap_or_default();
     let shared = pod.security_context.as_ref().and_then(|pod| pod.run_as_non_root);
-    let capabilities = own.capabilities.unwrap_or_default();
+    let capabilities = context.capabilities.unwrap_or_default();
     let has_override = |list: Option<Vec<String>>| {
         let mut all = list.into_iter().flatten().map(|name| name.to_uppercase());
         all.any(|name| matches!(name.trim_start_matches("CAP_"), "ALL" | "DAC_OVERRIDE"))
     };
-    own.run_as_non_root.or(shared) != Some(true)
-        && own.privileged != Some(true)
+    context.run_as_non_root.or(shared) != Some(true)
+        && context.privileged != Some(true)
         && has_override(capabilities.drop)
         && !has_override(capabilities.add)
 }

@@ -84,7 +84,7 @@ mod tests {
                 ..ObjectMeta::default()
             };
             trim_managed_fields(&mut metadata, now());
-            assert!(paused_until(&metadata) <= Some(now() + RECENT));
+            assert!(paused_until(&metadata).is_none_or(|until| until <= now() + RECENT));
             recent_writer(&metadata, now()) == Some(manager)
         };
         assert!(!is_paused("kubectl-kopiur", "2026-01-01T00:09:50Z"));

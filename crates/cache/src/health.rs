@@ -111,7 +111,7 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         newest.and_then(|(backup, view)| Some(view.creation_timestamp()?.0.min(backup.started_at)));
     let unfinished = pvc
         .and_then(|pvc| pvc.unfinished_restore.clone())
-        .filter(|restore| intact_at <= Some(restore.time));
+        .filter(|restore| intact_at.is_none_or(|intact_at| intact_at <= restore.time));
     Facts {
         volume: pvc.map(|pvc| pvc.volume.clone()),
         accepted_before: acceptance(pvc, snapshots, now),

@@ -133,8 +133,8 @@ impl Index {
         let from = self
             .entries
             .range::<ObjectKey, _>(ObjectKey::new(namespace, prefix)..);
-        let own = from.take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(prefix));
-        own.map(|(_, entry)| entry.clone()).collect()
+        let matching = from.take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(prefix));
+        matching.map(|(_, entry)| entry.clone()).collect()
     }
 
     /// The sources of a repository that have entries, each with its version.

@@ -37,7 +37,9 @@ impl Index {
             return changed;
         }
         let from = self.policies.range_mut(ObjectKey::new(&key.namespace, "")..);
-        for (policy_key, (policy, matching)) in from.take_while(|(own, _)| own.namespace == key.namespace) {
+        for (policy_key, (policy, matching)) in
+            from.take_while(|(policy_key, _)| policy_key.namespace == key.namespace)
+        {
             let before = old.and_then(|labels| policy.spec.selector_of(labels));
             let after = labels.as_ref().and_then(|labels| policy.spec.selector_of(labels));
             if after.is_some() {

@@ -1099,7 +1099,9 @@ impl State {
     /// determined from the cache.
     pub(super) fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
         let Some(allowed) = self.repositories.get(repository).and_then(|r| r.allowed.as_ref()) else {
-            return repository.namespace().is_some_and(|own| own != namespace);
+            return repository
+                .namespace()
+                .is_some_and(|repository_namespace| repository_namespace != namespace);
         };
         is_excluded(allowed, namespace, self.namespaces.get(namespace))
     }

@@ -307,10 +307,10 @@ impl SnapshotView {
     #[must_use]
     pub fn policy(&self) -> Option<ObjectKey> {
         let policy = self.spec.policy_ref.as_ref()?;
-        let own = self.metadata.namespace.as_deref()?;
+        let namespace = self.metadata.namespace.as_deref()?;
         // A cross-namespace reference is invalid and must not match a local policy of the same name.
-        let named = policy.namespace.as_deref().unwrap_or(own);
-        (named == own).then(|| ObjectKey::new(own, &policy.name))
+        let named = policy.namespace.as_deref().unwrap_or(namespace);
+        (named == namespace).then(|| ObjectKey::new(namespace, &policy.name))
     }
 
     /// UID and name of the SnapshotSchedule that owns the Snapshot. Owners of other kinds are ignored.
@@ -749,13 +749,14 @@ impl JobView {
     /// Whether the Job has this name, or the name that a central Job gets in its place.
     #[must_use]
     pub fn is_named(&self, name: &str) -> bool {
-        let own = self.metadata.name.as_deref().unwrap_or_default();
+        let job_name = self.metadata.name.as_deref().unwrap_or_default();
         let owner = self
             .label(names::TENANT_LABEL)
             .zip(self.label(names::OWNER_UID_LABEL));
-        own == name
-            || owner
-                .is_some_and(|(tenant, uid)| own == holdfast_core::jobs::central_job_name(tenant, name, uid))
+        job_name == name
+            || owner.is_some_and(|(tenant, uid)| {
+                job_name == holdfast_core::jobs::central_job_name(tenant, name, uid)
+            })
     }
 
     /// Whether this Holdfast object is the Job's controller owner. Labels are not trusted, because a tenant

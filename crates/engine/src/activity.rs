@@ -161,8 +161,8 @@ impl Monitor {
     /// If the kernel does not provide the counters, as in some sandboxed container runtimes.
     pub fn has_progressed(&mut self) -> io::Result<bool> {
         self.sample()?;
-        let own = Usage::of(Path::new("/proc/thread-self"), false)?;
-        if own.bytes == 0 || own.wakeups == 0 {
+        let thread_usage = Usage::of(Path::new("/proc/thread-self"), false)?;
+        if thread_usage.bytes == 0 || thread_usage.wakeups == 0 {
             return Err(io::Error::other("the kernel does not count the work of threads"));
         }
         let has_progressed =
@@ -174,13 +174,13 @@ impl Monitor {
     }
 
     fn sample(&mut self) -> io::Result<()> {
-        let own = Path::new("/proc/self");
+        let process_dir = Path::new("/proc/self");
         let idle: Vec<_> = IDLE_THREADS
             .lock()
             .iter()
-            .map(|thread| own.join(format!("task/{}", thread.as_raw_nonzero())))
+            .map(|thread| process_dir.join(format!("task/{}", thread.as_raw_nonzero())))
             .collect();
-        let mut processes = vec![own.to_owned()];
+        let mut processes = vec![process_dir.to_owned()];
         for child in CHILDREN.lock().iter() {
             processes.push(format!("/proc/{}", child.as_raw_nonzero()).into());
         }
@@ -195,7 +195,7 @@ impl Monitor {
         for process in processes {
             for thread in fs::read_dir(process.join("task")).into_iter().flatten().flatten() {
                 let thread = thread.path();
-                let usage = match Usage::of(&thread, process != own) {
+                let usage = match Usage::of(&thread, process != process_dir) {
                     Ok(usage) => usage,
                     Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
                     // The thread has exited.

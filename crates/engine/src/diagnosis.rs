@@ -217,7 +217,9 @@ pub(crate) fn of(class: ErrorClass, text: &str) -> Option<(&'static str, &'stati
     let text = text.to_lowercase();
     KNOWN
         .iter()
-        .find(|(own, signs, _, _)| *own == class && signs.iter().any(|sign| text.contains(sign)))
+        .find(|(known_class, signs, _, _)| {
+            *known_class == class && signs.iter().any(|sign| text.contains(sign))
+        })
         .map(|&(_, _, cause, fix)| (cause, fix))
 }
 

@@ -37,9 +37,9 @@ impl Directory {
 
     /// Adds the `given` rules and those of the directory's ignore files. They override the earlier rules.
     pub(crate) fn add_rules(&mut self, given: &[String], file_names: &[String]) {
-        let own = rules(&self.path, given, file_names);
-        if !own.is_empty() {
-            self.rules.push(Arc::new(own));
+        let directory_rules = rules(&self.path, given, file_names);
+        if !directory_rules.is_empty() {
+            self.rules.push(Arc::new(directory_rules));
         }
     }
 

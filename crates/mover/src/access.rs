@@ -110,21 +110,21 @@ pub(crate) fn suggest_user(
     let Some(default) = item.default_user else {
         return back_up();
     };
-    let own = rustix::process::geteuid().as_raw();
+    let effective_uid = rustix::process::geteuid().as_raw();
     let source = Path::new(&item.read_from);
     let needs = |failure, uid, gid| Failed {
         failure,
         result: Box::new(OperationResult::NeedsUser { uid, gid }),
     };
     let of_default_user = || {
-        let unreadable = (own != default).then(|| denied(source, LIST));
+        let unreadable = (effective_uid != default).then(|| denied(source, LIST));
         unreadable?.find(|(_, found)| found.uid() == default)
     };
     // Such a backup would succeed without the default user's files.
     if (item.options.ignore_file_errors || item.options.ignore_dir_errors)
         && let Some((path, _)) = of_default_user()
     {
-        let message = format!("user {own} cannot read {}", path.display());
+        let message = format!("user {effective_uid} cannot read {}", path.display());
         return Err(needs(
             failure(FailureClass::SourceUnreadable, message),
             default,
@@ -137,14 +137,15 @@ pub(crate) fn suggest_user(
     };
     let class = failed.failure.class;
     let is_source = [FailureClass::SourceUnreadable, FailureClass::OperationFailed].contains(&class);
-    let is_locked = own != default
+    let is_locked = effective_uid != default
         && class != FailureClass::SourceUnreadable
         && repository.is_some_and(|root| first_denied(root, LIST | Access::WRITE_OK).is_some());
     if is_locked || (is_source && of_default_user().is_some()) {
         return Err(needs(failed.failure, default, None));
     }
     if class == FailureClass::SourceUnreadable
-        && let Some((_, found)) = denied(source, LIST).find(|(_, found)| ![0, own].contains(&found.uid()))
+        && let Some((_, found)) =
+            denied(source, LIST).find(|(_, found)| ![0, effective_uid].contains(&found.uid()))
     {
         return Err(needs(failed.failure, found.uid(), Some(found.gid())));
     }

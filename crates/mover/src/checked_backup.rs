@@ -73,7 +73,7 @@ pub(crate) fn run(
 
 /// The oldest snapshot of the request.
 fn find(repository: &dyn Repository, request: &BackupRequest) -> Result<Option<SnapshotInfo>, EngineError> {
-    let own = repository
+    let of_source = repository
         .list_source(&request.source)?
         .snapshots
         .into_iter()
@@ -81,7 +81,7 @@ fn find(repository: &dyn Repository, request: &BackupRequest) -> Result<Option<S
             snapshot.cluster.as_ref() == Some(&request.cluster)
                 && snapshot.snapshot_uid.as_ref() == Some(&request.snapshot_uid)
         });
-    Ok(own.min_by_key(|snapshot| snapshot.start))
+    Ok(of_source.min_by_key(|snapshot| snapshot.start))
 }
 
 fn take(

@@ -221,12 +221,12 @@ impl Marker {
     pub(crate) fn overlaps(&self, path: &Path) -> bool {
         self.paths
             .iter()
-            .any(|own| own.starts_with(path) || path.starts_with(own))
+            .any(|marked| marked.starts_with(path) || path.starts_with(marked))
     }
 
     /// Whether the relative `path` is one of the restored paths, or is inside one.
     pub(crate) fn includes(&self, path: &Path) -> bool {
-        self.paths.iter().any(|own| path.starts_with(own))
+        self.paths.iter().any(|marked| path.starts_with(marked))
     }
 
     /// Whether `restore` would find files that this unfinished restore may have written.

@@ -500,10 +500,10 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
 /// this restore leaves no incomplete files.
 fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Failed> {
     let names = access::list_target(to)?;
-    let own = Marker::of(item);
+    let item_marker = Marker::of(item);
     let (earlier, others): (Vec<_>, Vec<_>) = Marker::read_all(to)
         .into_iter()
-        .partition(|marker| marker.name() == own.name());
+        .partition(|marker| marker.name() == item_marker.name());
     let earlier = earlier.into_iter().next();
     // The first attempt has passed the checks below. The files that it wrote since could fail them.
     let is_checked = earlier.as_ref().is_some_and(|marker| {
@@ -538,7 +538,7 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
             .filter(|marker| !renames && !marker.lists_missing()),
     );
     if item.options.existing != Existing::Replace
-        && let Some(marker) = unfinished.find(|marker| marker.affects(&own))
+        && let Some(marker) = unfinished.find(|marker| marker.affects(&item_marker))
     {
         return Err(rejected(Rejection::TargetNotEmpty, marker.advice()));
     }

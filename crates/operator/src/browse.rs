@@ -39,7 +39,7 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>, browse: &Browse) ->
             restore::release_job(ctx, &facts).await?;
             // Garbage collection removes the Job and its pod.
             ctx.writer.delete_unchanged(&*facts.restore).await?;
-            Ok(Next::Settled)
+            Ok(Next::AwaitChange)
         }
     }
 }

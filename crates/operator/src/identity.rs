@@ -221,7 +221,7 @@ fn requested(
     shared: bool,
 ) -> Result<SourceIdentity, String> {
     let PolicyIdentity { username, hostname } = policy.spec.identity.clone().unwrap_or_default();
-    let own = Overrides {
+    let overrides = Overrides {
         username: username.as_deref(),
         hostname: hostname.as_deref(),
     };
@@ -245,7 +245,7 @@ fn requested(
     };
     if let Some(view) = view.filter(|view| view.identity_pattern.is_some()) {
         let named = identity::resolve(
-            own,
+            overrides,
             defaults,
             &PolicyContext {
                 shared: false,
@@ -263,7 +263,7 @@ fn requested(
             None => {}
         }
     }
-    identity::resolve(own, defaults, &about)
+    identity::resolve(overrides, defaults, &about)
 }
 
 /// The identity, repository and path that only one policy may write to.
@@ -293,9 +293,9 @@ fn has_reserved(policy: &SnapshotPolicy, wanted: &Recorded) -> bool {
     let unique_id = wanted.unique_id.as_deref();
     let resolved = policy.status.as_ref().and_then(|s| s.resolved_in(unique_id));
     let mut other_paths = resolved.into_iter().flat_map(|r| &r.other_source_paths);
-    recorded(policy, unique_id).is_some_and(|own| {
-        (&own.named, &own.unique_id) == (&wanted.named, &wanted.unique_id)
-            && (own.source_path == wanted.source_path
+    recorded(policy, unique_id).is_some_and(|identity| {
+        (&identity.named, &identity.unique_id) == (&wanted.named, &wanted.unique_id)
+            && (identity.source_path == wanted.source_path
                 || other_paths.any(|path| Some(path) == wanted.source_path.as_ref()))
     })
 }
@@ -353,8 +353,9 @@ fn used_identities(
     key: &ObjectKey,
     view: &RepositoryView,
 ) -> impl Iterator<Item = (Option<jiff::Timestamp>, SourceIdentity)> {
-    let own = cache.iter_snapshots([Term::Policy(key.clone())].into());
-    own.filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
+    let policy_snapshots = cache.iter_snapshots([Term::Policy(key.clone())].into());
+    policy_snapshots
+        .filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
         .filter_map(|snapshot| Some((start_time(&snapshot), snapshot_name(&snapshot)?)))
 }
 
@@ -399,16 +400,16 @@ fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<
         .as_ref()
         .and_then(|s| s.resolved_in(view.and_then(RepositoryView::unique_id)).cloned());
     let used = used.unwrap_or_default();
-    let own = Approval::IdentityChange
+    let on_policy = Approval::IdentityChange
         .value(&policy.metadata)
         .map(str::to_owned);
     let of_repository = view.and_then(|view| Approval::IdentityChange.value(&view.metadata));
     let of_repository = of_repository.map(str::to_owned);
     let is_new = |value: &Option<String>, used: &Option<String>| value.is_some() && value != used;
-    let any =
-        is_new(&own, &used.last_policy_approval) || is_new(&of_repository, &used.last_repository_approval);
+    let any = is_new(&on_policy, &used.last_policy_approval)
+        || is_new(&of_repository, &used.last_repository_approval);
     any.then_some(Allowed {
-        policy: own,
+        policy: on_policy,
         repository: of_repository,
     })
 }
@@ -457,8 +458,9 @@ fn has_snapshots_at(
     let Some(view) = view else {
         return false;
     };
-    let own = cache.iter_snapshots([Term::Policy(key.clone())].into());
-    own.filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
+    let policy_snapshots = cache.iter_snapshots([Term::Policy(key.clone())].into());
+    policy_snapshots
+        .filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
         .filter_map(|snapshot| snapshot_identity(&snapshot))
         .any(|identity| {
             (&identity.username, &identity.hostname) == (&wanted.named.username, &wanted.named.hostname)
@@ -503,7 +505,7 @@ pub fn backs_up(
         Some(pvc) => targets::of_pvc(policy, pvc),
         None => targets::of(cache, policy),
     };
-    candidates
-        .iter()
-        .any(|target| source(cache, &key, &target.reduced()).map_or_else(if_invalid, |own| own == *wanted))
+    candidates.iter().any(|target| {
+        source(cache, &key, &target.reduced()).map_or_else(if_invalid, |resolved| resolved == *wanted)
+    })
 }

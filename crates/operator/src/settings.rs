@@ -125,7 +125,7 @@ fn parse_window(text: &str) -> Result<jiff::SignedDuration, &'static str> {
 
 impl From<&Settings> for QuotaSettings {
     fn from(settings: &Settings) -> Self {
-        let own = [holdfast_api::names::STRATEGY_GROUP.to_owned()];
+        let strategy_groups = [holdfast_api::names::STRATEGY_GROUP.to_owned()];
         let more = settings.quota.strategy_groups.iter();
         Self {
             namespace: settings.namespace.clone(),
@@ -135,7 +135,7 @@ impl From<&Settings> for QuotaSettings {
             strategy_groups: more
                 .filter(|group| !group.is_empty())
                 .cloned()
-                .chain(own)
+                .chain(strategy_groups)
                 .collect(),
             debounce: Duration::from_secs(1),
             enforcement: settings.quota.enforcement,

@@ -87,7 +87,7 @@ fn is_named(policy: &SnapshotPolicy, pvc: &str) -> bool {
         .sources
         .iter()
         .filter_map(|source| source.pvc.as_ref());
-    named.any(|own| own.name == pvc)
+    named.any(|source| source.name == pvc)
 }
 
 /// An index into `spec.sources` and the name of a PVC.
@@ -289,10 +289,11 @@ impl Target {
             return self.policy.status.as_ref()?.last_successful_snapshot;
         }
         let snapshots = cache.snapshots_of_policy(&ObjectKey::of(&*self.policy));
-        let own = snapshots
+        let counted = snapshots
             .iter()
             .filter(|view| retention::counts(view) && self.covers(view) && !view.is_safety_backup());
-        own.filter_map(|view| view.status.as_ref()?.timing.as_ref()?.end_time)
+        counted
+            .filter_map(|view| view.status.as_ref()?.timing.as_ref()?.end_time)
             .max()
     }
 }

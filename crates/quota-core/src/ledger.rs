@@ -423,12 +423,12 @@ impl Ledger {
         let Some(known) = self.namespaces.get(namespace) else {
             return Estimate::None;
         };
-        let own = known
+        let of_application = known
             .applications
             .get(application)
             .and_then(|records| records.sized.last())
             .and_then(|(_, entry)| entry.0.expected_bytes());
-        match (own, known.sizes.last()) {
+        match (of_application, known.sizes.last()) {
             (Some(bytes), _) => Estimate::OfApplication(bytes),
             (None, Some((bytes, _))) => Estimate::OfNamespace(*bytes),
             (None, None) => Estimate::None,

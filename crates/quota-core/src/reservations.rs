@@ -57,7 +57,7 @@ impl Reservations {
     }
 
     /// Removes the reservation of a job that the ledger now counts. Returns whether it existed.
-    pub fn settle(&mut self, uid: &str) -> bool {
+    pub fn release(&mut self, uid: &str) -> bool {
         self.remove(uid).is_some()
     }
 

@@ -125,7 +125,11 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
 
 /// Ends the runs that have a Backup's name and are not newer than the Backup. The Backup covers the newest run.
 /// Returns the changes that charge earlier runs with data of their own, and the removals of the covered runs.
-pub(super) fn settle(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> (Vec<Change>, Vec<Change>) {
+pub(super) fn end_for_backup(
+    ledger: &Ledger,
+    backup: &BackupFact,
+    now: Timestamp,
+) -> (Vec<Change>, Vec<Change>) {
     let created = |run: &Record| run.job.as_ref().and_then(|job| job.created_at);
     let mut runs: Vec<&Record> = ledger
         .runs_named(&backup.namespace, &backup.name)
@@ -222,7 +226,7 @@ fn is_missed_failure(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> bool {
         record
             .times
             .recorded_at
-            .is_some_and(|at| Some(at) < fact.job.created_at)
+            .is_some_and(|at| fact.job.created_at.is_some_and(|created_at| at < created_at))
     };
     fact.phase == Phase::Failed
         && fact.driver != RunState::Running

@@ -50,14 +50,14 @@ pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
             continue;
         };
         let key = (record.namespace(), source);
-        let own = record.size.bytes.unwrap_or(0);
+        let record_bytes = record.size.bytes.unwrap_or(0);
         let inherited: i64 = carried.remove(&key).unwrap_or(0);
-        let bytes = own
+        let bytes = record_bytes
             .saturating_add(inherited)
-            .min(snapshot.logical_bytes.unwrap_or(i64::MAX).max(own));
+            .min(snapshot.logical_bytes.unwrap_or(i64::MAX).max(record_bytes));
         if names.contains(record.name.as_str()) {
             carried.insert(key, (bytes - snapshot.added_bytes.unwrap_or(bytes)).max(0));
-        } else if bytes > own {
+        } else if bytes > record_bytes {
             heirs.push(Record {
                 size: reported(Some(bytes)),
                 ..record.clone()

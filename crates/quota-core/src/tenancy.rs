@@ -121,9 +121,9 @@ impl Tenants {
     /// The usage that counts against a namespace's own limits.
     #[must_use]
     pub fn charged(&self, ledger: &Ledger, namespace: &str) -> Usage {
-        let own = ledger
+        let namespace_usage = ledger
             .usage(namespace)
             .plus(inherited(ledger, &self.live, namespace));
-        own.plus(self.usage_of_members(ledger, namespace))
+        namespace_usage.plus(self.usage_of_members(ledger, namespace))
     }
 }

@@ -67,8 +67,8 @@ impl BackupFact {
 pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Change> {
     let identity = fact.identity();
     let name = identity.record_name();
-    // Earlier runs are charged first: once the Backup is recorded, every run of its name looks settled.
-    let (mut changes, settled) = super::runs::settle(ledger, fact, now);
+    // Earlier runs are charged first: once the Backup is recorded, every run of its name looks finished.
+    let (mut changes, removals) = super::runs::end_for_backup(ledger, fact, now);
     if let Some(record) = updated_record(ledger, fact, identity, &name, now)
         && ledger.get(&name) != Some(&record)
     {
@@ -85,7 +85,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
             now,
         ))));
     }
-    changes.extend(settled);
+    changes.extend(removals);
     changes
 }
 

@@ -98,20 +98,20 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
     let is_synced = |namespace| ctx.backlog.is_synced(namespace);
     if !ctx.cache.is_complete() || !is_synced(namespace) || !tenants.members(namespace).all(is_synced) {
         // Each namespace is requeued when its initial sync completes.
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let Some(view) = ctx.cache.namespace(namespace) else {
         deleted(ctx, namespace);
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let views = ctx.cache.quotas(namespace);
     let published = ctx.published(namespace);
     update_metrics(ctx, namespace, &views, &published);
     if view.terminating {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     warn(ctx, namespace, &views).await;
-    let mut next = Next::Settled;
+    let mut next = Next::AwaitChange;
     for view in &views {
         let before = ctx.publish_state().published.get(&view.uid).cloned();
         let writes = publish::writes(
@@ -149,7 +149,7 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
 fn sooner(next: Next, wait: Duration) -> Next {
     match next {
         Next::After(other) => Next::After(other.min(wait)),
-        Next::Settled | Next::Failed => Next::After(wait),
+        Next::AwaitChange | Next::Failed => Next::After(wait),
     }
 }
 

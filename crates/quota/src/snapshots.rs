@@ -196,7 +196,7 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
             next.duration_since(now).unsigned_abs(),
         );
     }
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), Error> {

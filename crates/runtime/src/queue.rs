@@ -28,7 +28,7 @@ pub struct Queue<K> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// Only on the next event.
-    Settled,
+    AwaitChange,
     /// After this delay.
     After(Duration),
     /// With exponential backoff, from 1 s to 60 s.
@@ -41,7 +41,7 @@ impl Next {
     pub fn sooner(self, other: Self) -> Self {
         match (self, other) {
             (Self::After(a), Self::After(b)) => Self::After(a.min(b)),
-            (Self::Settled, next) | (next, _) => next,
+            (Self::AwaitChange, next) | (next, _) => next,
         }
     }
 }
@@ -144,7 +144,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         let mut inner = self.inner.lock();
         inner.running.remove(&key);
         match next {
-            Next::Settled => {
+            Next::AwaitChange => {
                 inner.failures.remove(&key);
             }
             Next::After(delay) => {
@@ -188,9 +188,9 @@ mod tests {
         queue.add("a");
         let second = tokio::time::timeout(Duration::from_secs(1), queue.take()).await;
         assert!(second.is_err(), "never two workers on one key");
-        queue.done("a", Next::Settled);
+        queue.done("a", Next::AwaitChange);
         assert_eq!(queue.take().await, "a");
-        queue.done("a", Next::Settled);
+        queue.done("a", Next::AwaitChange);
         assert!(queue.is_empty());
     }
 

@@ -27,7 +27,12 @@ fn new_certificates_need_no_renewal() {
         plan(Some(&material), &names(), start()),
         CertificateStep::Keep(start() + days(3))
     );
-    assert_eq!(renew(Some(material), &names(), start()).expect("settled").0, None);
+    assert_eq!(
+        renew(Some(material), &names(), start())
+            .expect("valid material")
+            .0,
+        None
+    );
 }
 
 #[test]
@@ -43,7 +48,7 @@ fn server_certificate_is_renewed_early_by_the_same_ca() {
     );
     let now = start() + days(3);
     let renewed = renew(Some(material.clone()), &names(), now)
-        .expect("settled")
+        .expect("valid material")
         .0
         .expect("changed");
     assert_eq!(renewed.bundle(), material.bundle());
@@ -97,7 +102,7 @@ fn two_week_old_bundle_stays_valid_through_rotations() {
     let mut authorities = std::collections::BTreeSet::new();
     for hour in (0..2 * 365 * 24).step_by(12) {
         let now = start() + SignedDuration::from_hours(hour);
-        let (changed, due) = renew(Some(material.clone()), &names(), now).expect("settled");
+        let (changed, due) = renew(Some(material.clone()), &names(), now).expect("valid material");
         assert!(due > now, "a due time lies ahead");
         material = changed.unwrap_or(material);
         authorities.insert(material.leaf.issuer.clone());
@@ -121,13 +126,13 @@ fn rotation_recovers_after_missing_the_overlap() {
     let mut material = fresh();
     let near = start() + days(280);
     material = renew(Some(material), &names(), near)
-        .expect("settled")
+        .expect("valid material")
         .0
         .expect("changed");
     assert!(material.next.is_some(), "a successor is published");
     let late = start() + days(366);
     let woken = renew(Some(material), &names(), late)
-        .expect("settled")
+        .expect("valid material")
         .0
         .expect("changed");
     assert_eq!((woken.next.is_some(), woken.previous), (false, None));

@@ -39,7 +39,7 @@ pub async fn work<K, F, Fut>(
             } => key,
         };
         if !leadership.is_leader() {
-            queue.done(key.clone(), Next::Settled);
+            queue.done(key.clone(), Next::AwaitChange);
             queue.add(key);
             continue;
         }
@@ -127,7 +127,7 @@ mod tests {
             calls.fetch_add(1, Ordering::Relaxed);
             let end = end.clone();
             tokio::spawn(async move { end.cancel() });
-            std::future::ready(Ok(Next::Settled))
+            std::future::ready(Ok(Next::AwaitChange))
         };
         let (leadership, metrics) = (Leadership::always(), Metrics::new());
         work(&leadership, &metrics, Kind::Snapshot, &queue, reconcile, &end).await;
@@ -157,7 +157,7 @@ mod tests {
                 if call == 3 {
                     end.cancel();
                 }
-                Ok(Next::Settled)
+                Ok(Next::AwaitChange)
             }
         };
         let leadership = Leadership::always();

@@ -318,12 +318,12 @@ impl Violations {
     }
 
     /// CEL rules in a CRD cannot read `metadata.namespace`.
-    fn check_namespace(&mut self, path: &str, referenced: Option<&str>, own: Option<&str>) {
-        if let (Some(referenced), Some(own)) = (referenced, own)
-            && referenced != own
+    fn check_namespace(&mut self, path: &str, referenced: Option<&str>, object_namespace: Option<&str>) {
+        if let (Some(referenced), Some(object_namespace)) = (referenced, object_namespace)
+            && referenced != object_namespace
         {
             self.add(format!(
-                "{path}.namespace is {referenced}, but this object is in {own}: cross-namespace references \
+                "{path}.namespace is {referenced}, but this object is in {object_namespace}: cross-namespace references \
                  are not supported by this release; put both objects in the same namespace"
             ));
         }

@@ -33,7 +33,10 @@ impl State {
         );
         // Until the next scan, a repository can have backups that no Snapshot shows.
         for repository in self.repositories.keys() {
-            if repository.namespace().is_none_or(|own| own == pvc.namespace) {
+            if repository
+                .namespace()
+                .is_none_or(|namespace| namespace == pvc.namespace)
+            {
                 link(&mut self.changed_pvcs, repository.clone(), pvc.clone());
                 dirty.insert(Dirty::Health(repository.clone()));
             }

@@ -35,20 +35,23 @@ impl Review {
         latest_held_deletion_at: Option<Timestamp>,
         listing: &Listing,
     ) -> Option<Self> {
-        let mut own = listing.deletions();
-        own.retain(|one| one.repository.as_ref() == Some(key));
-        let held = own.iter().filter(|one| one.state.is_held());
+        let mut deletions = listing.deletions();
+        deletions.retain(|deletion| deletion.repository.as_ref() == Some(key));
+        let held = deletions.iter().filter(|deletion| deletion.state.is_held());
         let newest = held
-            .filter_map(|one| one.held_since.or(one.deleted_at))
+            .filter_map(|deletion| deletion.held_since.or(deletion.deleted_at))
             .chain(latest_held_deletion_at)
             .max()?;
-        let is_external = |one: &Deletion| one.cause == holdfast_api::bin::Cause::External.as_str();
-        own.retain(|one| {
-            one.state.is_held()
-                || (one.state == State::Pending && is_external(one) && one.deleted_at <= Some(newest))
+        let is_external = |deletion: &Deletion| deletion.cause == holdfast_api::bin::Cause::External.as_str();
+        deletions.retain(|deletion| {
+            deletion.state.is_held()
+                || (deletion.state == State::Pending
+                    && is_external(deletion)
+                    && deletion.deleted_at.is_none_or(|deleted_at| deleted_at <= newest))
         });
-        let (binned, wave): (Vec<_>, Vec<_>) =
-            own.into_iter().partition(|one| one.state == State::ExpiryHeld);
+        let (binned, wave): (Vec<_>, Vec<_>) = deletions
+            .into_iter()
+            .partition(|deletion| deletion.state == State::ExpiryHeld);
         (!wave.is_empty() || !binned.is_empty()).then(|| Self {
             value: time_value(newest),
             wave,
@@ -112,7 +115,7 @@ fn ensure_complete(
     operator_namespace: &str,
 ) -> Result<()> {
     let entries = listing.entries.iter().map(Deletion::of_entry);
-    let shown = entries.filter(|one| one.held_since.is_some() && one.repository.as_ref() == Some(key));
+    let shown = entries.filter(|entry| entry.held_since.is_some() && entry.repository.as_ref() == Some(key));
     let hidden = usize::try_from(held)
         .unwrap_or_default()
         .saturating_sub(shown.count());
@@ -196,7 +199,7 @@ mod tests {
             review
                 .wave
                 .iter()
-                .map(|one| one.name.as_str())
+                .map(|deletion| deletion.name.as_str())
                 .collect::<Vec<_>>(),
             ["held", "unmarked"]
         );

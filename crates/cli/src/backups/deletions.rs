@@ -219,12 +219,13 @@ impl Listing {
     /// The deletions that would destroy data, oldest backup first.
     pub fn deletions(&self) -> Vec<Deletion> {
         let mut all: Vec<Deletion> = self.entries.iter().map(Deletion::of_entry).collect();
-        let binned: std::collections::BTreeSet<String> = all.iter().map(|one| one.uid.clone()).collect();
+        let binned: std::collections::BTreeSet<String> =
+            all.iter().map(|deletion| deletion.uid.clone()).collect();
         let terminating = self.snapshots.iter().filter(|snapshot| destroys_data(snapshot));
         all.extend(
             terminating
                 .map(Deletion::of_snapshot)
-                .filter(|one| !binned.contains(&one.uid)),
+                .filter(|deletion| !binned.contains(&deletion.uid)),
         );
         all.sort_by_key(|deletion| deletion.started_at);
         all

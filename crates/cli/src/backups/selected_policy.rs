@@ -84,17 +84,17 @@ impl SelectedPolicy {
         let Some(policy) = policies.pop() else {
             return Ok(None);
         };
-        let own: BTreeSet<&str> = policy
+        let policy_pvcs: BTreeSet<&str> = policy
             .reported_pvcs()
             .into_iter()
             .filter(|pvc| is_named(pvc) || !policy.is_retired(pvc))
             .collect();
-        let selected: Vec<String> = own
+        let selected: Vec<String> = policy_pvcs
             .iter()
             .filter(|pvc| is_named(pvc))
             .map(|pvc| (*pvc).to_owned())
             .collect();
-        let pvcs = (selected.len() < own.len()).then_some(selected);
+        let pvcs = (selected.len() < policy_pvcs.len()).then_some(selected);
         Ok(Some(Self { policy, pvcs }))
     }
 

@@ -68,7 +68,7 @@ pub fn discovered(snapshot: &Snapshot) -> Option<&Discovered> {
 pub fn volume(snapshot: &Snapshot) -> Option<&RecordedVolume> {
     let source = snapshot.status.as_ref()?.source.as_ref();
     source
-        .and_then(|own| own.volume.as_ref())
+        .and_then(|source| source.volume.as_ref())
         .or_else(|| discovered(snapshot)?.volume.as_deref())
 }
 

@@ -295,14 +295,14 @@ impl AnyObject {
 
     /// The spec of a Repository, or the same fields of a ClusterRepository.
     pub fn repository_spec(&self) -> Option<&RepositorySpec> {
-        let own = self.get::<Repository>().map(|object| &object.spec);
-        own.or_else(|| Some(&self.get::<ClusterRepository>()?.spec.repository))
+        let namespaced = self.get::<Repository>().map(|object| &object.spec);
+        namespaced.or_else(|| Some(&self.get::<ClusterRepository>()?.spec.repository))
     }
 
     /// The status of a Repository or ClusterRepository.
     pub fn repository_status(&self) -> Option<&RepositoryStatus> {
-        let own = || self.get::<Repository>()?.status.as_ref();
-        own().or_else(|| self.get::<ClusterRepository>()?.status.as_ref())
+        let namespaced = || self.get::<Repository>()?.status.as_ref();
+        namespaced().or_else(|| self.get::<ClusterRepository>()?.status.as_ref())
     }
 
     /// Whether the object is a ClusterRepository whose Secrets may be copied to the namespaces that use it.

@@ -182,14 +182,17 @@ pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> Str
     let named = named
         .into_iter()
         .filter(|meta| meta.name.as_deref() == Some(name));
-    let own = first::<K>(
+    let in_namespace = first::<K>(
         connection,
         Some(connection.namespace.as_str()),
         ListParams::default(),
     )
     .await;
     advise(
-        &own.into_iter().filter_map(|meta| meta.name).collect::<Vec<_>>(),
+        &in_namespace
+            .into_iter()
+            .filter_map(|meta| meta.name)
+            .collect::<Vec<_>>(),
         &named.filter_map(|meta| meta.namespace).collect::<Vec<_>>(),
         format!("{}.{}", K::plural(&()), K::group(&())).trim_end_matches('.'),
         &connection.namespace,

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     fn proxy(server: &str, variables: &[(&str, &str)]) -> Option<Uri> {
-        let variable = |name: &str| Some(variables.iter().find(|one| one.0 == name)?.1.to_owned());
+        let variable = |name: &str| Some(variables.iter().find(|entry| entry.0 == name)?.1.to_owned());
         from_environment(&server.parse().unwrap(), variable).unwrap()
     }
 

@@ -221,7 +221,7 @@ impl Observed {
     }
 
     /// Whether the operator has noticed that the PVC was deleted or created, and a missing PVC's backups have Snapshots.
-    fn is_settled(&self) -> bool {
+    fn is_up_to_date(&self) -> bool {
         if self.backups().next().is_none() && self.inventory.is_being_listed() {
             return false;
         }
@@ -238,7 +238,7 @@ impl Observed {
 
 async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result<String> {
     let read = async || Observed::read(connection, name).await;
-    let observed = wait_for("reported the state of the PVC", read, Observed::is_settled).await?;
+    let observed = wait_for("reported the state of the PVC", read, Observed::is_up_to_date).await?;
     let mut text = String::new();
     if let Some(value) = observed.acceptance() {
         text += &accept_loss(connection, &observed, name, value).await?;

@@ -80,20 +80,20 @@ fn list(
         return format!("{} {scope}.\n", style.good("No deletion is held or recoverable"));
     }
     let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
-    for (index, one) in all.iter().enumerate() {
-        let source = (&one.namespace, &one.policy, &one.pvc);
+    for (index, deletion) in all.iter().enumerate() {
+        let source = (&deletion.namespace, &deletion.policy, &deletion.pvc);
         let key = (
             source,
             each.then_some(index),
-            &one.repository,
-            one.state,
-            &one.cause,
+            &deletion.repository,
+            deletion.state,
+            &deletion.cause,
         );
-        groups.entry(key).or_default().push(one);
+        groups.entry(key).or_default().push(deletion);
     }
     let rows = groups.values().map(|group| {
         let first = group[0];
-        let expires = match group.iter().filter_map(|one| one.expires_at).min() {
+        let expires = match group.iter().filter_map(|deletion| deletion.expires_at).min() {
             _ if first.state.is_held() => "on approval".to_owned(),
             Some(at) if first.state == State::Recoverable && wide => minute(at),
             Some(at) if first.state == State::Recoverable => ago(at, now),
@@ -130,7 +130,7 @@ fn list(
     ];
     let optional: &[&str] = if !each {
         &["TAKEN", "NEXT EXPIRY"]
-    } else if all.iter().all(|one| one.pvc == all[0].pvc) {
+    } else if all.iter().all(|deletion| deletion.pvc == all[0].pvc) {
         &["PVC", "EXPIRES"]
     } else {
         &["EXPIRES"]
@@ -140,7 +140,7 @@ fn list(
 
 /// Explains the causes and states in the table that are not self-explanatory. [`commands`] explains a held wave.
 fn legend(all: &[Deletion]) -> String {
-    let has_state = |state: State| all.iter().any(|one| one.state == state);
+    let has_state = |state: State| all.iter().any(|deletion| deletion.state == state);
     let has_cause = |cause: Cause| {
         all.iter()
             .any(|deletion| deletion.cause == cause.as_str() && deletion.state != State::Held)
@@ -178,12 +178,15 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
             command(Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE")))
         );
     }
-    if all.iter().any(|one| one.cause == Cause::RetentionChange.as_str()) {
+    if all
+        .iter()
+        .any(|deletion| deletion.cause == Cause::RetentionChange.as_str())
+    {
         text.push_str("Correct the policy's retention first. Otherwise its backups come back pinned.\n");
     }
-    let held = all.iter().filter(|one| one.state.is_held());
+    let held = all.iter().filter(|deletion| deletion.state.is_held());
     for key in held
-        .filter_map(|one| one.repository.as_ref())
+        .filter_map(|deletion| deletion.repository.as_ref())
         .collect::<BTreeSet<_>>()
     {
         text.push_str(&format!(
@@ -208,11 +211,11 @@ mod tests {
     #[test]
     fn tables_fit_with_ordinary_names() {
         let mut all = listing().deletions();
-        for one in &mut all {
-            one.namespace = "home-assistant".to_owned();
-            one.name = "home-assistant-x7k2p-0a1b2c3d".to_owned();
-            one.policy = Some("home-assistant".to_owned());
-            one.pvc = Some("home-assistant-config".to_owned());
+        for deletion in &mut all {
+            deletion.namespace = "home-assistant".to_owned();
+            deletion.name = "home-assistant-x7k2p-0a1b2c3d".to_owned();
+            deletion.policy = Some("home-assistant".to_owned());
+            deletion.pvc = Some("home-assistant-config".to_owned());
         }
         for namespace in [None, Some("home-assistant")] {
             for each in [false, true] {

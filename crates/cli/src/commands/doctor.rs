@@ -79,7 +79,7 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
 
 async fn check_cluster(connection: &Connection, args: &Args) -> Result<(Vec<Finding>, Vec<String>)> {
     let inventory =
-        Inventory::read_settled(connection, &args.scope, &args.operator.operator_namespace).await?;
+        Inventory::read_up_to_date(connection, &args.scope, &args.operator.operator_namespace).await?;
     let now = clock::now();
     let mut notes = inventory.notes.clone();
     if args.output != Output::Table {

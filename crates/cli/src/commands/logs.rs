@@ -123,17 +123,17 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
 /// One line for each condition of an object, except those that repeat `Ready`.
 fn recorded(kind: &str, name: &str, list: &[Condition]) -> String {
-    let shown = list
-        .iter()
-        .filter(|one| one.type_ != conditions::RECONCILING && one.type_ != conditions::STALLED);
-    let lines = shown.map(|one| {
+    let shown = list.iter().filter(|condition| {
+        condition.type_ != conditions::RECONCILING && condition.type_ != conditions::STALLED
+    });
+    let lines = shown.map(|condition| {
         let Condition {
             type_,
             status,
             reason,
             message,
             ..
-        } = one;
+        } = condition;
         printable(&format!("{kind} {name}: {type_}={status} {reason}: {message}")) + "\n"
     });
     lines.collect()

@@ -48,7 +48,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .collect::<Result<Vec<_>>>()?;
     for key in selected
         .iter()
-        .filter_map(|one| one.repository.as_ref())
+        .filter_map(|deletion| deletion.repository.as_ref())
         .collect::<BTreeSet<_>>()
     {
         approval::require(connection, key, &["acknowledge"]).await?;
@@ -62,9 +62,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         holdfast_core::units::count(selected.len(), "backup")
     );
     prompt::confirm(&question, args.yes)?;
-    for one in &selected {
-        one.annotate(connection, names::DELETE_NOW).await?;
-        eprintln!("{}/{} marked for deletion", one.kind.to_lowercase(), one.name);
+    for deletion in &selected {
+        deletion.annotate(connection, names::DELETE_NOW).await?;
+        eprintln!(
+            "{}/{} marked for deletion",
+            deletion.kind.to_lowercase(),
+            deletion.name
+        );
     }
     if args.output.is_structured() {
         return args.output.serialize(&json!({ "deletions": selected }));

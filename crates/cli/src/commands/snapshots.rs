@@ -163,7 +163,7 @@ mod tests {
             snapshot("unpinned", |_| {}),
         ];
         assert_eq!(
-            all.map(|one| row(&one)[4].ends_with(",Pinned")),
+            all.map(|snapshot| row(&snapshot)[4].ends_with(",Pinned")),
             [true, true, false]
         );
     }

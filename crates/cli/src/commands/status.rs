@@ -35,7 +35,7 @@ pub struct Args {
 
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let inventory =
-        Inventory::read_settled(connection, &args.scope, &args.operator.operator_namespace).await?;
+        Inventory::read_up_to_date(connection, &args.scope, &args.operator.operator_namespace).await?;
     let now = clock::now();
     let report = Report::new(&inventory, now);
     if args.output.is_structured() {

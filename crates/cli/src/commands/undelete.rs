@@ -142,10 +142,10 @@ fn update_count(limit: &mut Limit, listing: &Listing) {
 /// One warning for each limit that the backups can exceed once they have left the recycle bin.
 fn quota_warnings(limits: &[Limit], selected: &[&Deletion]) -> Vec<String> {
     let warnings = limits.iter().filter_map(|limit| {
-        let binned = selected.iter().filter(|one| {
-            one.expires_at.is_some() && one.state != State::Undeleting && one.snapshot_namespace == limit.namespace
+        let binned = selected.iter().filter(|deletion| {
+            deletion.expires_at.is_some() && deletion.state != State::Undeleting && deletion.snapshot_namespace == limit.namespace
         });
-        let sizes: Vec<_> = binned.map(|one| one.size_bytes).collect();
+        let sizes: Vec<_> = binned.map(|deletion| deletion.size_bytes).collect();
         limit.is_exceeded_by_undeleting(&sizes).then(|| {
             format!(
                 "these backups can take namespace {} over its limit of {} for {}. Undeleting pins the backups that \
@@ -175,41 +175,50 @@ pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> R
             Ok(found) => found,
             Err(error) => select_by_pvcs(connection, &all, object).await?.ok_or(error)?,
         };
-        selected.extend(found.into_iter().map(|one| (&one.uid, one)));
+        selected.extend(found.into_iter().map(|deletion| (&deletion.uid, deletion)));
     }
     selected.extend(
         all.iter()
-            .filter(|one| args.all && is_unusual(one))
-            .map(|one| (&one.uid, one)),
+            .filter(|deletion| args.all && is_unusual(deletion))
+            .map(|deletion| (&deletion.uid, deletion)),
     );
     let waiting = all
         .iter()
-        .filter(|one| !matches!(one.state, State::Deleting | State::Undeleting));
-    let left = waiting.filter(|one| !selected.contains_key(&one.uid)).count();
+        .filter(|deletion| !matches!(deletion.state, State::Deleting | State::Undeleting));
+    let left = waiting
+        .filter(|deletion| !selected.contains_key(&deletion.uid))
+        .count();
     // Newest first, and one at a time, so that no undeleted Snapshot displaces one that came back before it.
     let mut selected: Vec<&Deletion> = selected.into_values().collect();
-    selected.sort_by_key(|one| std::cmp::Reverse(one.started_at));
+    selected.sort_by_key(|deletion| std::cmp::Reverse(deletion.started_at));
     confirm_quota(connection, (namespace, &listing), &selected, args.yes).await?;
 
     let mut report = Report::default();
     let mut requested = Vec::new();
-    for one in selected {
-        if one.state != State::Undeleting
-            && let Err(error) = request(connection, one).await
+    for deletion in selected {
+        if deletion.state != State::Undeleting
+            && let Err(error) = request(connection, deletion).await
         {
-            report.fail(one, &error.to_string());
+            report.fail(deletion, &error.to_string());
         } else {
-            requested.push(one);
+            requested.push(deletion);
         }
     }
     // An entry in the operator's namespace comes back in another one.
-    let namespace = namespace.filter(|here| requested.iter().all(|one| one.snapshot_namespace == *here));
+    let namespace = namespace.filter(|here| {
+        requested
+            .iter()
+            .all(|deletion| deletion.snapshot_namespace == *here)
+    });
     let deadline = submit::deadline(args.timeout);
     let mut missing = BTreeSet::new();
     while !requested.is_empty() {
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            for one in requested.drain(..) {
-                report.fail(one, "timed out; the request stays in force and the data is kept");
+            for deletion in requested.drain(..) {
+                report.fail(
+                    deletion,
+                    "timed out; the request stays in force and the data is kept",
+                );
             }
             break;
         }
@@ -245,13 +254,15 @@ pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> R
 }
 
 /// Annotates the object. A terminating Snapshot may have moved to the bin since it was listed.
-async fn request(connection: &Connection, one: &Deletion) -> Result<()> {
-    let result = one.annotate(connection, names::UNDELETE).await;
-    if one.state != State::Pending || result.as_ref().err().is_none_or(is_forbidden) {
+async fn request(connection: &Connection, deletion: &Deletion) -> Result<()> {
+    let result = deletion.annotate(connection, names::UNDELETE).await;
+    if deletion.state != State::Pending || result.as_ref().err().is_none_or(is_forbidden) {
         return result;
     }
-    let current = Listing::read(connection, Some(&one.namespace)).await?.deletions();
-    match current.iter().find(|other| other.uid == one.uid) {
+    let current = Listing::read(connection, Some(&deletion.namespace))
+        .await?
+        .deletions();
+    match current.iter().find(|other| other.uid == deletion.uid) {
         Some(entry) => entry.annotate(connection, names::UNDELETE).await,
         None => result,
     }
@@ -282,8 +293,8 @@ async fn read<'a>(
 }
 
 /// Routine prunes would all come back pinned, so they are undeleted only by name.
-pub fn is_unusual(one: &Deletion) -> bool {
-    one.state != State::Deleting && (!one.is_routine() || one.state.is_held())
+pub fn is_unusual(deletion: &Deletion) -> bool {
+    deletion.state != State::Deleting && (!deletion.is_routine() || deletion.state.is_held())
 }
 
 /// The deletions of a PVC or workload, as [`select`] returns those of a policy. `None` if the argument names neither.
@@ -296,36 +307,39 @@ async fn select_by_pvcs<'a>(
         return Ok(None);
     };
     let wanted = BackupFilter::from(target);
-    let own = all.iter().filter(|one| {
-        one.snapshot_namespace == connection.namespace
-            && wanted.matches(one.policy.as_deref(), one.pvc.as_deref())
+    let matching = all.iter().filter(|deletion| {
+        deletion.snapshot_namespace == connection.namespace
+            && wanted.matches(deletion.policy.as_deref(), deletion.pvc.as_deref())
     });
-    Ok(Some(own.filter(|one| is_unusual(one)).collect()))
+    Ok(Some(matching.filter(|deletion| is_unusual(deletion)).collect()))
 }
 
 /// The deletions that one argument names. A name alone means a policy if one has deletions, and else a snapshot.
 fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<&'a Deletion>> {
     if let Ok(key) = arguments::repository(object, namespace) {
-        let waits = |one: &&Deletion| one.state.is_held() || one.state == State::Undeleting;
+        let waits = |deletion: &&Deletion| deletion.state.is_held() || deletion.state == State::Undeleting;
         return Ok(all
             .iter()
-            .filter(|one| one.repository.as_ref() == Some(&key))
+            .filter(|deletion| deletion.repository.as_ref() == Some(&key))
             .filter(waits)
             .collect());
     }
     if let Ok(policy) = arguments::policy(object) {
-        let own: Vec<_> = all
+        let of_policy: Vec<_> = all
             .iter()
-            .filter(|one| one.policy.as_ref() == Some(&policy))
+            .filter(|deletion| deletion.policy.as_ref() == Some(&policy))
             .collect();
-        if !own.is_empty() || object.contains('/') {
-            return Ok(own.into_iter().filter(|one| is_unusual(one)).collect());
+        if !of_policy.is_empty() || object.contains('/') {
+            return Ok(of_policy
+                .into_iter()
+                .filter(|deletion| is_unusual(deletion))
+                .collect());
         }
     }
     let name = arguments::any_snapshot(object)?;
-    let mut found: Vec<_> = all.iter().filter(|one| one.name == name).collect();
+    let mut found: Vec<_> = all.iter().filter(|deletion| deletion.name == name).collect();
     if found.is_empty() {
-        found.extend(all.iter().filter(|one| one.snapshot == name));
+        found.extend(all.iter().filter(|deletion| deletion.snapshot == name));
     }
     ensure!(
         !found.is_empty(),
@@ -335,7 +349,7 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
     if found.len() > 1 {
         let names: Vec<_> = found
             .iter()
-            .map(|one| format!("{} -n {}", one.name, one.namespace))
+            .map(|deletion| format!("{} -n {}", deletion.name, deletion.namespace))
             .collect();
         bail!(
             "several deleted Snapshots were named {name}: choose one of {}",
@@ -346,10 +360,10 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
 }
 
 impl Report {
-    fn fail(&mut self, one: &Deletion, error: &str) {
+    fn fail(&mut self, deletion: &Deletion, error: &str) {
         self.failed.push(Failed {
-            namespace: one.namespace.clone(),
-            name: one.name.clone(),
+            namespace: deletion.namespace.clone(),
+            name: deletion.name.clone(),
             error: error.to_owned(),
         });
     }
@@ -363,8 +377,12 @@ impl Report {
             .iter()
             .filter_map(|s| Some((origin(s)?, s)))
             .collect();
-        let waiting: BTreeSet<String> = listing.deletions().into_iter().map(|one| one.uid).collect();
-        requested.retain(|one| match returned.get(&one.uid) {
+        let waiting: BTreeSet<String> = listing
+            .deletions()
+            .into_iter()
+            .map(|deletion| deletion.uid)
+            .collect();
+        requested.retain(|deletion| match returned.get(&deletion.uid) {
             Some(snapshot)
                 if snapshot
                     .status
@@ -375,13 +393,13 @@ impl Report {
                     namespace: snapshot.namespace().unwrap_or_default(),
                     name: snapshot.name_any(),
                     policy: snapshots::policy(snapshot).map(str::to_owned),
-                    newly_pinned: snapshot.spec.pin && !one.pinned,
+                    newly_pinned: snapshot.spec.pin && !deletion.pinned,
                 });
                 false
             }
-            None if !waiting.contains(&one.uid) && !missing.insert(one.uid.clone()) => {
+            None if !waiting.contains(&deletion.uid) && !missing.insert(deletion.uid.clone()) => {
                 self.fail(
-                    one,
+                    deletion,
                     "a delete Job had already started, or the namespace is being deleted",
                 );
                 false
@@ -401,20 +419,20 @@ impl Report {
         } else {
             &self.undeleted
         };
-        for one in named {
-            let owner = one.policy.as_ref().map_or_else(
+        for backup in named {
+            let owner = backup.policy.as_ref().map_or_else(
                 || "as a discovered backup".to_owned(),
                 |name| format!("to policy {name}"),
             );
-            let pin = if one.newly_pinned { ", pinned" } else { "" };
-            lines.push(format!("snapshot/{} returned {owner}{pin}", one.name));
+            let pin = if backup.newly_pinned { ", pinned" } else { "" };
+            lines.push(format!("snapshot/{} returned {owner}{pin}", backup.name));
         }
-        for one in self.failed.iter().take(MAX_SHOWN) {
+        for failure in self.failed.iter().take(MAX_SHOWN) {
             lines.push(format!(
                 "{}/{} failed: {}",
-                one.namespace,
-                one.name,
-                printable(&one.error)
+                failure.namespace,
+                failure.name,
+                printable(&failure.error)
             ));
         }
         lines.push(format!(
@@ -422,10 +440,14 @@ impl Report {
             self.undeleted.len(),
             self.undeleted.len() + self.failed.len()
         ));
-        let pinned: Vec<_> = self.undeleted.iter().filter(|one| one.newly_pinned).collect();
+        let pinned: Vec<_> = self
+            .undeleted
+            .iter()
+            .filter(|backup| backup.newly_pinned)
+            .collect();
         if let Some(first) = pinned.first() {
-            let local = pinned.iter().filter(|one| one.namespace == first.namespace);
-            let names: Vec<_> = local.map(|one| one.name.as_str()).collect();
+            let local = pinned.iter().filter(|backup| backup.namespace == first.namespace);
+            let names: Vec<_> = local.map(|backup| backup.name.as_str()).collect();
             lines.push(format!(
                 "{} came back pinned, because retention would prune them again. If the policy's retention is \
                  wrong, correct it and then unpin them: kubectl patch kopiasnap {} --type=merge -p \
@@ -452,7 +474,7 @@ mod tests {
             Ok::<_, String>(
                 found
                     .iter()
-                    .map(|one| one.snapshot.as_str())
+                    .map(|deletion| deletion.snapshot.as_str())
                     .collect::<Vec<_>>()
                     .join(" "),
             )

@@ -223,8 +223,8 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
     let started = data
         .backups()
         .into_iter()
-        .find(|one| one.source == name)
-        .and_then(|one| one.started);
+        .find(|backup| backup.source == name)
+        .and_then(|backup| backup.started);
     // These only inform the user. The commands check again, and report what they cannot read.
     let mut pods = Vec::new();
     let mut workloads = Vec::new();

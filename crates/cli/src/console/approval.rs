@@ -21,7 +21,7 @@ const VERBS: [&str; 2] = ["acknowledge", "patch"];
 /// What deleting `group` takes from each PVC, in at most `limit` rows.
 pub fn loss(group: &[Deletion], listing: &Listing, limit: usize) -> Value {
     let loss = review::loss(group, &listing.snapshots);
-    let expiries: BTreeSet<_> = group.iter().filter_map(|one| one.expires_at).collect();
+    let expiries: BTreeSet<_> = group.iter().filter_map(|deletion| deletion.expires_at).collect();
     json!({
         "first_expiry": expiries.first(), "last_expiry": expiries.last(),
         "count": group.len(), "warning": loss.warning, "more": loss.rows.len().saturating_sub(limit),
@@ -58,7 +58,7 @@ impl Current {
     /// Changes with the approved time, the deleted snapshots, and what remains of each PVC.
     fn fingerprint(&self) -> String {
         let all = self.review.wave.iter().chain(&self.review.binned);
-        let uids: BTreeSet<_> = all.map(|one| &one.uid).collect();
+        let uids: BTreeSet<_> = all.map(|deletion| &deletion.uid).collect();
         digest(
             json!([self.key.to_string(), self.review.value, uids, self.losses()])
                 .to_string()

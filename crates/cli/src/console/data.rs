@@ -205,7 +205,7 @@ impl Data {
             }
         });
         let mut all: Vec<_> = live.chain(binned).collect();
-        all.sort_by_key(|one| std::cmp::Reverse(one.started));
+        all.sort_by_key(|backup| std::cmp::Reverse(backup.started));
         all
     }
 }

@@ -29,7 +29,7 @@ const START_LIMIT: Duration = Duration::from_secs(600);
 const PREVIEW_LIMIT: u64 = 64 << 10;
 /// Maximum matches of a search that the console keeps in memory and shows.
 const SEARCH_LIMIT: usize = 1_000;
-/// After this time, the comparison of two texts settles for a longer list of changes.
+/// After this time, the comparison of two texts accepts a longer list of changes.
 const DIFF_LIMIT: Duration = Duration::from_secs(1);
 
 /// Returns the page, or the progress if it takes long. A later request for the same URL continues to wait.
@@ -117,33 +117,34 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     let mut known = console.data(params).await?.backups();
     if params.page == "file" {
         let versions = client.find(&path).await?;
-        let current = versions.found.iter().find(|(one, _)| *one == backup);
+        let current = versions.found.iter().find(|(version, _)| *version == backup);
         let contents = preview(&mut client, current, &path).await?;
         // The version in the backup that the Changes page compared with, or else the previous version.
         let other = known
             .iter()
-            .find(|one| params.get("other") == Some(one.source.as_str()));
-        let earlier = versions.found.iter().rfind(|(one, file)| {
+            .find(|version| params.get("other") == Some(version.source.as_str()));
+        let earlier = versions.found.iter().rfind(|(version, file)| {
             contents.is_some()
-                && one.started < backup.started
-                && other.is_none_or(|other| other.id == one.id)
+                && version.started < backup.started
+                && other.is_none_or(|other| other.id == version.id)
                 && current.is_some_and(|(_, current)| current.fingerprint != file.fingerprint)
         });
         // A damaged older backup must not hide the selected one.
         let old = preview(&mut client, earlier, &path).await.unwrap_or_default();
-        let earlier = earlier.map(|(one, _)| one.started).zip(old);
+        let earlier = earlier.map(|(version, _)| version.started).zip(old);
         return Ok(file(
             heading, &versions, &backup, &known, contents, earlier, params,
         ));
     }
     let series = known
         .iter()
-        .find(|one| one.id == backup.id)
-        .map(|one| one.series.clone());
-    known.retain(|one| Some(&one.series) == series.as_ref() && one.id != backup.id);
-    let newer = known.partition_point(|one| one.started > Some(backup.started));
+        .find(|version| version.id == backup.id)
+        .map(|version| version.series.clone());
+    known.retain(|version| Some(&version.series) == series.as_ref() && version.id != backup.id);
+    let newer =
+        known.partition_point(|version| version.started.is_some_and(|started| started > backup.started));
     let other = match params.get("other") {
-        Some(name) => known.iter().find(|one| one.source == name),
+        Some(name) => known.iter().find(|version| version.source == name),
         None => known.get(newer).or(known.last()),
     };
     let other = other.context("there is no other backup of the same PVC to compare with")?;
@@ -250,7 +251,7 @@ pub fn directory(heading: Value, mut files: Vec<File>, omitted: usize, params: &
 /// Renders the result of a search of all backups: each path with the newest backup that has it. `versions` is sorted by
 /// path and then by time.
 pub fn matches(heading: Value, versions: &Versions, known: &[Readable], params: &Params) -> Page {
-    let names: BTreeMap<_, _> = known.iter().map(|one| (&one.id, &one.source)).collect();
+    let names: BTreeMap<_, _> = known.iter().map(|backup| (&backup.id, &backup.source)).collect();
     let paths: Vec<_> = versions
         .found
         .chunk_by(|(_, a), (_, b)| a.path == b.path)
@@ -277,21 +278,24 @@ pub fn file(
     earlier: Option<(Timestamp, Vec<u8>)>,
     params: &Params,
 ) -> Page {
-    let names: BTreeMap<_, _> = known.iter().map(|one| (&one.id, &one.source)).collect();
+    let names: BTreeMap<_, _> = known
+        .iter()
+        .map(|version| (&version.id, &version.source))
+        .collect();
     let runs = versions
         .found
         .chunk_by(|(_, a), (_, b)| a.kind == b.kind && a.fingerprint == b.fingerprint);
     let rows = paged(&runs.rev().collect::<Vec<_>>(), params, |run| {
         let named = run
             .iter()
-            .rfind(|(one, _)| names.contains_key(&one.id))
+            .rfind(|(version, _)| names.contains_key(&version.id))
             .or(run.last());
-        json!(named.map(|(one, file)| json!({
-            "source": names.get(&one.id), "started": one.started, "count": run.len(), "file": file_row(file),
-            "current": run.iter().any(|(one, _)| one == backup),
+        json!(named.map(|(version, file)| json!({
+            "source": names.get(&version.id), "started": version.started, "count": run.len(), "file": file_row(file),
+            "current": run.iter().any(|(version, _)| version == backup),
         })))
     });
-    let current = versions.found.iter().find(|(one, _)| one == backup);
+    let current = versions.found.iter().find(|(version, _)| version == backup);
     let text = contents.and_then(as_text);
     let changes = earlier.zip(text.as_deref()).and_then(|((since, old), new)| {
         let old = as_text(old)?;

@@ -74,11 +74,11 @@ fn findings_of<'a>(
     policy: Option<&str>,
     pvc: Option<&str>,
 ) -> Vec<&'a Finding> {
-    let concerns = |one: &Finding| {
-        one.namespace() == Some(namespace)
-            && match (&one.related.pvc, &one.related.policy) {
-                (Some(own), _) => Some(own.name.as_str()) == pvc,
-                (None, Some(own)) => Some(own.name.as_str()) == policy,
+    let concerns = |finding: &Finding| {
+        finding.namespace() == Some(namespace)
+            && match (&finding.related.pvc, &finding.related.policy) {
+                (Some(named), _) => Some(named.name.as_str()) == pvc,
+                (None, Some(named)) => Some(named.name.as_str()) == policy,
                 (None, None) => false,
             }
     };
@@ -109,8 +109,8 @@ struct Volume<'a> {
 }
 
 /// Whether `undelete` would bring the backup back when it is given a policy or `--all`.
-fn can_undelete(one: &Deletion) -> bool {
-    undelete::is_unusual(one) && one.state != State::Undeleting
+fn can_undelete(deletion: &Deletion) -> bool {
+    undelete::is_unusual(deletion) && deletion.state != State::Undeleting
 }
 
 /// Every PVC, those that need attention first and the unprotected ones last.
@@ -223,7 +223,10 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         .retain(|finding| !finding.reason.is(Reason::PvcNotProtected) || finding.severity == Severity::Error);
     let volumes = paged(&rows, params, |row| volume_row(data, row));
     let deletions = data.listing.deletions();
-    let held = deletions.iter().filter(|one| one.state.is_held()).count();
+    let held = deletions
+        .iter()
+        .filter(|deletion| deletion.state.is_held())
+        .count();
     // The banner about held deletions leads to a page that explains them.
     problems
         .retain(|finding| held == 0 || finding.cause.map(Reason::remedy) != Some(Remedy::DecideDeletions));
@@ -241,8 +244,8 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             "repositories": repository_rows(data),
             "repository_count": status.repositories.len(),
             "running": status.running.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
-            "held": held, "deleted": deletions.iter().filter(|one| can_undelete(one)).count(),
-            "binned": deletions.iter().filter(|one| one.kind == "DeletedSnapshot").count(),
+            "held": held, "deleted": deletions.iter().filter(|deletion| can_undelete(deletion)).count(),
+            "binned": deletions.iter().filter(|deletion| deletion.kind == "DeletedSnapshot").count(),
             "unmanaged": unmanaged.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
         }),
     )
@@ -265,16 +268,16 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
     let mut pvcs: BTreeSet<_> = of_policy.filter_map(snapshots::pvc).collect();
     pvcs.extend(policy.iter().flat_map(|policy| policy.reported_pvcs()));
     let pvc = params.get("pvc").or(pvcs.first().copied());
-    let own = data.listing.snapshots.iter().filter(|s| match snapshots::pvc(s) {
+    let of_pvc = data.listing.snapshots.iter().filter(|s| match snapshots::pvc(s) {
         Some(source) if Some(source) != pvc => false,
         Some(_) if snapshots::policy(s).is_none() && choice::has_own_hostname(s) => true,
         // A backup that has not started has no PVC yet.
         Some(_) | None => snapshots::policy(s) == name,
     });
-    let own: Vec<_> = own.collect();
+    let of_pvc: Vec<_> = of_pvc.collect();
     let mut rows = data.status.pvcs.iter();
     let row = rows.find(|row| row.policy.as_deref() == name && Some(row.pvc.as_str()) == pvc);
-    let good: Vec<_> = own
+    let good: Vec<_> = of_pvc
         .iter()
         .copied()
         .filter(|s| snapshots::is_restore_point(s))
@@ -335,7 +338,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             conditions::VERIFIED,
         );
         json!({
-            "repositories": policy.spec.repository_refs().map(|one| &one.name).collect::<Vec<_>>(),
+            "repositories": policy.spec.repository_refs().map(|reference| &reference.name).collect::<Vec<_>>(),
             "schedules": schedules.collect::<Vec<_>>(),
             "keep": keep.collect::<Vec<_>>(),
             "next": row.and_then(|row| row.next),
@@ -345,7 +348,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         })
     });
     let mut deleted = data.listing.deletions();
-    deleted.retain(|one| name.is_some() && one.policy.as_deref() == name && can_undelete(one));
+    deleted.retain(|deletion| name.is_some() && deletion.policy.as_deref() == name && can_undelete(deletion));
     let restores = data.restores.iter().filter(|restore| {
         let target = restore.spec.target.pvc_ref.as_ref();
         restore.outcome() == Some(true) && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
@@ -372,7 +375,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
             "newest": newest.map(|backup| backup.name_any()),
             "can_browse": good.first().is_some_and(|newest| data.can_browse(&Deletion::of_snapshot(newest))),
-            "backups": paged(&own, params, |snapshot| backup_row(data, snapshot)),
+            "backups": paged(&of_pvc, params, |snapshot| backup_row(data, snapshot)),
         }),
     ))
 }
@@ -420,42 +423,42 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
     all.reverse();
     let mut held = BTreeMap::<_, Vec<Deletion>>::new();
     let mut policies = BTreeMap::<_, usize>::new();
-    for one in &all {
-        if one.state.is_held()
-            && let Some(key) = &one.repository
+    for deletion in &all {
+        if deletion.state.is_held()
+            && let Some(key) = &deletion.repository
         {
-            held.entry(key).or_default().push(one.clone());
+            held.entry(key).or_default().push(deletion.clone());
         }
-        if can_undelete(one)
-            && let Some(policy) = &one.policy
+        if can_undelete(deletion)
+            && let Some(policy) = &deletion.policy
         {
-            *policies.entry((&one.namespace, policy)).or_default() += 1;
+            *policies.entry((&deletion.namespace, policy)).or_default() += 1;
         }
     }
     let holds = held.iter().take(PROBLEMS).map(|(key, group)| {
         json!({
             "object": format!("{}/{}", key.kind().to_lowercase(), key.name()), "name": key.name(),
             "namespace": key.namespace().or(data.namespace.as_deref()),
-            "reasons": group.iter().map(|one| one.state).collect::<BTreeSet<_>>(),
+            "reasons": group.iter().map(|deletion| deletion.state).collect::<BTreeSet<_>>(),
             "count": group.len(), "empties_pvc": !approval::loss(group, &data.listing, 0)["warning"].is_null(),
         })
     });
     let groups = policies.iter().take(PROBLEMS).map(
         |((namespace, policy), count)| json!({ "namespace": namespace, "policy": policy, "count": count }),
     );
-    let rows = paged(&all, params, |one| {
+    let rows = paged(&all, params, |deletion| {
         json!({
-            "namespace": one.namespace, "object": format!("{}/{}", one.kind.to_lowercase(), one.name),
-            "name": one.snapshot, "pvc": one.pvc, "started": one.started_at, "size": one.size_bytes,
-            "state": one.state, "cause": one.cause, "expires": one.expires_at, "can_browse": data.can_browse(one),
+            "namespace": deletion.namespace, "object": format!("{}/{}", deletion.kind.to_lowercase(), deletion.name),
+            "name": deletion.snapshot, "pvc": deletion.pvc, "started": deletion.started_at, "size": deletion.size_bytes,
+            "state": deletion.state, "cause": deletion.cause, "expires": deletion.expires_at, "can_browse": data.can_browse(deletion),
         })
     });
     Page::new(
         "deletions.html",
         json!({
             "holds": holds.collect::<Vec<_>>(), "hold_count": held.len(), "groups": groups.collect::<Vec<_>>(),
-            "undeletable": all.iter().filter(|one| can_undelete(one)).count(), "group_count": policies.len(),
-            "routine": all.iter().filter(|one| one.is_routine() && one.state == State::Recoverable).count(),
+            "undeletable": all.iter().filter(|deletion| can_undelete(deletion)).count(), "group_count": policies.len(),
+            "routine": all.iter().filter(|deletion| deletion.is_routine() && deletion.state == State::Recoverable).count(),
             "deleted": rows, "read_at": data.read_at,
         }),
     )

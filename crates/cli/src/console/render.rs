@@ -112,8 +112,8 @@ pub fn shell(word: String) -> String {
 
 /// Renders a page. `shared` is the object with the values that the layout needs.
 pub fn respond(templates: &Environment<'_>, status: StatusCode, page: Page, mut shared: Value) -> Response {
-    if let (Some(all), Value::Object(own)) = (shared.as_object_mut(), page.data) {
-        all.extend(own);
+    if let (Some(all), Value::Object(page_data)) = (shared.as_object_mut(), page.data) {
+        all.extend(page_data);
     }
     match templates
         .get_template(page.template)

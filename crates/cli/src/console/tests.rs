@@ -60,8 +60,8 @@ impl Browser {
         })));
         let pod = json!({ "nodeName": "n", "containers": [], "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }] });
         objects.push(object("Pod", "app-0", pod));
-        objects.extend(listing().snapshots.iter().map(|one| json!(one)));
-        objects.extend(listing().entries.iter().map(|one| json!(one)));
+        objects.extend(listing().snapshots.iter().map(|snapshot| json!(snapshot)));
+        objects.extend(listing().entries.iter().map(|entry| json!(entry)));
         let env = TestEnv::without_reconcilers();
         env.add_namespace("a");
         objects.into_iter().for_each(|object| env.apply(object));
@@ -598,7 +598,7 @@ async fn pages_stay_small_with_ten_thousand_snapshots() {
         of_pvc("x", "data", None),
         of_pvc("x", "data", Some(("2026-01-02T01:00:00Z", "True"))),
     ]
-    .map(|one| json!(one));
+    .map(|object| json!(object));
     for (number, mut object) in (0..10_000_i64).zip(kinds.into_iter().cycle()) {
         object["metadata"]["name"] = json!(format!("s-{number}"));
         object["metadata"]["uid"] = json!(format!("uid-{number}"));

@@ -329,13 +329,13 @@ mod tests {
     fn errors(inventory: &Inventory) -> Vec<String> {
         let errors = checks::all(inventory, now())
             .into_iter()
-            .filter(|one| one.severity == Severity::Error);
-        let line = |one: Finding| {
+            .filter(|finding| finding.severity == Severity::Error);
+        let line = |finding: Finding| {
             format!(
                 "{} {} +{}",
-                one.object.kind_and_name(),
-                one.reason,
-                one.affected.len()
+                finding.object.kind_and_name(),
+                finding.reason,
+                finding.affected.len()
             )
         };
         errors.map(line).collect()

@@ -52,8 +52,9 @@ impl Volume<'_> {
     pub fn is_absent(&self) -> bool {
         let mut problems = self.health.problems.iter();
         self.health.retired
-            || problems
-                .any(|one| one.reason == Reason::PvcMissing || cause(one) == Some(Reason::SourcePvcMissing))
+            || problems.any(|problem| {
+                problem.reason == Reason::PvcMissing || cause(problem) == Some(Reason::SourcePvcMissing)
+            })
     }
 
     /// Whether the PVC lacks the Snapshot of a good backup, and a scan is about to create Snapshots.
@@ -265,7 +266,7 @@ fn of_policy(policy: &SnapshotPolicy) -> Vec<Volume<'_>> {
         let reference = policy
             .spec
             .repository_refs()
-            .find(|one| one.name == health.repository);
+            .find(|reference| reference.name == health.repository);
         Volume {
             repository: reference.map(|reference| ObjectName::repository(reference, namespace)),
             policy: Some(policy),

@@ -118,7 +118,7 @@ impl Inventory {
 
     /// Like [`Self::read_for_report`], but gives the operator a moment to publish the effect of a change that has just
     /// happened, so that `backup` followed by `doctor` reports on that backup.
-    pub async fn read_settled(
+    pub async fn read_up_to_date(
         connection: &Connection,
         scope: &Scope,
         operator_namespace: &str,
@@ -248,9 +248,9 @@ impl Inventory {
                 };
             self.pods = pods.into_iter().filter_map(|pod| pod.spec).collect();
         }
-        self.read_applications::<Deployment>(connection, scope, |one| one.spec.as_ref()?.replicas)
+        self.read_applications::<Deployment>(connection, scope, |workload| workload.spec.as_ref()?.replicas)
             .await?;
-        self.read_applications::<StatefulSet>(connection, scope, |one| one.spec.as_ref()?.replicas)
+        self.read_applications::<StatefulSet>(connection, scope, |workload| workload.spec.as_ref()?.replicas)
             .await
     }
 

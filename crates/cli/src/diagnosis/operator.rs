@@ -70,9 +70,12 @@ impl Operator {
         let auto_protect =
             if_permitted(objects::find::<CronJob>(&connection, names::AUTO_PROTECT_CRON_JOB).await)?;
         let available = |found: &Deployment| found.status.as_ref()?.available_replicas;
-        let has_replica = deployment
-            .as_ref()
-            .map(|found| found.as_ref().and_then(available) > Some(0));
+        let has_replica = deployment.as_ref().map(|found| {
+            found
+                .as_ref()
+                .and_then(available)
+                .is_some_and(|replicas| replicas > 0)
+        });
         let deployment = deployment.flatten();
         Ok(Self {
             namespace: namespace.to_owned(),

@@ -211,11 +211,11 @@ impl PvcRow {
 }
 
 fn next_run(policy: &SnapshotPolicy, schedules: &[&SnapshotSchedule]) -> Option<Timestamp> {
-    let active = schedules
-        .iter()
-        .filter(|one| schedule::schedules(one, policy) && !one.spec.schedule.suspend && !policy.spec.suspend);
+    let active = schedules.iter().filter(|schedule| {
+        schedule::schedules(schedule, policy) && !schedule.spec.schedule.suspend && !policy.spec.suspend
+    });
     active
-        .filter_map(|one| Some(one.status.as_ref()?.next_schedule.as_ref()?.at))
+        .filter_map(|schedule| Some(schedule.status.as_ref()?.next_schedule.as_ref()?.at))
         .min()
 }
 
@@ -226,6 +226,6 @@ fn restores(test: &RestoreTest, volume: &Volume<'_>) -> bool {
         && volume
             .policy
             .is_some_and(|policy| policy.name_any() == test.policy())
-        && repository.all(|own| own.name == volume.health.repository)
+        && repository.all(|reference| reference.name == volume.health.repository)
         && test.copies().contains_key(volume.health.pvc.as_str())
 }

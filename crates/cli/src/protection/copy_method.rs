@@ -36,23 +36,23 @@ pub fn choose(
             .annotations()
             .get(STORAGE_PROVISIONER)
             .map_or("", String::as_str);
-        let own: Vec<_> = classes
+        let of_driver: Vec<_> = classes
             .iter()
             .filter(|class| class.data["driver"] == driver)
             .collect();
-        let defaults = own.iter().filter(|class| {
+        let defaults = of_driver.iter().filter(|class| {
             class
                 .annotations()
                 .get(DEFAULT_CLASS)
                 .is_some_and(|v| v == "true")
         });
-        if own.is_empty() {
+        if of_driver.is_empty() {
             return direct(format!(
                 "the storage of PVC {} has no VolumeSnapshotClass",
                 pvc.name_any()
             ));
         }
-        if own.len() > 1 && defaults.count() != 1 {
+        if of_driver.len() > 1 && defaults.count() != 1 {
             return direct(format!(
                 "no single VolumeSnapshotClass is the default of {driver}"
             ));

@@ -55,7 +55,8 @@ pub fn sources(
         matching.all(|pvc| pvcs.contains(&pvc))
     };
     let selector = selector.filter(is_exact);
-    let is_selected = |pvc: &PersistentVolumeClaim| selector.iter().any(|own| own.selects(pvc.labels()));
+    let is_selected =
+        |pvc: &PersistentVolumeClaim| selector.iter().any(|selector| selector.selects(pvc.labels()));
     let mut sources: Vec<PolicySource> = pvcs
         .iter()
         .filter(|pvc| !is_selected(pvc))

@@ -51,7 +51,7 @@ async fn consent(connection: &Connection, owner: &str) -> Option<String> {
         .ok();
     let current = namespace
         .as_ref()
-        .and_then(|own| own.annotations().get(names::ALLOW_RESTORES_TO));
+        .and_then(|namespace| namespace.annotations().get(names::ALLOW_RESTORES_TO));
     let mut allowed: Vec<_> = current
         .iter()
         .flat_map(|list| list.split(','))

@@ -45,7 +45,7 @@ impl NamespaceObjects {
 
     /// The policies that name or select the PVC. Their status may not list a PVC that was just restored.
     pub fn policies_of(&self, pvc: &str) -> impl Iterator<Item = &SnapshotPolicy> {
-        let labels = self.pvc(pvc).map(|own| own.labels());
+        let labels = self.pvc(pvc).map(|claim| claim.labels());
         self.policies.iter().filter(move |policy| {
             policy.reported_pvcs().contains(&pvc)
                 || labels.is_some_and(|labels| policy.spec.selector_of(labels).is_some())

@@ -175,7 +175,7 @@ impl<'a> Plan<'a> {
         for snapshot in objects
             .snapshots
             .iter()
-            .filter(|own| snapshots::id(own).is_some())
+            .filter(|snapshot| snapshots::id(snapshot).is_some())
         {
             match snapshots::pvc(snapshot) {
                 Some(pvc) => by_pvc.entry(pvc).or_default().push(snapshot),
@@ -300,26 +300,25 @@ impl<'a> Plan<'a> {
                     .and_then(|status| status.stats.as_ref());
                 stats.is_some_and(|stats| stats.restore_needs_root)
                     || protection::record_of(choice, &self.objects.snapshots)
-                        .is_some_and(|own| own.needs_root())
+                        .is_some_and(|record| record.needs_root())
             })
     }
 
     /// The start of the newest backup, if no PVC is left and the backups of all ended long before `last`.
     pub fn ended_at(&self, last: Timestamp) -> Option<Timestamp> {
         let choices = self.choices(|_| true);
-        let has_ended = |own: &&Choice<'_>| {
+        let has_ended = |choice: &&Choice<'_>| {
             // After a loss, the backups went on although an earlier one was chosen.
-            let backups =
-                self.objects.snapshots.iter().filter(|one| {
-                    snapshots::pvc(one) == Some(own.pvc) && snapshots::is_default_candidate(one)
-                });
+            let backups = self.objects.snapshots.iter().filter(|snapshot| {
+                snapshots::pvc(snapshot) == Some(choice.pvc) && snapshots::is_default_candidate(snapshot)
+            });
             let latest = backups
                 .filter_map(snapshots::started)
                 .filter(|at| *at <= last)
-                .fold(own.started, Timestamp::max);
-            self.objects.pvc(own.pvc).is_none() && choice::lags(latest, own.previous, last)
+                .fold(choice.started, Timestamp::max);
+            self.objects.pvc(choice.pvc).is_none() && choice::lags(latest, choice.previous, last)
         };
-        let newest = choices.iter().map(|own| own.started).max()?;
+        let newest = choices.iter().map(|choice| choice.started).max()?;
         choices.iter().all(has_ended).then_some(newest)
     }
 }

@@ -111,7 +111,7 @@ pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<
         };
         if objects
             .policies_of(choice.pvc)
-            .all(|own| own.name_any() == record.policy)
+            .all(|policy| policy.name_any() == record.policy)
         {
             let entry = by_name.entry(record.policy.clone());
             let (_, backups) = entry.or_insert_with(|| (record, BTreeMap::new()));
@@ -173,16 +173,16 @@ impl<'a> LostPolicy<'a> {
         let existing = objects
             .policies
             .iter()
-            .find(|own| own.name_any() == record.policy);
+            .find(|policy| policy.name_any() == record.policy);
         let is_ours = record.managed_by.is_none();
-        if is_ours && existing.is_some_and(|own| !own.annotations().contains_key(names::RECOVERED)) {
+        if is_ours && existing.is_some_and(|policy| !policy.annotations().contains_key(names::RECOVERED)) {
             return None;
         }
         if let Some(test) = &mut record.test {
             review::restrict(test, backups.keys().copied());
         }
         let pruned = pruned_by(&record, &backups, objects.snapshots.iter());
-        let spec = existing.map(|own| own.spec.clone()).unwrap_or_default();
+        let spec = existing.map(|policy| policy.spec.clone()).unwrap_or_default();
         let has_test = objects.restores.iter().any(|restore| {
             let source = restore.spec.source.from_policy.as_ref();
             restore.is_test() && source.is_some_and(|source| source.name == record.policy)
@@ -264,8 +264,11 @@ impl<'a> LostPolicy<'a> {
                 Setting::Pruning => spec.retention.clone_from(&record.retention),
                 Setting::Root => {
                     let user = record.user.clone().unwrap_or_default();
-                    let own = user.own.over(&spec.mover.take().unwrap_or_default().own);
-                    spec.mover = Some(MoverSpec { own, ..user });
+                    let settings = user.own.over(&spec.mover.take().unwrap_or_default().own);
+                    spec.mover = Some(MoverSpec {
+                        own: settings,
+                        ..user
+                    });
                 }
                 Setting::Tests => {}
             }
@@ -369,18 +372,23 @@ fn missing_schedules(
         objects
             .schedules
             .iter()
-            .any(|own| schedule::schedules(own, policy))
+            .any(|schedule| schedule::schedules(schedule, policy))
     };
     if existing.is_some_and(is_scheduled) {
         return Vec::new();
     }
-    let unmanaged = record.schedules.iter().filter(|own| own.managed_by.is_none());
+    let unmanaged = record
+        .schedules
+        .iter()
+        .filter(|schedule| schedule.managed_by.is_none());
     let schedules = unmanaged
         .zip(schedule_names(&record.policy))
         .map(|(recorded, name)| new_schedule(&objects.namespace, &record.policy, name, recorded));
     let exists = |new: &SnapshotSchedule| {
         let mut all = objects.schedules.iter();
-        all.any(|own| own.metadata.name == new.metadata.name && own.spec.policy_ref == new.spec.policy_ref)
+        all.any(|schedule| {
+            schedule.metadata.name == new.metadata.name && schedule.spec.policy_ref == new.spec.policy_ref
+        })
     };
     schedules.filter(|new| !exists(new)).collect()
 }
@@ -438,8 +446,8 @@ pub fn describe(record: &RecordedProtection, method: CopyMethod) -> String {
         let optional = [
             record
                 .deletion_policy
-                .map(|own| format!("Deletion policy: {own:?}")),
-            record.adoption.map(|own| format!("Adoption: {own:?}")),
+                .map(|policy| format!("Deletion policy: {policy:?}")),
+            record.adoption.map(|adoption| format!("Adoption: {adoption:?}")),
             rules.map(|rules| format!("Excludes: {}", rules.join(", "))),
             (method != CopyMethod::default()).then(|| format!("Copy method: {method:?}")),
             (method != record.copy_method).then(|| LIVE_VOLUME.to_owned()),

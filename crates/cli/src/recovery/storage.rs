@@ -102,7 +102,7 @@ impl Storage {
     /// A sentence for each way in which the `new` PVC differs from the original, with the way to override it.
     pub fn differences(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Vec<String> {
         let old_class = recorded
-            .and_then(|own| own.storage_class_name.as_deref())
+            .and_then(|volume| volume.storage_class_name.as_deref())
             .filter(|name| !name.is_empty());
         let class = new.storage_class_name.as_deref();
         let change = match class {

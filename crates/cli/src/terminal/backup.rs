@@ -183,7 +183,7 @@ fn blocked_message(title: &str, cause: &str, printed: Option<&str>) -> String {
 async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String> {
     let ready = conditions::get(snapshot.conditions(), conditions::READY)?;
     if ready.reason != Reason::RepositoryNotReady {
-        return runs::obstacle(snapshot.conditions()).map(|own| own.message.clone());
+        return runs::obstacle(snapshot.conditions()).map(|condition| condition.message.clone());
     }
     let namespace = snapshot.metadata.namespace.as_deref();
     let policies = scoped::<SnapshotPolicy>(connection, namespace);
@@ -192,7 +192,7 @@ async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String>
     let reference = policy
         .spec
         .repository_refs()
-        .find(|own| wanted.is_none_or(|name| *name == own.name))?;
+        .find(|reference| wanted.is_none_or(|name| *name == reference.name))?;
     let kind = Kind::named(reference.kind.as_str()).ok()?;
     let Ok(repository) = kind.api(connection, namespace).get(&reference.name).await else {
         // Tenants may not read a ClusterRepository.

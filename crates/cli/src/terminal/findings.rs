@@ -86,13 +86,13 @@ fn other_objects<'a>(
     let mut seen = BTreeSet::from([&first.object]);
     let others: Vec<_> = others
         .into_iter()
-        .filter(|one| seen.insert(&one.object))
+        .filter(|other| seen.insert(&other.object))
         .collect();
-    let name = |one: &&Finding| {
-        if one.namespace() == first.namespace() {
-            one.object.kind_and_name()
+    let name = |other: &&Finding| {
+        if other.namespace() == first.namespace() {
+            other.object.kind_and_name()
         } else {
-            one.object.arguments()
+            other.object.arguments()
         }
     };
     let names: Vec<_> = others.iter().map(name).collect();

@@ -66,10 +66,10 @@ impl Growth {
     fn add(&mut self, policy: &SnapshotPolicy, pvc: &PersistentVolumeClaim, earlier: &[Snapshot]) {
         let previous = earlier
             .iter()
-            .filter(|one| {
-                snapshots::is_restore_point(one) && snapshots::pvc(one) == pvc.metadata.name.as_deref()
+            .filter(|backup| {
+                snapshots::is_restore_point(backup) && snapshots::pvc(backup) == pvc.metadata.name.as_deref()
             })
-            .max_by_key(|one| snapshots::started(one));
+            .max_by_key(|backup| snapshots::started(backup));
         let rules = policy
             .spec
             .retention

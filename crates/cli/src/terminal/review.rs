@@ -22,27 +22,30 @@ pub struct Loss {
 
 /// Finds for each PVC which snapshots will be deleted, and which of `snapshots` remain in the same repository.
 pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
-    let source = |one: &Deletion| {
+    let source = |deletion: &Deletion| {
         (
-            one.snapshot_namespace.clone(),
-            one.pvc.clone(),
-            one.repository.clone(),
+            deletion.snapshot_namespace.clone(),
+            deletion.pvc.clone(),
+            deletion.repository.clone(),
         )
     };
-    let uids: BTreeSet<&str> = deleted.iter().map(|one| one.uid.as_str()).collect();
+    let uids: BTreeSet<&str> = deleted.iter().map(|deletion| deletion.uid.as_str()).collect();
     let mut remaining: BTreeMap<_, Vec<Deletion>> = BTreeMap::new();
-    for one in snapshots
+    for snapshot in snapshots
         .iter()
         .filter(|s| is_restore_point(s))
         .map(Deletion::of_snapshot)
     {
-        if !uids.contains(one.uid.as_str()) {
-            remaining.entry(source(&one)).or_default().push(one);
+        if !uids.contains(snapshot.uid.as_str()) {
+            remaining.entry(source(&snapshot)).or_default().push(snapshot);
         }
     }
     let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
-    for one in deleted {
-        groups.entry((source(one), &one.policy)).or_default().push(one);
+    for deletion in deleted {
+        groups
+            .entry((source(deletion), &deletion.policy))
+            .or_default()
+            .push(deletion);
     }
     let rows = groups.iter().map(|((source, policy), group)| {
         let left = remaining.get(source).map_or(&[][..], Vec::as_slice);
@@ -97,13 +100,13 @@ pub fn size(group: &[&Deletion]) -> String {
     bytes(
         group
             .iter()
-            .fold(0, |sum: i64, one| sum.saturating_add(one.size_bytes)),
+            .fold(0, |sum: i64, deletion| sum.saturating_add(deletion.size_bytes)),
     )
 }
 
 /// The time of one backup, or the first and last of several, in UTC.
 pub fn dates<'a>(group: impl Iterator<Item = &'a Deletion>) -> String {
-    let times: BTreeSet<Timestamp> = group.filter_map(|one| one.started_at).collect();
+    let times: BTreeSet<Timestamp> = group.filter_map(|deletion| deletion.started_at).collect();
     let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
     match (times.first().copied(), times.last().copied()) {
         (Some(first), Some(last)) if day(first) != day(last) => format!("{} to {}", day(first), day(last)),

@@ -116,7 +116,7 @@ impl Flags {
     fn render(&self, objects: &[impl Serialize], lines: String) -> Result<String> {
         match objects {
             _ if !self.output.is_structured() => Ok(output::wrap(&lines)),
-            [one] => self.output.serialize(one),
+            [only] => self.output.serialize(only),
             several => self.output.serialize(&output::list(several)),
         }
     }

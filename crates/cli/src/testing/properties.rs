@@ -225,7 +225,7 @@ fn rollback(env: &TestEnv, version: u32) -> String {
         )
     });
     let mut snapshots = env.list("snapshots").into_iter();
-    let snapshot = snapshots.find(|one| one["status"]["snapshot"]["kopiaSnapshotID"] == ids[0]);
+    let snapshot = snapshots.find(|snapshot| snapshot["status"]["snapshot"]["kopiaSnapshotID"] == ids[0]);
     format!(
         "rollback snapshot/{} --yes",
         text(&snapshot.expect("the backup has a Snapshot")["metadata"]["name"])
@@ -292,9 +292,9 @@ async fn perform(env: &TestEnv, model: &Model, event: Event) {
             _ = env.ok("accept namespace/shop").await
         }
         Event::Accept => _ = env.ok("accept pvc/data").await,
-        Event::DeleteBackups => delete_where(env, "snapshots", |one| {
-            one["status"]["phase"] == "Succeeded"
-                && one["metadata"]["annotations"][names::SAFETY_BACKUP].is_null()
+        Event::DeleteBackups => delete_where(env, "snapshots", |snapshot| {
+            snapshot["status"]["phase"] == "Succeeded"
+                && snapshot["metadata"]["annotations"][names::SAFETY_BACKUP].is_null()
         }),
         Event::Undelete => _ = env.ok("undelete --all").await,
     }
@@ -317,11 +317,12 @@ fn is_error(problem: &&Value) -> bool {
 fn reasons(findings: &Value) -> BTreeSet<String> {
     let is_of_data =
         |finding: &&Value| ["PersistentVolumeClaim", "Namespace"].contains(&text(&finding["object"]["kind"]));
-    let own = items(findings)
+    let data_errors = items(findings)
         .filter(is_error)
         .filter(is_of_data)
         .map(|finding| text(&finding["reason"]).to_owned());
-    own.chain(items(findings).flat_map(|finding| reasons(&finding["affected"])))
+    data_errors
+        .chain(items(findings).flat_map(|finding| reasons(&finding["affected"])))
         .collect()
 }
 
@@ -380,7 +381,9 @@ async fn check(history: &[(Event, Noise)]) {
             Noise::CleanUp => {
                 env.settle().await;
                 delete_where(&env, "restores", |_| true);
-                delete_where(&env, "snapshots", |one| one["status"]["phase"] == "Failed");
+                delete_where(&env, "snapshots", |snapshot| {
+                    snapshot["status"]["phase"] == "Failed"
+                });
             }
         }
         // The scan that follows a deletion or a restart starts after 45 seconds.

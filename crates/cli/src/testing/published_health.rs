@@ -279,7 +279,11 @@ async fn partly_applied_scan_does_not_make_an_empty_backup_good() {
     env.ok("backup wiki").await;
     delete(&env, &["namespaces/shop"]).await;
     scan_and_restart(&env).await;
-    reject_statuses(&env, |status| status["stats"]["sizeBytes"].as_u64() > Some(0));
+    reject_statuses(&env, |status| {
+        status["stats"]["sizeBytes"]
+            .as_u64()
+            .is_some_and(|bytes| bytes > 0)
+    });
     env.add_namespace("shop");
     env.advance("2m").await;
     assert_eq!(

@@ -42,10 +42,12 @@ impl Application {
     /// The application's pod that has `pvc` as a volume. A replica of a StatefulSet has its hostname and all its PVCs.
     pub fn pod_with(&self, pvc: &str) -> Option<PodSpec> {
         let mut templates = self.claim_templates.iter();
-        let Some(own) = templates.find(|template| is_from_claim_template(pvc, template, &self.name)) else {
+        let Some(claim_template) =
+            templates.find(|template| is_from_claim_template(pvc, template, &self.name))
+        else {
             return has_volume(&self.pod, &[pvc]).then(|| self.pod.clone());
         };
-        let replica = pvc.strip_prefix(&format!("{own}-"))?;
+        let replica = pvc.strip_prefix(&format!("{claim_template}-"))?;
         let mut pod = self.pod.clone();
         pod.hostname = Some(replica.to_owned());
         let volumes = pod.volumes.get_or_insert_default();

@@ -308,11 +308,11 @@ pub fn prune_annotation_is_fresh(member: &SnapshotFacts) -> bool {
 }
 
 /// Returns the stricter of the Snapshot's and the schedule's `onScheduleDelete`, so that an edit protects
-/// data before it has propagated (`docs/design/deletion.md#schedule-cascade-guard`). `own` defaults to
+/// data before it has propagated (`docs/design/deletion.md#schedule-cascade-guard`). `snapshot` defaults to
 /// Retain. `schedule` is `None` if no schedule has the recorded UID.
 #[must_use]
-pub fn effective_cascade(own: Option<Cascade>, schedule: Option<Cascade>) -> Cascade {
-    match (own.unwrap_or(Cascade::Retain), schedule) {
+pub fn effective_cascade(snapshot: Option<Cascade>, schedule: Option<Cascade>) -> Cascade {
+    match (snapshot.unwrap_or(Cascade::Retain), schedule) {
         (Cascade::Retain, _) | (_, Some(Cascade::Retain)) => Cascade::Retain,
         (Cascade::Unknown, _) | (_, Some(Cascade::Unknown)) => Cascade::Unknown,
         (Cascade::Delete, None | Some(Cascade::Delete)) => Cascade::Delete,

@@ -94,11 +94,11 @@ impl DeletionPlan {
 
     /// Whether the plan requires no writes.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_noop(&self) -> bool {
         self.submit.is_none()
             && self.withdraw.is_none()
             && self.latch == QueueLatchChange::Keep
-            && self.repositories.iter().all(RepositoryPlan::is_settled)
+            && self.repositories.iter().all(RepositoryPlan::is_noop)
             && self
                 .decisions
                 .iter()
@@ -188,7 +188,7 @@ pub struct RepositoryPlan {
 impl RepositoryPlan {
     /// Whether neither acknowledgement nor latch has to be written.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_noop(&self) -> bool {
         self.acknowledgement == AcknowledgementChange::Keep
             && self.latest_held_deletion_at == LatchChange::Keep
     }

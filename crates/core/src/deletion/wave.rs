@@ -354,8 +354,8 @@ impl<'a> QueueFacts<'a> {
         let mut candidates = Vec::new();
         for evaluation in evaluations {
             let member = evaluation.member;
-            let own = evaluation.repository.map(|index| self.repositories[index]);
-            let Some(own) = own else {
+            let repository_facts = evaluation.repository.map(|index| self.repositories[index]);
+            let Some(repository_facts) = repository_facts else {
                 continue;
             };
             let verdict = evaluation.verdict;
@@ -364,10 +364,10 @@ impl<'a> QueueFacts<'a> {
                 evaluation.latched && verdict == DeletionVerdict::Delete(DeleteReason::Acknowledged);
             if queue.undelete.contains(&member.uid) && (verdict.deletes() || verdict.is_held()) {
                 evaluation.verdict = DeletionVerdict::Retain(RetainReason::MovedToBin);
-                let unconnected = (!own.connected).then_some(Wait::RepositoryNotConnected);
+                let unconnected = (!repository_facts.connected).then_some(Wait::RepositoryNotConnected);
                 evaluation.deferred_by = guard::uncertainty(member).or(unconnected);
             } else if enabled && verdict.deletes() && !approved {
-                let stopped = batch::stopped(&queue.repositories, own, self.settings);
+                let stopped = batch::stopped(&queue.repositories, repository_facts, self.settings);
                 evaluation.deferred_by = evaluation.deferred_by.or(stopped);
                 let candidate = self.candidate(evaluation);
                 evaluation.verdict = DeletionVerdict::Retain(RetainReason::MovedToBin);

@@ -255,7 +255,7 @@ fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) 
     let failures = protection
         .failures
         .iter()
-        .filter(|failure| Some(failure.since) > succeeded);
+        .filter(|failure| succeeded.is_none_or(|succeeded| failure.since > succeeded));
     health.consecutive_failures = failures.clone().count();
     health.report(
         Kind::Failing,

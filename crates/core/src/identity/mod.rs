@@ -56,7 +56,7 @@ pub struct PolicyContext<'a> {
 /// If an expression fails, a name is invalid or the hostname belongs to another namespace. The message starts
 /// with the field path.
 pub fn resolve(
-    own: Overrides<'_>,
+    overrides: Overrides<'_>,
     defaults: Defaults<'_>,
     context: &PolicyContext<'_>,
 ) -> Result<SourceIdentity, String> {
@@ -65,19 +65,19 @@ pub fn resolve(
         None => context.namespace.to_owned(),
     };
     let username = resolve_field(
-        ("spec.identity.username", own.username),
+        ("spec.identity.username", overrides.username),
         ("spec.identityDefaults.usernameExpr", defaults.username),
         context.policy,
         context,
     )?;
     let hostname = resolve_field(
-        ("spec.identity.hostname", own.hostname),
+        ("spec.identity.hostname", overrides.hostname),
         ("spec.identityDefaults.hostnameExpr", defaults.hostname),
         &by_default,
         context,
     )?;
     if context.shared && namespace_of(&hostname, context.cluster) != context.namespace {
-        let field = match own.hostname {
+        let field = match overrides.hostname {
             Some(_) => "spec.identity.hostname",
             None => "spec.identityDefaults.hostnameExpr",
         };
@@ -95,14 +95,14 @@ pub fn resolve(
 }
 
 fn resolve_field(
-    (own_field, own): (&str, Option<&str>),
+    (own_field, explicit): (&str, Option<&str>),
     (default_field, default): (&str, Option<&str>),
     fallback: &str,
     context: &PolicyContext<'_>,
 ) -> Result<String, String> {
-    if let Some(own) = own {
-        return check_name(own)
-            .map(|()| own.to_owned())
+    if let Some(explicit) = explicit {
+        return check_name(explicit)
+            .map(|()| explicit.to_owned())
             .map_err(|error| format!("{own_field} {error}"));
     }
     let Some(default) = default else {

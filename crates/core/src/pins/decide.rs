@@ -39,7 +39,7 @@ pub struct PinFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinStep {
     /// No Job is needed or possible; report this reason.
-    Settled(PinReason),
+    Report(PinReason),
     /// No action and no condition.
     Nothing,
     /// Retry at this time.
@@ -95,10 +95,10 @@ pub fn decide(facts: &PinFacts, now: Timestamp) -> PinStep {
         !seen.set_by_operator
     };
     if matches_spec {
-        return PinStep::Settled(PinReason::of(seen));
+        return PinStep::Report(PinReason::of(seen));
     }
     match hold {
-        Some(Hold::Shared) => PinStep::Settled(PinReason::SharedSnapshot),
+        Some(Hold::Shared) => PinStep::Report(PinReason::SharedSnapshot),
         Some(Hold::NothingRecorded | Hold::Vanished) | None => match next_attempt_at {
             Some(at) if at > now => PinStep::Wait(at),
             Some(_) | None => PinStep::Job { on: wanted },
@@ -139,11 +139,11 @@ mod tests {
         assert_eq!(step(false, true, true, None, None), PinStep::Job { on: false });
         assert_eq!(
             step(true, true, true, None, None),
-            PinStep::Settled(PinReason::Pinned)
+            PinStep::Report(PinReason::Pinned)
         );
         assert_eq!(
             step(false, false, false, None, None),
-            PinStep::Settled(PinReason::NotPinned)
+            PinStep::Report(PinReason::NotPinned)
         );
     }
 
@@ -152,7 +152,7 @@ mod tests {
         for wanted in [true, false] {
             assert_eq!(
                 step(wanted, true, false, None, None),
-                PinStep::Settled(PinReason::PinnedInRepository)
+                PinStep::Report(PinReason::PinnedInRepository)
             );
         }
     }
@@ -162,7 +162,7 @@ mod tests {
         for (wanted, pinned, set_by_operator) in [(true, false, false), (false, true, true)] {
             assert_eq!(
                 step(wanted, pinned, set_by_operator, Some(Hold::Shared), None),
-                PinStep::Settled(PinReason::SharedSnapshot)
+                PinStep::Report(PinReason::SharedSnapshot)
             );
             for hold in [Hold::NothingRecorded, Hold::Vanished] {
                 assert_eq!(
@@ -173,7 +173,7 @@ mod tests {
         }
         assert_eq!(
             step(true, true, true, Some(Hold::Shared), None),
-            PinStep::Settled(PinReason::Pinned),
+            PinStep::Report(PinReason::Pinned),
             "a pin that matches the spec is still reported"
         );
     }

@@ -45,8 +45,8 @@ pub fn resolve_id<'a>(
     let coarse = start.subsec_nanosecond() == 0;
     let is_match = |found: &Found<'_>| {
         let same_backup = if coarse {
-            let own = found.of.is_some_and(|(uid, _)| uid == recorded.uid);
-            own && found.start.as_second() == start.as_second()
+            let is_same_snapshot = found.of.is_some_and(|(uid, _)| uid == recorded.uid);
+            is_same_snapshot && found.start.as_second() == start.as_second()
         } else {
             // This object may have adopted a snapshot tagged for a deleted object.
             found.start == start

@@ -13,14 +13,14 @@ use crate::deletion::{Batch, DeleteReason, RepositoryFacts, RepositoryKey, Setti
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// Returns the reason, if any, that stops all deletions of the queue or of the repository object `own`.
+/// Returns the reason, if any, that stops all deletions of the queue or of the repository object `target`.
 #[must_use]
-pub fn stopped(queue: &[RepositoryFacts], own: &RepositoryFacts, settings: &Settings) -> Option<Wait> {
+pub fn stopped(queue: &[RepositoryFacts], target: &RepositoryFacts, settings: &Settings) -> Option<Wait> {
     if queue.iter().any(|repository| !repository.connected) {
         Some(Wait::RepositoryNotConnected)
-    } else if queue.iter().any(|repository| repository.suspend) || own.suspend {
+    } else if queue.iter().any(|repository| repository.suspend) || target.suspend {
         Some(Wait::RepositorySuspended)
-    } else if own.read_only {
+    } else if target.read_only {
         Some(Wait::RepositoryReadOnly)
     } else if settings.paused {
         Some(Wait::DeletionsPaused)

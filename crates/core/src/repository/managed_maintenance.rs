@@ -16,7 +16,7 @@ pub struct ManagedMaintenanceFacts {
     /// and remove data that the other needs.
     pub records_owner: bool,
     /// The repository is connected, valid and not suspended.
-    pub settled: bool,
+    pub repository_ready: bool,
     /// `spec.maintenance.namespace` is unset or may use the repository.
     pub in_place: bool,
     /// The repository's prefix overlaps that of another repository.
@@ -70,7 +70,7 @@ pub fn decide(facts: &ManagedMaintenanceFacts) -> (ManagedAction, Reason) {
     if facts.overlaps {
         return without(Reason::OverlappingPrefix);
     }
-    if !facts.settled && exists {
+    if !facts.repository_ready && exists {
         return (ManagedAction::Keep, Reason::MaintenanceConfigured);
     }
     match facts.enabled {
@@ -82,7 +82,7 @@ pub fn decide(facts: &ManagedMaintenanceFacts) -> (ManagedAction, Reason) {
         return without(Reason::MaintenanceNamespaceUnresolved);
     }
     match facts.own {
-        ManagedState::Absent if facts.settled => (ManagedAction::Create, Reason::MaintenancePending),
+        ManagedState::Absent if facts.repository_ready => (ManagedAction::Create, Reason::MaintenancePending),
         ManagedState::Absent => (ManagedAction::Keep, Reason::MaintenancePending),
         ManagedState::UpToDate => (ManagedAction::Keep, Reason::MaintenanceConfigured),
         ManagedState::Differs => (ManagedAction::Update, Reason::MaintenanceConfigured),

@@ -66,7 +66,9 @@ impl SizeHistory {
         }
         let oldest = self.recent.iter().map(|backup| backup.ended_at).min();
         for backup in &existing {
-            if oldest < Some(backup.ended_at) && self.recent.iter().all(|known| known.id != backup.id) {
+            if oldest.is_none_or(|oldest| oldest < backup.ended_at)
+                && self.recent.iter().all(|known| known.id != backup.id)
+            {
                 self.add(backup, &existing);
             }
         }

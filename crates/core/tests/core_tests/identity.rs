@@ -53,12 +53,12 @@ fn policy_overrides_expressions_which_override_defaults() {
         resolve(Overrides::default(), expressions, &with_cluster),
         Ok(named("shop-web", "ops.lab"))
     );
-    let own = Overrides {
+    let overrides = Overrides {
         username: Some("me"),
         hostname: None,
     };
     assert_eq!(
-        resolve(own, expressions, &with_cluster),
+        resolve(overrides, expressions, &with_cluster),
         Ok(named("me", "ops.lab"))
     );
 }
@@ -92,11 +92,11 @@ fn invalid_name_error_starts_with_field() {
         assert!(error.contains(part), "{expression}: {error}");
     }
     for name in ["", "a@b", "a:b", "a/b", "-a", " a", "a\u{7}", &"a".repeat(254)] {
-        let own = Overrides {
+        let overrides = Overrides {
             username: None,
             hostname: Some(name),
         };
-        let error = resolve(own, Defaults::default(), &context).unwrap_err();
+        let error = resolve(overrides, Defaults::default(), &context).unwrap_err();
         assert!(error.starts_with("spec.identity.hostname"), "{error}");
     }
     assert_eq!(check_name("Ops Team"), Ok(()));
@@ -142,7 +142,7 @@ fn shared_repository_rejects_hostname_of_other_namespace() {
         ("lab", false),
         ("shoplab", false),
     ] {
-        let own = Overrides {
+        let overrides = Overrides {
             username: None,
             hostname: Some(hostname),
         };
@@ -153,7 +153,7 @@ fn shared_repository_rejects_hostname_of_other_namespace() {
         };
         for (result, field) in [
             (
-                resolve(own, Defaults::default(), &shared),
+                resolve(overrides, Defaults::default(), &shared),
                 "spec.identity.hostname resolves to",
             ),
             (

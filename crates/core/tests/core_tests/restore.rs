@@ -158,7 +158,7 @@ fn other_identities_are_scoped_to_namespace() {
         hostname: hostname.into(),
         ..candidate("i", path, 1, cluster)
     };
-    let own = SearchScope {
+    let unrestricted = SearchScope {
         pvc: None,
         namespace: None,
         cluster: None,
@@ -180,7 +180,10 @@ fn other_identities_are_scoped_to_namespace() {
         listed("p", "m", "/pvc/b", Some("here")),
         listed("p", "n", "/pvc/b", Some("here")),
     ];
-    assert_eq!(reported(&all, &own), ["p@m", "p@n.lab", "q@n", "r@n.lab"]);
+    assert_eq!(
+        reported(&all, &unrestricted),
+        ["p@m", "p@n.lab", "q@n", "r@n.lab"]
+    );
     assert_eq!(reported(&all, &shared(None)), ["p@n.lab", "q@n"]);
     assert_eq!(
         reported(&all, &shared(Some("lab"))),
@@ -198,12 +201,15 @@ fn other_identities_are_scoped_to_namespace() {
     );
     let mut with_its_own = all.to_vec();
     with_its_own.push(candidate("i", "/pvc/a", 0, Some("there")));
-    assert!(reported(&with_its_own, &own).is_empty(), "the name has snapshots");
+    assert!(
+        reported(&with_its_own, &unrestricted).is_empty(),
+        "the name has snapshots"
+    );
     let any_path = Wanted {
         path: None,
         ..wanted(0, None)
     };
-    assert!(other_names(&all, &any_path, &own).is_empty());
+    assert!(other_names(&all, &any_path, &unrestricted).is_empty());
 }
 
 #[test]

@@ -42,15 +42,15 @@ pub const PLAN_STEPS: [ReconcileStep; 26] = [
 
 /// The steps of a reconcile that records a finished Job's result.
 pub const RESULT_STEPS: [ReconcileStep; 11] = [
-    ReconcileStep::SettleRepository,
-    ReconcileStep::SettleMember(0),
-    ReconcileStep::SettleRelease(0),
-    ReconcileStep::SettleMember(1),
-    ReconcileStep::SettleRelease(1),
-    ReconcileStep::SettleMember(2),
-    ReconcileStep::SettleRelease(2),
-    ReconcileStep::SettleMember(3),
-    ReconcileStep::SettleRelease(3),
+    ReconcileStep::RecordInRepository,
+    ReconcileStep::RecordInMember(0),
+    ReconcileStep::ReleaseAfterJob(0),
+    ReconcileStep::RecordInMember(1),
+    ReconcileStep::ReleaseAfterJob(1),
+    ReconcileStep::RecordInMember(2),
+    ReconcileStep::ReleaseAfterJob(2),
+    ReconcileStep::RecordInMember(3),
+    ReconcileStep::ReleaseAfterJob(3),
     ReconcileStep::Reap,
     ReconcileStep::Unlock,
 ];
@@ -115,8 +115,8 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: ReconcileStep) -> bo
         JobAction::Submit(name) => name.members,
         JobAction::Nothing | JobAction::Withdraw(_) => 0,
     };
-    let settles = |member: usize| {
-        let job = reconcile.settles.filter(|job| has(job.members, member))?;
+    let finished_job = |member: usize| {
+        let job = reconcile.finished_job.filter(|job| has(job.members, member))?;
         let object = &cache.objects[member];
         object.deleting().map(|_| (job, object))
     };
@@ -136,7 +136,7 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: ReconcileStep) -> bo
         ReconcileStep::Confirm => submitted != 0 && reconcile.assigned != 0,
         ReconcileStep::Assign(member) => has(submitted, member),
         ReconcileStep::After(index) => has(reconcile.clear, index),
-        ReconcileStep::SettleRepository => reconcile.settles.is_some_and(|job| {
+        ReconcileStep::RecordInRepository => reconcile.finished_job.is_some_and(|job| {
             let known = &cache.repositories[usize::from(job.name.repository)];
             if job.phase == Phase::Ended(None) {
                 known.counted != job.serial
@@ -144,16 +144,20 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: ReconcileStep) -> bo
                 known.backoff != 0 || known.counted != 0
             }
         }),
-        ReconcileStep::SettleMember(member) => settles(member).is_some_and(|(job, object)| match job.phase {
-            // The outcome is written only if the object will remain. Snapshot 0 models the case without that write.
-            Phase::Ended(Some(reported)) if has(reported, member) => member != 0 && !object.confirmed,
-            Phase::Ended(_) | Phase::Waiting | Phase::Running => object.assignment == Some(job.name),
-        }),
-        ReconcileStep::SettleRelease(member) => settles(member).is_some_and(|(job, _)| match job.phase {
-            Phase::Ended(Some(reported)) => has(reported, member),
-            Phase::Ended(None) | Phase::Waiting | Phase::Running => false,
-        }),
-        ReconcileStep::Reap => reconcile.settles.is_some(),
+        ReconcileStep::RecordInMember(member) => {
+            finished_job(member).is_some_and(|(job, object)| match job.phase {
+                // The outcome is written only if the object will remain. Snapshot 0 models the case without that write.
+                Phase::Ended(Some(reported)) if has(reported, member) => member != 0 && !object.confirmed,
+                Phase::Ended(_) | Phase::Waiting | Phase::Running => object.assignment == Some(job.name),
+            })
+        }
+        ReconcileStep::ReleaseAfterJob(member) => {
+            finished_job(member).is_some_and(|(job, _)| match job.phase {
+                Phase::Ended(Some(reported)) => has(reported, member),
+                Phase::Ended(None) | Phase::Waiting | Phase::Running => false,
+            })
+        }
+        ReconcileStep::Reap => reconcile.finished_job.is_some(),
         ReconcileStep::Unlock => reconcile.unlock,
     }
 }

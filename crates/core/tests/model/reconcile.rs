@@ -57,7 +57,7 @@ impl Model {
             assigned: 0,
             unjustified: 0,
             unreleased: 0,
-            settles: None,
+            finished_job: None,
             unlock: false,
             conflict: false,
         };
@@ -66,7 +66,7 @@ impl Model {
             Phase::Waiting | Phase::Running => false,
         });
         if let Some(job) = ended {
-            reconcile.settles = Some(*job);
+            reconcile.finished_job = Some(*job);
             reconcile.unlock = state.lease.job == Some(job.name);
         } else {
             let queue = queue(&cache, &cache.repositories, cache.schedule, &state.jobs);
@@ -81,7 +81,7 @@ impl Model {
         let Some(process) = state.process(former) else {
             return;
         };
-        let steps: &[ReconcileStep] = if reconcile.settles.is_some() {
+        let steps: &[ReconcileStep] = if reconcile.finished_job.is_some() {
             &RESULT_STEPS
         } else {
             &PLAN_STEPS
@@ -96,9 +96,9 @@ impl Model {
                 None
                 | Some(
                     ReconcileStep::Mark(_)
-                    | ReconcileStep::SettleRepository
-                    | ReconcileStep::SettleMember(_)
-                    | ReconcileStep::SettleRelease(_),
+                    | ReconcileStep::RecordInRepository
+                    | ReconcileStep::RecordInMember(_)
+                    | ReconcileStep::ReleaseAfterJob(_),
                 ) => false,
                 Some(
                     ReconcileStep::Finish(_)
@@ -184,24 +184,24 @@ impl Model {
             }
             ReconcileStep::Create => self.create(state, former, &mut reconcile),
             ReconcileStep::After(index) => self.clear(state, former, &mut reconcile, index),
-            ReconcileStep::SettleRepository => self.settle_repository(state, &mut reconcile),
-            ReconcileStep::SettleMember(member) => {
-                if !self.settle_member(state, &process, &reconcile, member) {
+            ReconcileStep::RecordInRepository => self.record_in_repository(state, &mut reconcile),
+            ReconcileStep::RecordInMember(member) => {
+                if !self.record_in_member(state, &process, &reconcile, member) {
                     reconcile.conflict = true;
                     // Skip the finalizer removal.
                     skip = 1;
                 }
                 true
             }
-            ReconcileStep::SettleRelease(member) => {
-                if reconcile.settles.is_some_and(|job| !has(job.gone, member)) {
+            ReconcileStep::ReleaseAfterJob(member) => {
+                if reconcile.finished_job.is_some_and(|job| !has(job.gone, member)) {
                     state.violations.note(4);
                 }
                 super::writes::gone(state, member);
                 true
             }
             ReconcileStep::Reap => {
-                if let Some(job) = reconcile.settles {
+                if let Some(job) = reconcile.finished_job {
                     state.remove_job(job.serial);
                 }
                 true
@@ -221,7 +221,7 @@ impl Model {
                 process.reconcile = None;
             }
         } else {
-            let steps: &[ReconcileStep] = if reconcile.settles.is_some() {
+            let steps: &[ReconcileStep] = if reconcile.finished_job.is_some() {
                 &RESULT_STEPS
             } else {
                 &PLAN_STEPS

@@ -233,9 +233,9 @@ pub enum ReconcileStep {
     Confirm,
     Create,
     After(usize),
-    SettleRepository,
-    SettleMember(usize),
-    SettleRelease(usize),
+    RecordInRepository,
+    RecordInMember(usize),
+    ReleaseAfterJob(usize),
     Reap,
     Unlock,
 }
@@ -264,7 +264,7 @@ pub struct Reconcile {
     pub unjustified: Mask,
     pub unreleased: Mask,
     /// The finished Job whose result is being recorded.
-    pub settles: Option<Job>,
+    pub finished_job: Option<Job>,
     /// The lock names that Job.
     pub unlock: bool,
     /// A write conflicted, so later phases are skipped.

@@ -223,8 +223,8 @@ impl Model {
         })
     }
 
-    pub fn settle_repository(&self, state: &mut State, reconcile: &mut Reconcile) -> bool {
-        let Some(job) = reconcile.settles else {
+    pub fn record_in_repository(&self, state: &mut State, reconcile: &mut Reconcile) -> bool {
+        let Some(job) = reconcile.finished_job else {
             return true;
         };
         let has_result = job.phase != Phase::Ended(None);
@@ -240,7 +240,7 @@ impl Model {
         })
     }
 
-    pub fn settle_member(
+    pub fn record_in_member(
         &self,
         state: &mut State,
         process: &Process,
@@ -250,7 +250,7 @@ impl Model {
         if !has(process.cache.current, member) {
             return self.conflict();
         }
-        let Some(job) = reconcile.settles else {
+        let Some(job) = reconcile.finished_job else {
             return true;
         };
         let retry_at = reconcile.now + 1;

@@ -85,7 +85,7 @@ impl Client<'_> {
         let is_as_strict = current
             .mode
             .is_some_and(|found| found == mode || found == "COMPLIANCE");
-        if is_as_strict && current.retain_until_date >= Some(until) {
+        if is_as_strict && current.retain_until_date.is_some_and(|date| date >= until) {
             Ok(())
         } else {
             Err(error)

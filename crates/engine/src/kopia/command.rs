@@ -342,8 +342,10 @@ impl Session {
         let child = match &call.confined_to {
             None => command.env("KOPIA_CONFIG_PATH", config).spawn(),
             Some(directories) => {
-                let own = self.storage.files.iter().chain([&self.binary, &self.cache]);
-                let readable = own.map(PathBuf::as_path).chain(directories.iter().copied());
+                let engine_paths = self.storage.files.iter().chain([&self.binary, &self.cache]);
+                let readable = engine_paths
+                    .map(PathBuf::as_path)
+                    .chain(directories.iter().copied());
                 sandbox::spawn(command, &config, readable)
             }
         };

@@ -92,13 +92,13 @@ mod tests {
 
     #[test]
     fn distinguishes_kopia_blobs_from_similar_names() {
-        for own in [
+        for blob in [
             "q84568f131cd4883264eca868fb4b7c68-s1e04ec98bdc5f7ca148",
             "p9b337c7f8448a9aacce8356c69796def",
             "s9b337c7f8448a9aacce8356c69796def-s1e04ec98bdc5f7ca148",
             "_log_20261224143441_4ab5_1798122881_1798122881_1_a1d2519bea0cadd3bcb5b186bc303686",
         ] {
-            assert!(at_risk(own, 0) && is_kopia_blob(own), "{own}");
+            assert!(at_risk(blob, 0) && is_kopia_blob(blob), "{blob}");
         }
         for foreign in [
             "passwords.tgz",

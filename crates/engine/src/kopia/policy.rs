@@ -272,12 +272,12 @@ fn effective(
 /// If kopia fails, or if no expiring source was found and a source was skipped.
 pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
     const CONTEXT: &str = "cannot read the repository's kopia retention policies";
-    // Resolving an effective policy scans all manifests. One listing settles the sources that still have Holdfast's policy.
+    // Resolving an effective policy scans all manifests. One listing finds the sources that still have Holdfast's policy.
     let call = Call::new(CONTEXT, Access::ReadOnly, ["policy", "list", "--json"]);
     let defined: Vec<DefinedPolicy> = output::parse(CONTEXT, &session.run_checked(&call)?.stdout)?;
     let keeping: BTreeSet<_> = defined
         .iter()
-        .filter(|policy| policy.retention.keep_latest >= Some(ALL))
+        .filter(|policy| policy.retention.keep_latest.is_some_and(|count| count >= ALL))
         .map(|DefinedPolicy { target, .. }| (&target.user_name, &target.host, &target.path))
         .collect();
     let (requested, skipped): (Vec<&SourceId>, Vec<_>) = sources
@@ -522,7 +522,7 @@ mod tests {
         let parent = policy(
             r#"{"files":{"ignore":["*.tmp"]},"compression":{"compressorName":"none","neverCompress":[".gz"]}}"#,
         );
-        let own = policy(
+        let defined = policy(
             r#"{"retention":{"keepLatest":2147483647},"files":{"ignore":["b","a","*.tmp"],"ignoreCacheDirs":false},
                 "compression":{"compressorName":"zstd","neverCompress":[".gz",".jpg"]}}"#,
         );
@@ -533,10 +533,13 @@ mod tests {
             never_compress: vec![".jpg".to_owned()],
             ..BackupOptions::default()
         };
-        assert!(own.changes(&parent, &options).is_empty(), "order is irrelevant");
+        assert!(
+            defined.changes(&parent, &options).is_empty(),
+            "order is irrelevant"
+        );
         options.ignore = Some(vec!["a".to_owned(), "c".to_owned()]);
         assert_eq!(
-            own.changes(&parent, &options),
+            defined.changes(&parent, &options),
             [
                 "--add-ignore=*.tmp",
                 "--add-ignore=a",
@@ -550,9 +553,9 @@ mod tests {
             "--compression=inherit",
             "--remove-never-compress=.jpg",
         ];
-        assert_eq!(own.changes(&parent, &BackupOptions::default()), back);
+        assert_eq!(defined.changes(&parent, &BackupOptions::default()), back);
         assert!(
-            own.unapplied(&parent, &BackupOptions::default()).is_empty(),
+            defined.unapplied(&parent, &BackupOptions::default()).is_empty(),
             "inherited values are accepted"
         );
     }

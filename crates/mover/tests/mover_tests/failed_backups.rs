@@ -114,9 +114,9 @@ fn interrupt_backup(fixture: &Fixture, mount: &str, path: &str, size: u64) {
 #[ignore = "slow, needs kopia"]
 fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
     let fixture = Fixture::with(EngineKind::Kopia);
-    let own = source_dir(CLUSTER);
+    let cluster_dir = source_dir(CLUSTER);
     let mut complete = fixture.item("complete");
-    complete.read_from = fixture.path(&format!(".{own}")).display().to_string();
+    complete.read_from = fixture.path(&format!(".{cluster_dir}")).display().to_string();
     fs::create_dir_all(&complete.read_from).unwrap();
     assert_eq!(
         fixture
@@ -126,12 +126,12 @@ fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
             .code,
         Some(0)
     );
-    interrupt_backup(&fixture, &own, "/ended", SIZE);
-    interrupt_backup(&fixture, &own, "/running", 1);
+    interrupt_backup(&fixture, &cluster_dir, "/ended", SIZE);
+    interrupt_backup(&fixture, &cluster_dir, "/running", 1);
     interrupt_backup(&fixture, &source_dir("other"), "/other-cluster", 1);
     interrupt_backup(&fixture, "/home", "/other-client", 1);
     let saved_before = Timestamp::now();
-    interrupt_backup(&fixture, &own, "/recent", 1);
+    interrupt_backup(&fixture, &cluster_dir, "/recent", 1);
     connect(&fixture);
     assert!(stored_bytes(&fixture) > SIZE);
 

@@ -195,7 +195,7 @@ fn backups_are_reported_one_line_each() {
     );
     assert_eq!(taken[0].size_bytes, 1500);
     assert!(taken[0].first_of_source && !taken[1].first_of_source);
-    assert!(taken[0].bytes_new > Some(0) && taken[0].files_new == 2);
+    assert!(taken[0].bytes_new.is_some_and(|bytes| bytes > 0) && taken[0].files_new == 2);
     assert_eq!((taken[1].bytes_new, taken[1].files_unchanged), (Some(0), 2));
     let mut ids: Vec<_> = taken.into_iter().map(|t| t.snapshot_id).collect();
     ids.sort();

@@ -80,7 +80,7 @@ pub async fn apply(
     step: BackupStep,
     now: Timestamp,
 ) -> Result<Option<Next>, Error> {
-    let mut next = Next::Settled;
+    let mut next = Next::AwaitChange;
     match step {
         BackupStep::AddFinalizer => add_finalizer_and_label(ctx, view).await?,
         BackupStep::Initialize(origin) => {
@@ -230,7 +230,7 @@ async fn report_blocked(
 ) -> Result<Next, Error> {
     if matches!(reason, Reason::StagingTimedOut | Reason::SourceNotInPolicy) {
         backup::fail(ctx, view, reason, message, now).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let object = Dirty::Snapshot(view.key());
     if let Some(next) = limits::postpone_report(ctx, &object, reason) {
@@ -261,7 +261,7 @@ async fn report_blocked(
     }
     if WATCHED.contains(&reason) || limits::is_queued(ctx, &object) {
         let until = view.awaits_retry_until();
-        return Ok(until.map_or(Next::Settled, |until| until.duration_since(now).into()));
+        return Ok(until.map_or(Next::AwaitChange, |until| until.duration_since(now).into()));
     }
     if reason == Reason::WaitingForVolumeSnapshot {
         // The wait can take hours, and a watch usually ends it.
@@ -332,7 +332,7 @@ async fn start(
             set_running(status, view, inputs, job, now);
         })
         .await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     if view
         .status
@@ -340,7 +340,7 @@ async fn start(
         .is_some_and(|status| status.provenance != provenance)
     {
         update(ctx, view, |status| status.provenance = provenance).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let workloads = &inputs.workloads;
     let pvc = inputs.source.pvc();
@@ -416,7 +416,7 @@ async fn start(
         })
         .await?;
     }
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Whether the application waits for the backup Job. With a VolumeSnapshot, the `afterSnapshot` hooks precede the Job.

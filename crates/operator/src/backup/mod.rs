@@ -28,7 +28,7 @@ use std::sync::Arc;
 pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<Next>, Error> {
     let now = ctx.clock.now();
     let step = match Box::pin(split::reconcile(ctx, &view)).await {
-        Ok(true) => return Ok(Some(Next::Settled)),
+        Ok(true) => return Ok(Some(Next::AwaitChange)),
         Ok(false) => decide::decide(&observe::facts(ctx, Arc::clone(&view), now).await?, now),
         Err(StartError::Blocked(blocked)) => decide::BackupStep::Blocked(blocked),
         Err(StartError::Failed(error)) => return Err(error),

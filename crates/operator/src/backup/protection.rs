@@ -56,7 +56,8 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         selector: selector.map(|selector| selector.label_selector.clone()),
         schedules: schedules.collect(),
         retention: spec.retention.clone(),
-        deletion_policy: Some(spec.default_deletion_policy).filter(|own| *own != DeletionPolicy::Delete),
+        deletion_policy: Some(spec.default_deletion_policy)
+            .filter(|policy| *policy != DeletionPolicy::Delete),
         adoption: spec.adoption,
         files: spec.files.clone(),
         copy_method: spec.copy_method,

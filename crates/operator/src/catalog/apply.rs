@@ -181,7 +181,7 @@ impl Progress {
             }
         }
         let conflicts = vanished::mark(ctx, scan.repository, &missing).await;
-        self.rescan |= self.tolerate(conflicts)? > Some(0);
+        self.rescan |= self.tolerate(conflicts)?.is_some_and(|count| count > 0);
         Ok(())
     }
 

@@ -21,7 +21,7 @@ const RETRY: Next = Next::After(Duration::from_mins(5));
 /// Creates or corrects the ConfigMap of a namespace. A namespace that can use no repository gets none.
 pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
     if !ctx.cache.is_synced() || ctx.cache.namespace(namespace) != CachedNamespace::Live {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let api = ctx.api::<ConfigMap>(namespace);
     let existing = find(&api, REPOSITORIES_CONFIG_MAP).await?;
@@ -30,7 +30,7 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
     let entries: Vec<_> = shared.map(|view| describe(view, namespace)).collect();
     let text = serde_json::to_string(&entries)?;
     let written = match existing {
-        None if usable.is_empty() => return Ok(Next::Settled),
+        None if usable.is_empty() => return Ok(Next::AwaitChange),
         None => ctx.writer.create(&api, &config_map(text)).await,
         Some(existing)
             if existing
@@ -38,7 +38,7 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
                 .iter()
                 .any(|data| data.get(REPOSITORIES_KEY) == Some(&text)) =>
         {
-            return Ok(Next::Settled);
+            return Ok(Next::AwaitChange);
         }
         Some(existing) => {
             ctx.writer
@@ -52,7 +52,7 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
             tracing::warn!(namespace, %error, "cannot write ConfigMap {REPOSITORIES_CONFIG_MAP}; retrying");
             Ok(RETRY)
         }
-        result => result.map(|_| Next::Settled),
+        result => result.map(|_| Next::AwaitChange),
     }
 }
 

@@ -39,7 +39,8 @@ fn exact_start(view: &SnapshotView) -> Option<(SourceId, Timestamp)> {
 fn is_same_under_other_id(view: &SnapshotView, listed: &ListedSnapshot) -> bool {
     view.snapshot_id() != Some(listed.snapshot_id.as_str())
         && !is_discovered(view)
-        && fingerprint_of(view).is_some_and(|own| own == fingerprint(&listed.source, listed.start_time))
+        && fingerprint_of(view)
+            .is_some_and(|recorded| recorded == fingerprint(&listed.source, listed.start_time))
 }
 
 /// Protection that a user set on a discovered Snapshot. The object that replaces it inherits the protection.

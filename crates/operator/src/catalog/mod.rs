@@ -237,7 +237,7 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
 /// Whether `foreignSnapshots: Ignore` applies, because the hostname has another cluster's suffix.
 fn is_ignored(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> bool {
     let mode = view.spec.catalog.as_ref().and_then(|c| c.foreign_snapshots);
-    let own = view
+    let this_cluster = view
         .spec
         .identity_defaults
         .as_ref()
@@ -245,7 +245,9 @@ fn is_ignored(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> 
     let suffix = listed.source.hostname.rsplit_once('.').map(|(_, suffix)| suffix);
     mode == Some(ForeignSnapshots::Ignore)
         && listed.cluster.as_ref() != Some(&ctx.cluster)
-        && own.zip(suffix).is_some_and(|(own, suffix)| own != suffix)
+        && this_cluster
+            .zip(suffix)
+            .is_some_and(|(this_cluster, suffix)| this_cluster != suffix)
 }
 
 /// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname,

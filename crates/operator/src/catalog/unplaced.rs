@@ -29,7 +29,7 @@ pub fn find<'a>(
     scan: &Scan<'a>,
     missing_namespace: impl Fn(&ListedSnapshot) -> Option<String>,
 ) -> Vec<Unplaced<'a>> {
-    let own = scan.repository.key.namespace();
+    let repository_namespace = scan.repository.key.namespace();
     let objects = scan.snapshots.iter();
     let objects: HashMap<_, _> = objects
         .filter_map(|view| Some((view.snapshot_id()?, view)))
@@ -39,9 +39,9 @@ pub fn find<'a>(
     best_first.sort_by_key(|listed| Reverse((is_regular(listed), listed.start_time)));
     let mut found = BTreeMap::<_, Unplaced<'_>>::new();
     for listed in best_first {
-        let (namespace, policy) = match (objects.get(listed.snapshot_id.as_str()), own) {
+        let (namespace, policy) = match (objects.get(listed.snapshot_id.as_str()), repository_namespace) {
             (None, None) => (missing_namespace(listed), None),
-            (Some(view), Some(own)) if view.key().namespace != own => {
+            (Some(view), Some(repository_namespace)) if view.key().namespace != repository_namespace => {
                 (Some(view.key().namespace), view.policy().map(|key| key.name))
             }
             (Some(_), _) | (None, Some(_)) => continue,

@@ -179,7 +179,7 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
         Some(view) if ctx.cache.is_synced() => view,
         _ => {
             ctx.hooks.forget(key);
-            return Ok(Next::Settled);
+            return Ok(Next::AwaitChange);
         }
     };
     if let Some(next) = Box::pin(backup::hooks::reconcile(ctx, &view)).await? {
@@ -193,11 +193,11 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     }
     match Box::pin(backup::reconcile(ctx, Arc::clone(&view))).await? {
         Some(next) => Ok(next),
-        None if Box::pin(catalog::follow_storage(ctx, &view)).await? => Ok(Next::Settled),
+        None if Box::pin(catalog::follow_storage(ctx, &view)).await? => Ok(Next::AwaitChange),
         None if view.phase() == Some(SnapshotPhase::Succeeded) => {
             Box::pin(crate::pins::reconcile(ctx, &view)).await
         }
-        None => Ok(Next::Settled),
+        None => Ok(Next::AwaitChange),
     }
 }
 
@@ -213,11 +213,11 @@ pub async fn reconcile_restore(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     let object = ctx.cache.restore(key);
     ctx.metrics.restore_phase(key, object.as_deref());
     let Some(object) = object else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     // Garbage collection cancels a deleted Restore, by deleting its Jobs and its unfinished PVCs.
     if object.metadata.deletion_timestamp.is_some() || !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let object = restore::record_uid(ctx, object).await?;
     if let Some(session) = &object.spec.target.browse {

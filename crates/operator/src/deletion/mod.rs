@@ -102,7 +102,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     reconciler.report(&plan).await?;
     Box::pin(reconciler.report_bin()).await?;
     reconciler.export_metrics(&plan);
-    Ok(reconciler.requeue.map_or(Next::Settled, Next::After))
+    Ok(reconciler.requeue.map_or(Next::AwaitChange, Next::After))
 }
 
 impl Reconciler<'_> {
@@ -201,7 +201,7 @@ async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str)
         }
     }
     Ok(if done {
-        Next::Settled
+        Next::AwaitChange
     } else {
         Next::After(MAX_DELAY)
     })

@@ -398,7 +398,7 @@ fn max_batch_size(view: &RepositoryView) -> Option<usize> {
 fn is_of(key: &QueueKey, view: &RepositoryView) -> bool {
     match key {
         QueueKey::Physical(id) => view.unique_id() == Some(id),
-        QueueKey::Unconnected(own) => view.key == *own && view.unique_id().is_none(),
+        QueueKey::Unconnected(key) => view.key == *key && view.unique_id().is_none(),
         QueueKey::Unresolved => false,
     }
 }
@@ -427,7 +427,7 @@ struct Sources<'a> {
 impl Sources<'_> {
     fn snapshot(&self, pending: &Pending) -> SnapshotFacts {
         let view = &pending.snapshot;
-        let own = view.key();
+        let snapshot_key = view.key();
         let cache = self.cache;
         let repository = self.resolution(view);
         let job_namespace = match &repository {
@@ -436,7 +436,7 @@ impl Sources<'_> {
         };
         let sharing = match view
             .snapshot_id()
-            .and_then(|id| self.uncached.sharer(cache, self.key, id, Some(&own)))
+            .and_then(|id| self.uncached.sharer(cache, self.key, id, Some(&snapshot_key)))
         {
             Some(other) => Sharing::WithLive(other.to_string()),
             None => Sharing::Alone,
@@ -446,7 +446,7 @@ impl Sources<'_> {
             first_seen: pending.first_seen,
             owner,
             schedule_cascade,
-            namespace: facts::namespace(self.uncached.namespace(cache, &own.namespace)),
+            namespace: facts::namespace(self.uncached.namespace(cache, &snapshot_key.namespace)),
             sharing,
             mover: self.mover(view),
             job_namespace,

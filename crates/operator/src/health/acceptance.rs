@@ -25,8 +25,8 @@ const MAX_STORED: usize = 1_000;
 /// The acceptance that a repository has for the PVC or its namespace.
 pub fn stored(repository: &RepositoryView, pvc: &ObjectKey) -> Option<Timestamp> {
     let health = repository.status.pvc_health.as_ref();
-    let own = health.and_then(|health| health.accepted_losses.get(&pvc.to_string()));
-    own.copied().max(of_namespace(repository, &pvc.namespace))
+    let accepted = health.and_then(|health| health.accepted_losses.get(&pvc.to_string()));
+    accepted.copied().max(of_namespace(repository, &pvc.namespace))
 }
 
 pub fn of_namespace(repository: &RepositoryView, namespace: &str) -> Option<Timestamp> {
@@ -63,7 +63,7 @@ pub async fn copy(
     {
         // This value would hide the PVC's deletion, so only the PVC itself may have it. The other copies are lowered
         // once the cache shows the annotation.
-        if state.accepted_before < Some(value) {
+        if state.accepted_before.is_none_or(|accepted| accepted < value) {
             let patch =
                 json!({ "metadata": { "uid": state.uid, "annotations": { names::LOSS_ACCEPTED: value } } });
             let api = ctx.api::<PersistentVolumeClaim>(&pvc.key.namespace);
@@ -80,14 +80,16 @@ pub async fn copy(
         .filter(|view| view.metadata.deletion_timestamp.is_none());
     let mut has_copy = live
         .clone()
-        .any(|view| accepted_before(&view.metadata) >= Some(value));
+        .any(|view| accepted_before(&view.metadata).is_some_and(|accepted| accepted >= value));
     // Each repository has another newest backup, so all of them lower only what covers the newest of any.
     let latest = crate::cache::health::facts(pvc.state.as_deref(), &pvc.snapshots, value)
         .backups
         .pop();
     let limit = latest.map_or(value, |backup| backup.started_at.max(value));
     for view in live.collect::<Vec<_>>() {
-        if accepted_before(&view.metadata) > Some(limit) || (!has_copy && view.name_any() == newest.name) {
+        if accepted_before(&view.metadata).is_some_and(|accepted| accepted > limit)
+            || (!has_copy && view.name_any() == newest.name)
+        {
             let patch = json!({ "metadata": { "annotations": { names::LOSS_ACCEPTED: value } } });
             ctx.writer.update(&**view, patch).await?;
             has_copy = true;
@@ -115,7 +117,9 @@ impl StatefulSets {
         if let Some((ordinal, newest)) = ordinal.zip(facts.backups.last())
             && facts.volume.is_none()
             && !newest.is_foreign
-            && facts.accepted_before <= Some(newest.started_at)
+            && facts
+                .accepted_before
+                .is_none_or(|accepted| accepted <= newest.started_at)
             && ctx.cache.namespace(&pvc.namespace) == CachedNamespace::Live
         {
             if !self.0.contains_key(&pvc.namespace) {

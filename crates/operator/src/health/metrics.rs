@@ -64,7 +64,7 @@ pub fn summarize(targets: &[Evaluated]) -> PolicySummary {
         health,
         entry,
         attempts,
-    } in targets.iter().filter(|one| !one.health.is_retired)
+    } in targets.iter().filter(|target| !target.health.is_retired)
     {
         let in_phase = |phase| {
             attempts
@@ -85,12 +85,12 @@ pub fn summarize(targets: &[Evaluated]) -> PolicySummary {
         let ended_at = last.map_or(0, |last| last.ended_at);
         let oldest = summary.pvcs.entry(entry.pvc.clone()).or_insert(ended_at);
         *oldest = ended_at.min(*oldest);
-        if let Some(own) = last {
-            summary.last = Some(summary.last.map_or(own, |other| LastBackup {
-                ended_at: own.ended_at.min(other.ended_at),
-                seconds: own.seconds.max(other.seconds),
-                bytes: own.bytes.saturating_add(other.bytes),
-                files: own.files.saturating_add(other.files),
+        if let Some(backup) = last {
+            summary.last = Some(summary.last.map_or(backup, |other| LastBackup {
+                ended_at: backup.ended_at.min(other.ended_at),
+                seconds: backup.seconds.max(other.seconds),
+                bytes: backup.bytes.saturating_add(other.bytes),
+                files: backup.files.saturating_add(other.files),
             }));
         }
     }

@@ -106,7 +106,9 @@ pub(super) fn group<'a>(
     now: Timestamp,
 ) -> Vec<MissingNamespace> {
     let mut namespaces = BTreeMap::new();
-    for (pvc, time) in pvcs.filter(|(pvc, time)| acceptance::stored(view, pvc) <= Some(*time)) {
+    for (pvc, time) in
+        pvcs.filter(|(pvc, time)| acceptance::stored(view, pvc).is_none_or(|accepted| accepted <= *time))
+    {
         let entry = namespaces
             .entry(&pvc.namespace)
             .or_insert_with(|| MissingNamespace {
@@ -135,7 +137,9 @@ pub(super) fn update(
         known.pvc_count = known.pvc_count.max(new.pvc_count);
         known.last_backup_time = known.last_backup_time.max(new.last_backup_time);
     }
-    missing.retain(|name, entry| acceptance::of_namespace(view, name) <= Some(entry.last_backup_time));
+    missing.retain(|name, entry| {
+        acceptance::of_namespace(view, name).is_none_or(|accepted| accepted <= entry.last_backup_time)
+    });
     for entry in missing
         .values_mut()
         .filter(|entry| warning_at(entry.since) <= now)

@@ -47,10 +47,10 @@ impl Pvc {
         skipped.insert(policy.clone());
         let mut snapshots = cache.snapshots_of_pvc(&key, &skipped);
         snapshots.retain(|view| view.policy().as_ref() != Some(policy));
-        let own = decoded
+        let of_pvc = decoded
             .iter()
             .filter(|view| view.pvc() == Some(key.name.as_str()));
-        snapshots.extend(own.cloned());
+        snapshots.extend(of_pvc.cloned());
         snapshots.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         Self::new(cache, key, snapshots)
     }

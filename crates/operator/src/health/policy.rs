@@ -35,7 +35,7 @@ pub struct Evaluated {
 /// Publishes the health of a policy's PVCs, and returns when time alone can change it.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let now = ctx.clock.now();
     let policy = ctx.cache.policy(key);
@@ -49,7 +49,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         if let Some(policy) = policy {
             publish(ctx, &policy, None).await?;
         }
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let snapshots = ctx.cache.snapshots_of_policy(key);
     let mut current = of_targets(ctx, policy, &snapshots, now);
@@ -66,11 +66,11 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         former.extend(of_former_pvc(ctx, policy, name, &mut stops, now).await?);
     }
     let all = current.iter().chain(&former);
-    let entries = all.clone().map(|one| &one.entry);
+    let entries = all.clone().map(|target| &target.entry);
     ctx.metrics.policy(key, Some(metrics::summarize(&current)));
     metrics::export_policy(ctx, key, entries.clone());
 
-    let (listed, omitted_pvcs) = bounds::most_urgent(former.iter().map(|one| &one.entry));
+    let (listed, omitted_pvcs) = bounds::most_urgent(former.iter().map(|target| &target.entry));
     let pvcs: Vec<_> = current
         .iter()
         .map(|pvc| pvc.entry.clone())
@@ -87,9 +87,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         omitted_pvcs,
         observed_generation: policy.metadata.generation,
     };
-    let recheck_at = all.filter_map(|one| one.health.recheck_at).min();
+    let recheck_at = all.filter_map(|target| target.health.recheck_at).min();
     publish(ctx, policy, Some(health)).await?;
-    Ok(recheck_at.map_or(Next::Settled, |at| at.duration_since(now).into()))
+    Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
 }
 
 async fn publish(ctx: &Context, policy: &SnapshotPolicy, health: Option<PolicyHealth>) -> Result<(), Error> {

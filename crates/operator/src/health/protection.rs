@@ -44,7 +44,7 @@ pub fn observe(
         schedules: cache
             .schedules_of(policy)
             .iter()
-            .filter_map(|one| schedule(one))
+            .filter_map(|view| schedule(view))
             .collect(),
         damage: damage(target, repository),
         failed_test: failed_test(cache, policy),

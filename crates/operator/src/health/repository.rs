@@ -49,7 +49,7 @@ pub struct Tracker {
 /// Publishes the health of a repository's PVCs and namespaces, and returns when time alone can change it.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     // The tracker outlives its repository object, because a policy's Snapshots do too and cause no further events.
     let Some(view) = ctx.cache.repository(key) else {
@@ -61,7 +61,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
             ctx.health.lock().remove(key);
             drop(ctx.cache.take_changed_pvcs(key));
         }
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let tracker = Arc::clone(ctx.health.lock().entry(key.clone()).or_default());
     let mut tracker = tracker.lock().await;
@@ -85,7 +85,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         .filter(|at| *at > now);
     let due = tracker.rechecks.values();
     let next = warnings.chain(due.copied()).min();
-    Ok(next.map_or(Next::Settled, |at| at.duration_since(now).into()))
+    Ok(next.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
 }
 
 impl Tracker {
@@ -97,12 +97,12 @@ impl Tracker {
             .as_ref()
             .and_then(|catalog| catalog.last_scan_started_at);
         self.unlisted.retain(|pvc, since| {
-            let is_settled = Some(*since) < scanned;
-            if is_settled {
+            let was_scanned = scanned.is_some_and(|scanned| *since < scanned);
+            if was_scanned {
                 self.newest.remove(pvc);
                 self.rechecks.insert(pvc.clone(), now);
             }
-            !is_settled
+            !was_scanned
         });
         self.rechecks.extend(
             ctx.cache
@@ -238,7 +238,8 @@ impl Tracker {
             .catalog
             .as_ref()
             .and_then(|catalog| catalog.discovered_backup_count);
-        let may_have_missed_deletion = !self.has_published && view.allowed.is_some() && discovered > Some(0);
+        let may_have_missed_deletion =
+            !self.has_published && view.allowed.is_some() && discovered.is_some_and(|count| count > 0);
         let needs_scan =
             may_have_missed_deletion || self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
         let updated = status::update(ctx, view, |status| {

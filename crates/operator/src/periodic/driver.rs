@@ -99,7 +99,7 @@ pub(super) async fn reconcile<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Re
     };
     tracing::debug!(operation = P::OPERATION, ?activity, "checked the periodic Job");
     let next = match &activity {
-        Activity::Idle(None) => Next::Settled,
+        Activity::Idle(None) => Next::AwaitChange,
         Activity::Idle(Some(at)) => at
             .duration_since(ctx.clock.now())
             .clamp(SignedDuration::ZERO, MAX_WAIT)

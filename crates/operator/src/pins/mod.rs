@@ -36,11 +36,11 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
     let step = decide(&observe(view, duplicate.is_some(), now), now);
     tracing::debug!(?step, "chose a step for the pin");
     match step {
-        PinStep::Nothing => Ok(Next::Settled),
-        PinStep::Settled(reason) => report_settled(ctx, view, reason, duplicate, now).await,
+        PinStep::Nothing => Ok(Next::AwaitChange),
+        PinStep::Report(reason) => report_pin_state(ctx, view, reason, duplicate, now).await,
         PinStep::Wait(at) => Ok(at.duration_since(now).max(POLL_INTERVAL).into()),
         PinStep::Job { on } => match start::start(ctx, view, on).await {
-            Ok(()) => Ok(Next::Settled),
+            Ok(()) => Ok(Next::AwaitChange),
             Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await,
             Err(StartError::Failed(error)) => Err(error),
         },
@@ -52,7 +52,7 @@ pub async fn finish(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
     match Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
         Some(job) if needs_pin_result(view) => Box::pin(drive(ctx, view, &job, ctx.clock.now())).await,
         Some(_) => Ok(POLL_INTERVAL.into()),
-        None => Ok(Next::Settled),
+        None => Ok(Next::AwaitChange),
     }
 }
 
@@ -128,7 +128,7 @@ async fn drive(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestam
     Ok((POLL_INTERVAL * 2).into())
 }
 
-async fn report_settled(
+async fn report_pin_state(
     ctx: &Context,
     view: &SnapshotView,
     reason: PinReason,
@@ -139,7 +139,7 @@ async fn report_settled(
         s.pin.is_none() && s.pinned.is_none() && conditions::get(&s.conditions, PINNED).is_none()
     });
     if never_pinned && reason == PinReason::NotPinned {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let other = duplicate.map(|key| key.to_string()).unwrap_or_default();
     let message = format!(
@@ -154,5 +154,5 @@ async fn report_settled(
         set_pinned(status, reason, &message, view.metadata.generation, now);
     })
     .await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }

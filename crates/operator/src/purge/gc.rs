@@ -43,7 +43,10 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
     }
     for job in ctx.cache.batch_jobs() {
         let age = job.creation_timestamp().map(|t| now.duration_since(t.0));
-        if age > Some(batch_log::TTL) && job.is_terminal() && job.metadata.deletion_timestamp.is_none() {
+        if age.is_some_and(|age| age > batch_log::TTL)
+            && job.is_terminal()
+            && job.metadata.deletion_timestamp.is_none()
+        {
             delete(ctx, &*job).await?;
         }
     }

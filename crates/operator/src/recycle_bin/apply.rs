@@ -412,10 +412,10 @@ async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin:
             )
             .await;
     }
-    let own = ObjectKey::of(&object);
+    let object_key = ObjectKey::of(&object);
     let is_cached = || {
         ctx.cache
-            .snapshot(&own)
+            .snapshot(&object_key)
             .is_some_and(|view| view.snapshot_id().is_some())
     };
     if !wait_until(CACHE_SECONDS, is_cached).await {
@@ -476,5 +476,5 @@ pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Erro
     }
     ctx.cache.expect_removal(view);
     ctx.writer.delete_unchanged(view).await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }

@@ -37,7 +37,7 @@ pub async fn apply(
     let (obsolete_job, next) = match step {
         RepositoryStep::Report(reason, message, delay) => {
             report::write(ctx, facts, reason, &message, now, |_| {}).await?;
-            (None, delay.map_or(Next::Settled, Next::from))
+            (None, delay.map_or(Next::AwaitChange, Next::from))
         }
         RepositoryStep::Connect { create } => (
             None,
@@ -46,17 +46,17 @@ pub async fn apply(
         RepositoryStep::Probe => (None, connect(ctx, facts, Operation::Probe, now).await?),
         RepositoryStep::Probed { unchanged } => {
             record_probe(ctx, facts, unchanged, now).await?;
-            (facts.bootstrap.clone(), Next::Settled)
+            (facts.bootstrap.clone(), Next::AwaitChange)
         }
         // Its pod may be creating the repository, and must stop before the next pod does the same.
         RepositoryStep::DeleteJob(job) if facts.view.unique_id().is_none() => {
             jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
-            (None, Next::Settled)
+            (None, Next::AwaitChange)
         }
-        RepositoryStep::DeleteJob(job) => (Some(*job), Next::Settled),
+        RepositoryStep::DeleteJob(job) => (Some(*job), Next::AwaitChange),
         RepositoryStep::Record(connection) => {
             record_connection(ctx, facts, connection, now).await?;
-            (facts.bootstrap.clone(), Next::Settled)
+            (facts.bootstrap.clone(), Next::AwaitChange)
         }
         RepositoryStep::Failed(reason, message, retry_at) => {
             record_failure(ctx, facts, reason, &message, retry_at, now).await?;
@@ -65,7 +65,7 @@ pub async fn apply(
         RepositoryStep::List(request) => (None, start_scan(ctx, facts, &request).await?),
         RepositoryStep::Listed(job) => {
             record_scan(ctx, facts, &job).await?;
-            (Some(*job), Next::Settled)
+            (Some(*job), Next::AwaitChange)
         }
     };
     if let Some(job) = obsolete_job {

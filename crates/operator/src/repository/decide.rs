@@ -317,11 +317,12 @@ fn timed_out(facts: &RepositoryFacts, at: Timestamp) -> RepositoryStep {
 
 fn decide_list(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     let view = &facts.view;
-    let settled = |delay| RepositoryStep::Report(RepositoryReason::Connected, CONNECTED.into(), delay);
+    let report_connected =
+        |delay| RepositoryStep::Report(RepositoryReason::Connected, CONNECTED.into(), delay);
     if let Some(job) = &facts.list {
         return match job.state {
             // A sidecar can keep the Job from changing when the mover exits.
-            JobState::Waiting | JobState::Active => settled(Some(SignedDuration::from_secs(30))),
+            JobState::Waiting | JobState::Active => report_connected(Some(SignedDuration::from_secs(30))),
             JobState::Succeeded | JobState::Failed => RepositoryStep::Listed(Box::new(job.clone())),
         };
     }
@@ -337,8 +338,8 @@ fn decide_list(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
         view.spec.catalog.as_ref().and_then(Catalog::interval)
     };
     match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), every, now) {
-        NextScan::None => settled(None),
-        NextScan::At(at) => settled(Some(at.duration_since(now))),
+        NextScan::None => report_connected(None),
+        NextScan::At(at) => report_connected(Some(at.duration_since(now))),
         NextScan::Now(request) => RepositoryStep::List(request),
     }
 }

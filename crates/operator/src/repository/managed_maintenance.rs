@@ -43,8 +43,10 @@ impl MaintenanceCondition {
     #[must_use]
     pub fn with_owner(&self, recorded: Option<&MaintenanceOwner>) -> (bool, Reason, String) {
         let is_foreign = |recorded: &&MaintenanceOwner| {
-            self.ownership.as_ref().is_some_and(|own| {
-                !own.take_over && own.owner != recorded.name && !own.predecessors.contains(&recorded.name)
+            self.ownership.as_ref().is_some_and(|ownership| {
+                !ownership.take_over
+                    && ownership.owner != recorded.name
+                    && !ownership.predecessors.contains(&recorded.name)
             })
         };
         let Some(owner) = recorded.filter(is_foreign) else {
@@ -80,8 +82,8 @@ pub async fn reconcile(
 ) -> Result<MaintenanceCondition, Error> {
     let key = select(ctx, view).await?;
     let existing = ctx.cache.maintenance(&key);
-    let own = existing.as_deref().filter(|m| is_managed_for(m, view));
-    let other = other(ctx, view, own);
+    let managed = existing.as_deref().filter(|m| is_managed_for(m, view));
+    let other = other(ctx, view, managed);
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
     let (action, mut reason) = managed_maintenance::decide(&ManagedMaintenanceFacts {
@@ -91,16 +93,16 @@ pub async fn reconcile(
             spec.map(|s| s.enabled)
         },
         records_owner: view.spec.engine == Engine::Kopia,
-        settled: view.unique_id().is_some()
+        repository_ready: view.unique_id().is_some()
             && !view.spec.suspend
             && view.spec_errors.is_empty()
             && view.metadata.deletion_timestamp.is_none(),
         in_place: namespace.is_none_or(|namespace| access::may_maintain(ctx, view, namespace)),
         overlaps,
         other: other.is_some(),
-        own: match own {
+        own: match managed {
             None => ManagedState::Absent,
-            Some(own) if own.spec == desired_spec(view) => ManagedState::UpToDate,
+            Some(managed) if managed.spec == desired_spec(view) => ManagedState::UpToDate,
             Some(_) => ManagedState::Differs,
         },
     });
@@ -111,7 +113,7 @@ pub async fn reconcile(
                 .to_owned(),
         )
     } else {
-        match apply(ctx, view, &key, action, own).await {
+        match apply(ctx, view, &key, action, managed).await {
             Ok(()) => None,
             Err(error) if error.is_rejection() => Some(error.to_string()),
             Err(error) => return Err(error),
@@ -173,10 +175,10 @@ async fn apply(
     view: &RepositoryView,
     key: &ObjectKey,
     action: ManagedAction,
-    own: Option<&Maintenance>,
+    managed: Option<&Maintenance>,
 ) -> Result<(), Error> {
     let api = ctx.api::<Maintenance>(&key.namespace);
-    match (action, own) {
+    match (action, managed) {
         (ManagedAction::Create, _) => {
             let mut object = Maintenance::new(&key.name, desired_spec(view));
             object.metadata = managed_metadata(&key.namespace, &key.name);
@@ -187,16 +189,16 @@ async fn apply(
                 Err(error) => return Err(error.into()),
             }
         }
-        (ManagedAction::Update, Some(own)) => {
-            if let Some(spec) = diff::merge_patch(&own.spec, &desired_spec(view)) {
+        (ManagedAction::Update, Some(managed)) => {
+            if let Some(spec) = diff::merge_patch(&managed.spec, &desired_spec(view)) {
                 let metadata = json!({ "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } });
                 ctx.writer
-                    .update(own, json!({ "metadata": metadata, "spec": spec }))
+                    .update(managed, json!({ "metadata": metadata, "spec": spec }))
                     .await?;
             }
         }
-        (ManagedAction::Remove, Some(own)) => {
-            let uid = own.metadata.uid.as_deref().unwrap_or_default();
+        (ManagedAction::Remove, Some(managed)) => {
+            let uid = managed.metadata.uid.as_deref().unwrap_or_default();
             ctx.writer
                 .delete(&api, &key.name, uid, None, PropagationPolicy::Background)
                 .await?;
@@ -230,7 +232,7 @@ fn is_managed_for(maintenance: &Maintenance, view: &RepositoryView) -> bool {
 }
 
 /// Finds another Maintenance for the same physical repository. Among managed ones, the oldest wins.
-fn other(ctx: &Context, view: &RepositoryView, own: Option<&Maintenance>) -> Option<ObjectKey> {
+fn other(ctx: &Context, view: &RepositoryView, managed: Option<&Maintenance>) -> Option<ObjectKey> {
     let age = |maintenance: &Maintenance| {
         let created = maintenance.metadata.creation_timestamp.as_ref().map(|t| t.0);
         (created, ObjectKey::of(maintenance))
@@ -238,7 +240,7 @@ fn other(ctx: &Context, view: &RepositoryView, own: Option<&Maintenance>) -> Opt
     let mut candidates = access::maintenances(ctx, &view.key);
     candidates.retain(|candidate| {
         !is_managed_for(candidate, view)
-            && own.is_none_or(|own| !candidate.is_managed() || age(candidate) < age(own))
+            && managed.is_none_or(|managed| !candidate.is_managed() || age(candidate) < age(managed))
     });
     candidates.iter().map(|m| ObjectKey::of(m.as_ref())).min()
 }
@@ -262,8 +264,8 @@ fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
         None => Default::default(),
     };
     let ScheduleDefaults { timezone, jitter } = view.spec.schedule_defaults.clone().unwrap_or_default();
-    let with_jitter = |own: Option<CronSpec>, cron: &str| {
-        let own = own.or_else(|| {
+    let with_jitter = |configured: Option<CronSpec>, cron: &str| {
+        let configured = configured.or_else(|| {
             jitter.as_ref().map(|_| CronSpec {
                 cron: cron.to_owned(),
                 jitter: None,
@@ -271,8 +273,8 @@ fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
             })
         })?;
         Some(CronSpec {
-            jitter: own.jitter.or_else(|| jitter.clone()),
-            ..own
+            jitter: configured.jitter.or_else(|| jitter.clone()),
+            ..configured
         })
     };
     let schedule = MaintenanceSchedule {

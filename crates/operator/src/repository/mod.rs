@@ -28,7 +28,7 @@ use std::time::Duration;
 /// Reconciles one Repository or ClusterRepository.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let view = ctx.cache.repository(key);
     ctx.metrics
@@ -37,7 +37,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         ctx.metrics.forget_repository(key);
         ctx.metrics.object_lock(key, None);
         ctx.last_success.forget(key);
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let view = crate::repository_state::acknowledgement::reject_initial(ctx, view).await?;
     object_lock::export_metrics(ctx, &view);
@@ -59,7 +59,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;
     // No watch event signals that a rejected Maintenance would now be accepted.
     Ok(match next {
-        Next::Settled if rejected => Next::After(Duration::from_secs(60)),
-        Next::Settled | Next::After(_) | Next::Failed => next,
+        Next::AwaitChange if rejected => Next::After(Duration::from_secs(60)),
+        Next::AwaitChange | Next::After(_) | Next::Failed => next,
     })
 }

@@ -30,11 +30,11 @@ pub async fn check(
     if !ctx.cache.is_outsider(&queue, namespace) {
         return Ok(step);
     }
-    let own = password(ctx, view).await?;
+    let this_password = password(ctx, view).await?;
     let remote = view.storage().remote();
     for other in ctx.cache.repositories_of(&queue) {
         let same_location = remote.is_some() && remote == other.storage().remote();
-        if same_location || (own.is_some() && own == password(ctx, &other).await?) {
+        if same_location || (this_password.is_some() && this_password == password(ctx, &other).await?) {
             return Ok(step);
         }
     }

@@ -329,13 +329,20 @@ fn nested_kopia_prefixes_block_the_first_connection() {
         ("a/", "ab/", false),
         ("a/", "a/", false),
     ] {
-        let one = spec("Kopia", "b", outer);
+        let original = spec("Kopia", "b", outer);
         let two = spec("Kopia", "b", inner);
-        assert_eq!(overlap(&one, &two), overlaps, "{outer} {inner}");
-        assert_eq!(overlap(&two, &one), overlaps, "{inner} {outer}");
-        assert!(!overlap(&one, &spec("Kopia", "other", inner)), "{outer} {inner}");
+        assert_eq!(overlap(&original, &two), overlaps, "{outer} {inner}");
+        assert_eq!(overlap(&two, &original), overlaps, "{inner} {outer}");
+        assert!(
+            !overlap(&original, &spec("Kopia", "other", inner)),
+            "{outer} {inner}"
+        );
         assert!(!overlap(&spec("Restic", "b", outer), &two), "{outer} {inner}");
-        assert_eq!(overlap(&one, &spec("Restic", "b", inner)), overlaps, "{inner}");
+        assert_eq!(
+            overlap(&original, &spec("Restic", "b", inner)),
+            overlaps,
+            "{inner}"
+        );
     }
     let mut known = facts(json!({}), json!({ "uniqueId": "u1" }));
     known.overlaps = vec!["Repository b/other".into()];

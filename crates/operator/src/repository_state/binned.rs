@@ -39,9 +39,9 @@ pub fn entry_of(
     operator_namespace: &str,
     view: &SnapshotView,
 ) -> Option<Arc<DeletedSnapshot>> {
-    let own = view.key().namespace;
+    let snapshot_namespace = view.key().namespace;
     let name = entry_name(view);
-    [own.as_str(), operator_namespace]
+    [snapshot_namespace.as_str(), operator_namespace]
         .into_iter()
         .filter_map(|namespace| cache.bin_entry(&ObjectKey::new(namespace, &name)))
         .find(|entry| entry.spec.snapshot.uid == view.uid())

@@ -65,10 +65,10 @@ pub fn was_found_in(ctx: &Context, repository: &RepositoryKey, namespace: &str, 
         return false;
     }
     let policies = ctx.cache.policies_naming(repository);
-    let own = policies
+    let in_namespace = policies
         .iter()
         .filter(|policy| policy.metadata.namespace.as_deref() == Some(namespace));
-    let mut runs = own.flat_map(|policy| &policy.status).flat_map(|status| {
+    let mut runs = in_namespace.flat_map(|policy| &policy.status).flat_map(|status| {
         status
             .verifications
             .values()

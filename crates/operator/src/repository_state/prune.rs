@@ -58,14 +58,16 @@ pub async fn delete(
 /// complete one.
 #[must_use]
 pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<String> {
-    let Some(own) = group(pruned) else {
+    let Some(pruned_group) = group(pruned) else {
         return Vec::new();
     };
     let mut remaining: Vec<Completed> = snapshots
         .iter()
         .filter(|s| counts(s))
         .filter_map(|s| completed(s, now))
-        .filter(|s| s.group == own && (pruned.is_partial() || pruned.is_safety_backup() || !s.supplementary))
+        .filter(|s| {
+            s.group == pruned_group && (pruned.is_partial() || pruned.is_safety_backup() || !s.supplementary)
+        })
         .collect();
     remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
     remaining.dedup_by(|a, b| a.id == b.id);

@@ -44,10 +44,10 @@ pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
                     names.iter().flat_map(named).collect()
                 }
             };
-            let own = entries
+            let in_namespace = entries
                 .iter()
                 .filter(|entry| entry.spec.snapshot.namespace == namespace);
-            facts.extend(own.map(|entry| binned(&cache, entry)));
+            facts.extend(in_namespace.map(|entry| binned(&cache, entry)));
             facts
         })
     }));

@@ -45,7 +45,7 @@ pub async fn apply(
             if facts.stage() == Stage::Finished {
                 cleanup::expire_jobs(ctx, facts).await?;
             }
-            Ok(delay.map_or(Next::Settled, Next::from))
+            Ok(delay.map_or(Next::AwaitChange, Next::from))
         }
         RestoreStep::Wait(reason, message, delay) => {
             cleanup::sync_credentials_while_waiting(ctx, facts).await?;
@@ -121,7 +121,7 @@ async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Resul
         status::set_phase(status, facts, RestoreReason::WaitingForClaim, message, now);
     })
     .await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
@@ -137,7 +137,7 @@ async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<
         status::set_phase(status, facts, RestoreReason::Resolving, message, now);
     })
     .await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Starts populating a PVC. The snapshot is selected again for each PVC.
@@ -172,7 +172,7 @@ async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -
             )
             .await;
     }
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Records the snapshot, which ends the stage `Selecting`.
@@ -214,7 +214,7 @@ async fn select(
     if let Some(job) = &facts.job {
         jobs::set_ttl(ctx, &job.job).await?;
     }
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Keeps an unfinished Job's credentials current, and reports its progress or why its pod has not started.

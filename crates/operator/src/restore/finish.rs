@@ -38,7 +38,7 @@ pub async fn written(
     let message = "The data is restored. Waiting for the volume to be bound.";
     status::set_phase(&mut after, facts, RestoreReason::WaitingForVolume, message, now);
     status::update(ctx, facts, |status| *status = after).await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 fn set_statistics(status: &mut RestoreStatus, written: &Written, now: Timestamp) {
@@ -85,7 +85,7 @@ pub async fn salvaged(
         });
     })
     .await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Records the final phase and cleans up the Jobs.
@@ -137,7 +137,7 @@ async fn end_with(
         Some(job) => delete_job(ctx, &job.job).await?,
         None => {}
     }
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 async fn publish_result(

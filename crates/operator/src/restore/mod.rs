@@ -60,7 +60,7 @@ pub(crate) async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Ne
     let expiry = abandoned_check::expires_at(&restore);
     if expiry.is_some_and(|time| time <= now) {
         ctx.writer.delete_unchanged(&*restore).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let facts = Box::pin(observe(ctx, restore)).await?;
     let step = decide(&facts, now);

@@ -149,7 +149,10 @@ pub async fn requesting(ctx: &Context, restore: &Restore) -> Result<Vec<Pvc>, Er
 #[must_use]
 pub fn stores_repository(view: &RepositoryView, namespace: &str, pvc: &str) -> bool {
     let in_scope = match &view.key {
-        RepositoryKey::Repository { namespace: own, .. } => own == namespace,
+        RepositoryKey::Repository {
+            namespace: repository_namespace,
+            ..
+        } => repository_namespace == namespace,
         RepositoryKey::ClusterRepository { .. } => true,
     };
     in_scope && view.storage().pvc_name() == Some(pvc)

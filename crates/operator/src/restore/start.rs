@@ -69,12 +69,12 @@ pub async fn writing(
         && !facts.restore.spec.dry_run
     {
         status::update(ctx, facts, in_place::record).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     Box::pin(target.schedule(ctx, facts, &workloads, &mut mover)).await?;
     if !target.runs_job(facts) {
         if status::update(ctx, facts, |status| status.user = Some(user)).await? {
-            return Ok(Next::Settled);
+            return Ok(Next::AwaitChange);
         }
         return Ok(Box::pin(finish::end(
             ctx,
@@ -117,7 +117,7 @@ pub async fn writing(
         && facts.recorded_pvc_uid().is_none()
     {
         status::update(ctx, facts, record).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     Box::pin(record_or_create(ctx, facts, mover, record)).await
 }
@@ -141,7 +141,7 @@ async fn record_or_create(
         })
         .await;
         limits::keep_after(ctx, &Dirty::Restore(facts.key()), recorded)?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     ctx.results
         .progress()
@@ -170,7 +170,7 @@ pub async fn report_if_blocked(
             }
             status::report_wait(ctx, facts, blocked.reason.into(), &blocked.message, now).await?;
             Ok(if limits::is_queued(ctx, &object) {
-                Next::Settled
+                Next::AwaitChange
             } else {
                 POLL_INTERVAL.into()
             })

@@ -506,9 +506,9 @@ fn existing_pvc_is_not_mistaken_for_a_created_one() {
     assert_eq!(job::prime_name(&facts), "holdfast-prime-u");
     facts.named_pvc = Some(pvc("c", "cu", None));
     assert_eq!(failed(decide(&facts, at(3))), RestoreReason::TargetExists);
-    let mut own = pvc("c", "cu", None);
-    own.created_by = Some("u".into());
-    facts.named_pvc = Some(own);
+    let mut claim = pvc("c", "cu", None);
+    claim.created_by = Some("u".into());
+    facts.named_pvc = Some(claim);
     assert!(matches!(decide(&facts, at(3)), RestoreStep::StartWriting(..)));
 }
 

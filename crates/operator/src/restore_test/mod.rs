@@ -37,7 +37,7 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
     facts.is_background = true;
     let before = facts.restore.test_status();
     let mut job = observe::oldest_job(ctx, &facts.restore).await?;
-    let mut next = Next::Settled;
+    let mut next = Next::AwaitChange;
     if let Some(result) = &before.last_run
         && let Some(ended) = job.take_if(|job| job.metadata.uid.as_ref() == Some(&result.job_uid))
     {
@@ -98,5 +98,5 @@ async fn delete_job(ctx: &Context, job: &Job, result: &TestResult, now: Timestam
             PropagationPolicy::Background,
         )
         .await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }

@@ -223,7 +223,7 @@ fn restore_progress(facts: &RestoreFacts) -> Option<RunOutcome> {
     let reason = Reason::parse(&ready.reason)?;
     let limit = match reason.severity() {
         _ if matches!(reason, Reason::BackendUnreachable | Reason::JobStalled)
-            && status.attempts < Some(MAX_ATTEMPTS) =>
+            && status.attempts.is_none_or(|attempts| attempts < MAX_ATTEMPTS) =>
         {
             STARTUP_LIMIT
         }
@@ -231,7 +231,11 @@ fn restore_progress(facts: &RestoreFacts) -> Option<RunOutcome> {
             return Some(RunOutcome::Running(ready.message.clone()));
         }
         // Each wait for a slot restarts the clock, so a pod that is requeued again and again would never fail the run.
-        _ if reason == Reason::PodNotStarted && status.attempts >= Some(MAX_ATTEMPTS) => ERROR_LIMIT,
+        _ if reason == Reason::PodNotStarted
+            && status.attempts.is_some_and(|attempts| attempts >= MAX_ATTEMPTS) =>
+        {
+            ERROR_LIMIT
+        }
         Severity::Normal => return Some(RunOutcome::Running(restoring)),
         Severity::Transient => STARTUP_LIMIT,
         Severity::Warning | Severity::Error => ERROR_LIMIT,

@@ -97,7 +97,7 @@ pub async fn apply(
     } else if is_adopting(&facts.policy) {
         REQUEUE_WHILE_ADOPTING
     } else {
-        Next::Settled
+        Next::AwaitChange
     })
 }
 

@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn disabling_adoption_clears_the_request() {
         let left = json!({ "lastRefreshAt": AT, "discoveredBackupCount": 3 });
-        for (own, theirs, adopts) in [
+        for (policy_mode, theirs, adopts) in [
             (Value::Null, Value::Null, true),
             (Value::Null, json!("Ignore"), false),
             (json!("Adopt"), json!("Ignore"), true),
@@ -274,11 +274,11 @@ mod tests {
             (json!("Ignore"), Value::Null, false),
         ] {
             let repository = repository(theirs, left.clone());
-            let new = decide(&policy(own.clone(), &[]), &repository);
-            assert_eq!(new != Action::Nothing, adopts, "{own}");
-            let requested = decide(&policy(own.clone(), &[WANTED]), &repository);
+            let new = decide(&policy(policy_mode.clone(), &[]), &repository);
+            assert_eq!(new != Action::Nothing, adopts, "{policy_mode}");
+            let requested = decide(&policy(policy_mode.clone(), &[WANTED]), &repository);
             assert_eq!(requested == Action::Forget, !adopts);
-            let mut skipping = policy(own, &[]);
+            let mut skipping = policy(policy_mode, &[]);
             let status = json!({ "adoption": { "skippedByRetention": 7 } });
             skipping.status = serde_json::from_value(status).unwrap();
             assert_eq!(decide(&skipping, &repository) == Action::Forget, !adopts);

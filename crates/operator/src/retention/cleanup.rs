@@ -27,7 +27,7 @@ const RETRY: Next = Next::After(Duration::from_secs(30));
 pub async fn finalize(ctx: &Context, key: &ObjectKey, cached: &SnapshotPolicy) -> Result<Next, Error> {
     // The cache may lack a last edit of `onPolicyDelete`.
     let Some(policy) = read::find::<SnapshotPolicy>(&ctx.api(&key.namespace), &key.name).await? else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     if policy.metadata.uid != cached.metadata.uid {
         return Err(Error::Conflict);
@@ -45,7 +45,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey, cached: &SnapshotPolicy) -
         ctx.writer
             .remove_finalizer(&policy, names::POLICY_FINALIZER)
             .await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let mut failed = 0;
     for child in &children {

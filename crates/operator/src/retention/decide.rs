@@ -178,10 +178,10 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
     let policy = &facts.policy;
     let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
     let last_success = |facts: &TargetFacts| {
-        let own = active
+        let covered = active
             .iter()
             .filter(|s| facts.target.covers(s) && !s.is_safety_backup());
-        own.filter_map(|s| ended_at(s, now)).max()
+        covered.filter_map(|s| ended_at(s, now)).max()
     };
     let stored = policy
         .status
@@ -352,7 +352,10 @@ impl Causes {
         // the rules alone have kept the snapshot until a later backup.
         let list = view.status.as_ref().map(|status| status.conditions.as_slice());
         let was_pinned = conditions::get(list.unwrap_or_default(), conditions::PINNED).is_some_and(|pin| {
-            pin.status != "False" || Some(pin.last_transition_time.0.as_second()) >= self.newest
+            pin.status != "False"
+                || self
+                    .newest
+                    .is_none_or(|newest| pin.last_transition_time.0.as_second() >= newest)
         });
         if self.routine.contains(view.uid()) && !was_pinned {
             Cause::Routine

@@ -36,15 +36,15 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);
     let Some(policy) = policy else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let has_finalizer = policy.finalizers().iter().any(|f| f == POLICY_FINALIZER);
     match (policy.metadata.deletion_timestamp.is_some(), has_finalizer) {
         (true, true) => return cleanup::finalize(ctx, key, &policy).await,
-        (true, false) => return Ok(Next::Settled),
+        (true, false) => return Ok(Next::AwaitChange),
         (false, false) => {
             ctx.writer.add_finalizer(&*policy, POLICY_FINALIZER).await?;
             return Ok(REQUEUE_SOON);
@@ -54,7 +54,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let when_idle = match adoption::request_scan(ctx, key, &policy, now).await {
         Ok(true) => return Ok(REQUEUE_SOON),
-        Ok(false) => Next::Settled,
+        Ok(false) => Next::AwaitChange,
         Err(Error::NotLeader) => return Err(Error::NotLeader),
         Err(error) => {
             tracing::warn!(policy = %key, %error, "cannot request a scan for adoption; continuing with retention");
@@ -71,5 +71,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let decision = decide(&facts, now);
     tracing::debug!(reason = %decision.reason, backups = decision.active, prunes = decision.prune.len(), "evaluated retention");
     let next = act::apply(ctx, facts, decision, now).await?;
-    Ok(if next == Next::Settled { when_idle } else { next })
+    Ok(if next == Next::AwaitChange {
+        when_idle
+    } else {
+        next
+    })
 }

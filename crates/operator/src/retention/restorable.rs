@@ -57,8 +57,8 @@ fn newest_backups(facts: &PolicyFacts) -> BTreeMap<&str, (Timestamp, bool)> {
 fn problem(ctx: &Context, facts: &TargetFacts) -> Option<String> {
     let target = &facts.target;
     let repository = ctx.cache.repository(&target.repository_key()?)?;
-    let own = target.policy.metadata.namespace.as_deref();
-    let mut missing: Vec<_> = own
+    let policy_namespace = target.policy.metadata.namespace.as_deref();
+    let mut missing: Vec<_> = policy_namespace
         .into_iter()
         .chain(central::namespace(ctx, &repository))
         .collect();

@@ -35,7 +35,12 @@ pub async fn apply(
     let wake_at = plan
         .wake_at
         .into_iter()
-        .chain(observed.health.iter().filter_map(|one| one.health.recheck_at))
+        .chain(
+            observed
+                .health
+                .iter()
+                .filter_map(|target| target.health.recheck_at),
+        )
         .min();
     let Some(slot) = plan.run else {
         report(ctx, observed, &plan, now).await?;
@@ -46,7 +51,7 @@ pub async fn apply(
         // reconcile.
         let recorded = slot_of(observed, slot);
         write_status(ctx, observed, |status| status.next_schedule = Some(recorded)).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     // With a stale cache, this run may already have happened and its Snapshots been deleted deliberately.
     let live = read::find::<SnapshotSchedule>(&ctx.api(&key.namespace), &key.name).await?;
@@ -105,7 +110,7 @@ fn requeue(wake_at: Option<Timestamp>, now: Timestamp) -> Next {
             let wait = Duration::try_from(at.duration_since(now)).unwrap_or_default();
             Next::After(wait.max(Duration::from_millis(100)))
         }
-        None => Next::Settled,
+        None => Next::AwaitChange,
     }
 }
 

@@ -21,11 +21,11 @@ const RETRY: Next = Next::After(Duration::from_secs(30));
 /// Updates the Snapshots, including terminating ones, and then removes the finalizer. Uses uncached reads.
 pub async fn finalize(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let Some(schedule) = read::find::<ScheduleView>(&ctx.api(&key.namespace), &key.name).await? else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let has_finalizer = schedule.finalizers().iter().any(|f| f == SCHEDULE_FINALIZER);
     if schedule.metadata.deletion_timestamp.is_none() || !has_finalizer {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let cascade = match schedule.cascade() {
         CascadePolicy::Retain | CascadePolicy::Unknown => CascadePolicy::Retain,
@@ -48,7 +48,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(RETRY);
     }
     ctx.writer.remove_finalizer(&schedule, SCHEDULE_FINALIZER).await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Sets a Snapshot's `onScheduleDelete`. Returns false if the write must be retried: after a conflict, or after a rejection

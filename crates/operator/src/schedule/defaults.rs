@@ -40,12 +40,12 @@ pub fn effective(ctx: &Context, schedule: &SnapshotSchedule, policies: &[Arc<Sna
 
 fn merged(times: &ScheduleTimes, known: &[ScheduleDefaults], recorded: Option<&Slot>) -> Effective {
     let mut effective = Effective::default();
-    let mut field = |own: &Option<String>,
+    let mut field = |configured: &Option<String>,
                      get: fn(&ScheduleDefaults) -> &Option<String>,
                      previous: fn(&Slot) -> &Option<String>,
                      name: &'static str| {
-        if own.is_some() {
-            return own.clone();
+        if configured.is_some() {
+            return configured.clone();
         }
         let Some(first) = known.first() else {
             return recorded.and_then(|slot| previous(slot).clone());
@@ -71,9 +71,13 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn get(own: Value, known: &[Value], recorded: Option<Value>) -> (Option<String>, Option<String>, usize) {
+    fn get(
+        overrides: Value,
+        known: &[Value],
+        recorded: Option<Value>,
+    ) -> (Option<String>, Option<String>, usize) {
         let mut times = json!({ "cron": "0 3 * * *" });
-        for (key, value) in own.as_object().unwrap() {
+        for (key, value) in overrides.as_object().unwrap() {
             times[key] = value.clone();
         }
         let times = serde_json::from_value(times).unwrap();

@@ -25,13 +25,13 @@ use std::time::Duration;
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let Some(schedule) = ctx.cache.schedule(key) else {
         ctx.metrics.schedule_stalled(key, None);
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     if schedule.metadata.deletion_timestamp.is_some() {
         return cleanup::finalize(ctx, key).await;
     }
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     if !schedule.finalizers().iter().any(|f| f == SCHEDULE_FINALIZER) {
         ctx.writer.add_finalizer(&*schedule, SCHEDULE_FINALIZER).await?;

@@ -206,13 +206,13 @@ fn same_timetable(slot: &Slot, times: &ScheduleTimes, effective: &Effective) -> 
         && slot.jitter == effective.jitter
 }
 
-/// Counts unfinished Snapshots other than `own`. A Snapshot that lost its status never runs and does not
+/// Counts unfinished Snapshots other than `slot_name`. A Snapshot that lost its status never runs and does not
 /// count. Neither does one that waits for a retry, because the next run ends its retries.
-fn count(children: &[Arc<SnapshotView>], own: &str) -> Runs {
+fn count(children: &[Arc<SnapshotView>], slot_name: &str) -> Runs {
     let mut runs = Runs::default();
     let others = children
         .iter()
-        .filter(|c| c.metadata.deletion_timestamp.is_none() && c.metadata.name.as_deref() != Some(own));
+        .filter(|c| c.metadata.deletion_timestamp.is_none() && c.metadata.name.as_deref() != Some(slot_name));
     for child in others {
         match child.phase() {
             Some(SnapshotPhase::Running) => runs.begun += 1,

@@ -39,7 +39,7 @@ pub async fn invalid(
         .set(list, word, why, generation, now);
     })
     .await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// The status entry for a run. It names no Snapshot if the run can have several.
@@ -142,7 +142,7 @@ pub async fn report(
 
 /// The reason and message of the first problem that shows that the schedule produces no backups.
 fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
-    let mut problems = observed.health.iter().flat_map(|one| &one.entry.problems);
+    let mut problems = observed.health.iter().flat_map(|target| &target.entry.problems);
     problems.find_map(|problem| {
         // Other obstacles are common during a rollout, and count only once they make a backup late.
         let reason = [

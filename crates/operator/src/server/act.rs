@@ -33,7 +33,7 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -
             conditions::clear(&mut status.conditions, SERVER_UNPROTECTED);
         })
         .await?;
-        return remove_finalizer(ctx, &view).await.map(|()| Next::Settled);
+        return remove_finalizer(ctx, &view).await.map(|()| Next::AwaitChange);
     };
     let ui = Ui::new(ctx, view, namespace);
     let view = status::update(ctx, view, |status| status.server = Some(ui.status(server))).await?;
@@ -47,7 +47,7 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -
             Some(Blocked::new(Reason::FeatureDisabled, message)),
         )
         .await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let obstacle = match Box::pin(deploy(&ui, server)).await {
         Ok(true) => None,

@@ -19,15 +19,15 @@ use holdfast_runtime::queue::Next;
 /// Reconciles the web UI of one Repository or ClusterRepository.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let cached = ctx.cache.repository(key);
     if !cached.is_some_and(|v| v.spec.server.is_some() || v.status.server.is_some() || has_finalizer(&v)) {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     // The connection was reconciled just before, and the cache may lack that status.
     let Some(view) = status::read(ctx, key).await?.map(Box::new) else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let plan = decide(&observe(ctx, &view));
     tracing::debug!(

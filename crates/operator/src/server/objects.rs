@@ -134,8 +134,8 @@ impl<'a> Ui<'a> {
             .await?;
         let status = deployment.status.unwrap_or_default();
         Ok(status.observed_generation == deployment.metadata.generation
-            && status.updated_replicas > Some(0)
-            && status.available_replicas > Some(0))
+            && status.updated_replicas.is_some_and(|replicas| replicas > 0)
+            && status.available_replicas.is_some_and(|replicas| replicas > 0))
     }
 
     /// Stops the pod, but keeps the address and the password.

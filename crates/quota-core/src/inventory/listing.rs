@@ -302,8 +302,8 @@ impl Tenant {
         if known.is_none() && self.directories.len() >= MAX_DIRECTORIES {
             return false;
         }
-        let own = key.strip_suffix(owner.rest).filter(|path| !path.is_empty());
-        let path = truncated(known.or(own).unwrap_or("/"), MAX_PATH);
+        let owner_path = key.strip_suffix(owner.rest).filter(|path| !path.is_empty());
+        let path = truncated(known.or(owner_path).unwrap_or("/"), MAX_PATH);
         let directory = self
             .directories
             .entry(path.to_owned())

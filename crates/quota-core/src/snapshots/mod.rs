@@ -408,7 +408,7 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
     let changed_sources: BTreeSet<_> = covered
         .iter()
         .filter(|(at, record)| record.state.is_charged() && !listing.snapshots.contains_key(at))
-        .filter(|(_, record)| age(record.times.last_backup_at) <= Some(MIN_AGE))
+        .filter(|(_, record)| age(record.times.last_backup_at).is_none_or(|age| age <= MIN_AGE))
         .filter_map(|(_, record)| shares::source(record))
         .collect();
     let measured = |record: Record, found: &Listed| {
@@ -440,7 +440,7 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
         match listing.snapshots.get(at) {
             Some(found) if is_releasable(record) => records.push(measured(record.clone(), found)),
             Some(found)
-                if age(record.times.released_at) > Some(SignedDuration::ZERO)
+                if age(record.times.released_at).is_some_and(|age| age > SignedDuration::ZERO)
                     && ledger
                         .at(&strategy, at)
                         .all(|other| other.state == State::Released) =>
@@ -449,7 +449,9 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
                 reappeared.times.last_backup_at = Some(now);
                 records.push(reappeared);
             }
-            None if is_releasable(record) && age(record.times.last_backup_at) > Some(MIN_AGE) => {
+            None if is_releasable(record)
+                && age(record.times.last_backup_at).is_some_and(|age| age > MIN_AGE) =>
+            {
                 records.push(released(record, Reason::SnapshotDeleted, now));
             }
             Some(_) | None => {}

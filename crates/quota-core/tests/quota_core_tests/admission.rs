@@ -207,12 +207,12 @@ fn message_shows_running_backups() {
 #[test]
 fn running_backups_are_estimated_but_new_job_is_not() {
     let limit = [quota("q", Some("10Gi"), None)];
-    let one = |gi: i64| running(1, Estimate::OfApplication(gi * GI));
+    let running_job = |gi: i64| running(1, Estimate::OfApplication(gi * GI));
     assert!(matches!(
-        decide_with(&limit, used(7 * GI, 1), &one(2)),
+        decide_with(&limit, used(7 * GI, 1), &running_job(2)),
         Decision::Admit(_)
     ));
-    let decision = decide_with(&limit, used(7 * GI, 1), &one(3));
+    let decision = decide_with(&limit, used(7 * GI, 1), &running_job(3));
     let text = message(&decision);
     assert!(
         text.contains("7Gi (+3Gi estimated for 1 running)"),
@@ -357,12 +357,20 @@ fn parallel_creates_for_one_slot_admit_exactly_one() {
 #[test]
 fn application_change_does_not_count_job_twice() {
     let quotas = [quota("q", Some("10Gi"), Some("2"))];
-    let mut own = running(1, Estimate::None);
-    own[0].uid = "new".into();
+    let mut unestimated = running(1, Estimate::None);
+    unestimated[0].uid = "new".into();
     let mut request = request();
     request.operation = Operation::ChangeApplication;
     request.name_exists = NameExists::Yes;
-    let at = |usage: Usage| decide(DIMENSIONS, &request, &quotas, &LedgerState::Current(usage), &own);
+    let at = |usage: Usage| {
+        decide(
+            DIMENSIONS,
+            &request,
+            &quotas,
+            &LedgerState::Current(usage),
+            &unestimated,
+        )
+    };
     assert_eq!(at(used(GI, 1)), Decision::Admit(AdmitReason::WithinLimit));
     assert!(matches!(at(used(10 * GI, 1)), Decision::Reject { .. }));
     assert!(
@@ -443,7 +451,7 @@ fn run_is_counted_once_from_reservation_to_backup() {
     });
     apply(&mut ledger, run_seen(&Ledger::default(), &fact, t(0)));
     assert_eq!(in_flight(&ledger, &reservations, NS).len(), 1);
-    assert!(reservations.settle(&fact.job.uid) && !reservations.settle(&fact.job.uid));
+    assert!(reservations.release(&fact.job.uid) && !reservations.release(&fact.job.uid));
     assert_eq!(in_flight(&ledger, &reservations, NS).len(), 1);
     // The Backup's record is written, the run's not yet removed.
     let changes = backup_seen(&ledger, &backup("r", GI), t(1));

@@ -104,10 +104,10 @@ fn backup_without_key_is_its_own_artifact() {
             "a bare bucket is not an artifact: {uri:?}"
         );
     }
-    let one = of_backup(NS, &strategy("Altinity"), "u1", None, &none);
+    let first = of_backup(NS, &strategy("Altinity"), "u1", None, &none);
     let two = of_backup(NS, &strategy("Altinity"), "u2", None, &none);
-    assert_eq!(one.artifact_id, ArtifactId::BackupUid("u1".into()));
-    assert_ne!(one.record_name(), two.record_name());
+    assert_eq!(first.artifact_id, ArtifactId::BackupUid("u1".into()));
+    assert_ne!(first.record_name(), two.record_name());
 }
 
 #[test]

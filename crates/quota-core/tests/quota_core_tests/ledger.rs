@@ -388,15 +388,15 @@ fn recreated_namespace_inherits_records() {
 #[test]
 fn the_same_key_in_two_namespaces_is_charged_in_both_and_flagged() {
     let mut ledger = Ledger::default();
-    let one = backup("a", GI);
-    let mut two = one.clone();
+    let first = backup("a", GI);
+    let mut two = first.clone();
     two.namespace = "tenant-beta".into();
     two.uid = "uid-two".into();
-    observe(&mut ledger, &one, 0);
-    assert!(!record_of(&ledger, &one).shared_across_namespaces);
+    observe(&mut ledger, &first, 0);
+    assert!(!record_of(&ledger, &first).shared_across_namespaces);
     observe(&mut ledger, &two, 1);
     assert!(
-        record_of(&ledger, &one).shared_across_namespaces
+        record_of(&ledger, &first).shared_across_namespaces
             && record_of(&ledger, &two).shared_across_namespaces
     );
     assert_eq!(ledger.usage("tenant-beta").used_size(), GI);

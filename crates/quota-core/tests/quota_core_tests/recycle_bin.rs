@@ -222,10 +222,10 @@ impl World {
     fn scan(&mut self) {
         let mut seen = BTreeSet::new();
         let measure = |backup: &Backup| {
-            let own = backup.blocks.iter().filter(|block| seen.insert(**block)).count();
+            let new_blocks = backup.blocks.iter().filter(|block| seen.insert(**block)).count();
             let listed = Listed {
                 snapshot: backup.stored.snapshot.clone(),
-                stored_bytes: Some(own as i64 * MI),
+                stored_bytes: Some(new_blocks as i64 * MI),
                 namespace: Some(NS.into()),
                 policy: "files".into(),
             };

@@ -166,9 +166,9 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
                     if let Some(now) = now {
                         // Repeat the event.
                         let again = after(&now, &fact, *event).map(|record| record.state);
-                        let settled =
+                        let fixed_point =
                             expected(now.state, now.reason, *deletion, !now.backups.is_empty(), *event);
-                        assert_eq!(again, settled, "{row}, twice");
+                        assert_eq!(again, fixed_point, "{row}, twice");
                     }
                     rows += 1;
                 }

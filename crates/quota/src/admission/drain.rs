@@ -13,7 +13,7 @@ impl AdmissionWebhook {
         self.closed.store(true, Ordering::Release);
         let started = Instant::now();
         loop {
-            let remaining = self.settle_recorded();
+            let remaining = self.release_recorded();
             if remaining == 0 {
                 return true;
             }
@@ -30,13 +30,13 @@ impl AdmissionWebhook {
     }
 
     /// Drops the reservations of recorded jobs and returns the number remaining.
-    pub fn settle_recorded(&self) -> usize {
+    pub fn release_recorded(&self) -> usize {
         let mut reservations = self.reservations();
         let all = reservations
             .all()
             .map(|reservation| reservation.uid.clone())
             .collect();
-        self.settle(&mut reservations, all);
+        self.release_if_recorded(&mut reservations, all);
         self.count.reserved(reservations.len());
         reservations.len()
     }

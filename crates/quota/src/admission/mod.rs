@@ -152,7 +152,7 @@ impl AdmissionWebhook {
     /// Admits from the cache alone. Returns `None` if the decision requires a name lookup.
     fn try_admit_cached(&self, request: &Request, name: &str) -> Option<Decision> {
         let mut reservations = self.reservations();
-        self.settle_namespace(&mut reservations, &request.namespace);
+        self.release_in_namespace(&mut reservations, &request.namespace);
         let decision = self.decision(request, &reservations);
         match decision {
             Decision::Admit(_) if !self.source.has_job_named(&request.namespace, name) => {
@@ -165,22 +165,22 @@ impl AdmissionWebhook {
 
     fn decide_and_reserve(&self, request: &Request) -> Decision {
         let mut reservations = self.reservations();
-        self.settle_namespace(&mut reservations, &request.namespace);
+        self.release_in_namespace(&mut reservations, &request.namespace);
         let decision = self.decision(request, &reservations);
         self.reserve(&mut reservations, request, &decision);
         decision
     }
 
     /// Drops the given reservations if the ledger accounts for their jobs, so that no run counts twice.
-    fn settle(&self, reservations: &mut Reservations, uids: Vec<String>) {
+    fn release_if_recorded(&self, reservations: &mut Reservations, uids: Vec<String>) {
         for uid in uids {
             if self.source.job(&uid) == JobSeen::Recorded {
-                reservations.settle(&uid);
+                reservations.release(&uid);
             }
         }
     }
 
-    fn settle_namespace(&self, reservations: &mut Reservations, namespace: &str) {
+    fn release_in_namespace(&self, reservations: &mut Reservations, namespace: &str) {
         let tenants = self.source.tenants();
         let holders = std::iter::once(namespace).chain(tenants.shared_limits(namespace));
         let uids = holders
@@ -188,7 +188,7 @@ impl AdmissionWebhook {
             .flat_map(|member| reservations.of_namespace(member))
             .map(|reservation| reservation.uid.clone())
             .collect();
-        self.settle(reservations, uids);
+        self.release_if_recorded(reservations, uids);
     }
 
     fn decision(&self, request: &Request, reservations: &Reservations) -> Decision {

@@ -91,7 +91,7 @@ pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: Cancella
             () = end.cancelled() => return,
             changed = role.changed() => if changed.is_err() { return },
             _ = cleanup.tick() => {
-                admission.settle_recorded();
+                admission.release_recorded();
                 admission.expire();
             }
         }

@@ -197,7 +197,7 @@ async fn dry_run_is_decided_without_reserving() {
             .await
             .expect("an answer")
     ));
-    assert_eq!(fixture.admission.settle_recorded(), 0, "something was reserved");
+    assert_eq!(fixture.admission.release_recorded(), 0, "something was reserved");
     assert!(admitted(
         &fixture
             .admission
@@ -232,7 +232,7 @@ async fn existing_name_returns_409_regardless_of_limit() {
         .expect("an answer");
     assert_eq!(result, Decision::AlreadyExists);
     assert_eq!(
-        fixture.admission.settle_recorded(),
+        fixture.admission.release_recorded(),
         0,
         "quota was reserved for a duplicate name"
     );
@@ -360,7 +360,7 @@ async fn reservation_expires_after_ninety_seconds_unless_job_exists() {
         .jobs
         .lock()
         .insert("seen".into(), JobSeen::Recorded);
-    assert_eq!(fixture.admission.settle_recorded(), 1, "only the third is left");
+    assert_eq!(fixture.admission.release_recorded(), 1, "only the third is left");
 }
 
 #[tokio::test]

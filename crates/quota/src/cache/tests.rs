@@ -87,10 +87,10 @@ fn cache_is_complete_once_all_installed_kinds_sync() {
 fn backup_is_dirty_on_relevant_change_or_when_relist_omits_it() {
     let cache = complete();
     let uid: Arc<str> = "u".into();
-    let own = BTreeSet::from([Dirty::Backup(Arc::clone(&uid))]);
-    assert_eq!(cache.apply(Change::Set(backup("u", json!(5)))), own);
+    let only_backup = BTreeSet::from([Dirty::Backup(Arc::clone(&uid))]);
+    assert_eq!(cache.apply(Change::Set(backup("u", json!(5)))), only_backup);
     assert_eq!(cache.apply(Change::Set(backup("u", json!(5)))), BTreeSet::new());
-    assert_eq!(cache.apply(Change::Set(backup("u", json!(6)))), own);
+    assert_eq!(cache.apply(Change::Set(backup("u", json!(6)))), only_backup);
     let view = cache.backup("u").unwrap();
     assert_eq!(
         view.location_metadata.len(),
@@ -102,7 +102,7 @@ fn backup_is_dirty_on_relevant_change_or_when_relist_omits_it() {
         list(&cache, Kind::Backup, vec![backup("u", json!(6))]),
         BTreeSet::new()
     );
-    assert_eq!(list(&cache, Kind::Backup, Vec::new()), own);
+    assert_eq!(list(&cache, Kind::Backup, Vec::new()), only_backup);
     assert!(!cache.has_backup("u"));
 }
 

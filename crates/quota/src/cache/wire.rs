@@ -273,8 +273,8 @@ fn driver(wire: WireDriver, parse_phase: fn(&str) -> RunState) -> DriverView {
         .unwrap_or_default();
     let label = |key: &str| wire.metadata.labels.as_ref()?.get(key).cloned();
     let job = label(names::OWNED_BY_JOB).and_then(|name| {
-        let own = wire.metadata.namespace.clone();
-        Some((label(names::OWNED_BY_JOB_NAMESPACE).or(own)?, name))
+        let object_namespace = wire.metadata.namespace.clone();
+        Some((label(names::OWNED_BY_JOB_NAMESPACE).or(object_namespace)?, name))
     });
     DriverView {
         namespace: wire.metadata.namespace.clone().unwrap_or_default(),

@@ -94,7 +94,7 @@ impl Backlog {
 
     /// Completes an item unless it changed after its reconcile `started`. Returns the namespace if this was
     /// its last item from the initial resync.
-    pub fn settle(&self, item: &Item, started: Instant) -> Option<String> {
+    pub fn complete(&self, item: &Item, started: Instant) -> Option<String> {
         let mut inner = self.lock();
         let entry = inner.pending.get(item)?.clone();
         let of_namespace = inner.oldest.entry(entry.namespace.clone()).or_default();
@@ -196,8 +196,8 @@ mod tests {
         assert!(!backlog.is_synced("a"));
         assert!(backlog.is_synced("b"));
         let now = Instant::now();
-        assert_eq!(backlog.settle(&item("1"), now), None);
-        assert_eq!(backlog.settle(&item("2"), now), Some("a".to_owned()));
+        assert_eq!(backlog.complete(&item("1"), now), None);
+        assert_eq!(backlog.complete(&item("2"), now), Some("a".to_owned()));
         assert!(backlog.is_synced("a"), "later items do not block the sync");
         assert_eq!(backlog.len(), 1);
     }
@@ -220,9 +220,9 @@ mod tests {
         let started = Instant::now();
         std::thread::sleep(Duration::from_millis(2));
         backlog.track(&item("1"), None);
-        backlog.settle(&item("1"), started);
+        backlog.complete(&item("1"), started);
         assert_eq!(backlog.len(), 1);
-        backlog.settle(&item("1"), Instant::now());
+        backlog.complete(&item("1"), Instant::now());
         assert!(backlog.is_empty());
     }
 }

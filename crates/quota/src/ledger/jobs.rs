@@ -58,7 +58,7 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let Some(view) = ctx.cache.job(uid) else {
         if ctx.cache.has_job(uid) {
-            return Ok(Next::Settled);
+            return Ok(Next::AwaitChange);
         }
         if !ctx.cache.is_synced(&Kind::Job) {
             return Ok(Next::After(SYNC_REQUEUE));
@@ -70,7 +70,7 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     let awaits_backup = is_in_flight(ctx, uid) || is_untracked(ctx, &view, now);
     if !writes.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
         persist_run(ctx, writes).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     // The job succeeded but its Backup is not recorded; the watch may be lagging.
     let name = view.backup.as_deref().unwrap_or(&view.name);
@@ -85,7 +85,7 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     let fact = run_fact(ctx, &view, lookup);
     let writes = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
     write::persist(ctx, writes).await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Persists the changes of a run that did not succeed. A run for which Cozystack created no driver object wrote nothing,
@@ -174,7 +174,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
     };
     write::persist(ctx, writes).await?;
     ctx.cache.forget_start_time(uid);
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 fn is_unrecorded(ctx: &QuotaContext, namespace: &str, job: &JobEntry) -> bool {

@@ -81,11 +81,11 @@ pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
         Item::Snapshots(namespace) => Box::pin(super::snapshots::reconcile(ctx, namespace)).await?,
         Item::Strategy(strategy) => {
             validate_capabilities(ctx, strategy).await;
-            Next::Settled
+            Next::AwaitChange
         }
     };
-    if next == Next::Settled
-        && let Some(synced) = ctx.backlog.settle(item, started)
+    if next == Next::AwaitChange
+        && let Some(synced) = ctx.backlog.complete(item, started)
     {
         ctx.queue_publish_after_sync(synced);
     }
@@ -128,7 +128,7 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             ctx.ledger
                 .decide(|ledger| transitions::backup_seen(ledger, &fact, now))
         }
-        None if ctx.cache.has_backup(uid) => return Ok(Next::Settled),
+        None if ctx.cache.has_backup(uid) => return Ok(Next::AwaitChange),
         // Absence from an unsynced cache does not prove deletion.
         None if !ctx.cache.is_synced(&Kind::Backup) => return Ok(Next::After(SYNC_REQUEUE)),
         None => ctx
@@ -144,17 +144,17 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     changed
         .into_iter()
         .for_each(|name| ctx.items.add(Item::Record(name.into())));
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     if let Some(lost) = ctx.ledger.lost(name) {
         write::restore(ctx, lost).await?;
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let now = ctx.clock.now();
     let Some(record) = ctx.ledger.read(|ledger| ledger.get(name).cloned()) else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     // The DataUpload watch may lag behind the Backup watch.
     let uploaded = record.location().and_then(|at| ctx.cache.uploaded_bytes(at));
@@ -174,7 +174,7 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     } else {
         write::persist(ctx, writes).await?;
     }
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Names of records that have timed out or whose deletion the driver has reported. Also includes the runs of deleted
@@ -213,13 +213,13 @@ pub fn at_location(ledger: &Ledger, at: &Location) -> Vec<Arc<str>> {
 
 async fn namespace(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     let Some(view) = ctx.cache.namespace(name) else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let writes = ctx
         .ledger
         .decide(|ledger| transitions::namespace_seen(ledger, name, &view.uid));
     write::persist(ctx, writes).await?;
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// Emits a Warning event if a strategy's capabilities annotation is invalid.

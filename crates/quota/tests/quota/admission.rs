@@ -49,7 +49,7 @@ async fn dry_run_is_checked_without_reserving_even_for_cluster_admin() {
     for _ in 0..3 {
         webhook.submit("nightly", true).await.expect("admitted");
     }
-    assert_eq!(webhook.admission.settle_recorded(), 0, "something was reserved");
+    assert_eq!(webhook.admission.release_recorded(), 0, "something was reserved");
     let jobs = tenant.jobs().list(&ListParams::default()).await.expect("listed");
     assert!(jobs.items.is_empty(), "{:?}", jobs.items);
     webhook.submit("nightly", false).await.expect("admitted");
@@ -195,7 +195,7 @@ async fn native_quota_rejection_leaks_no_reservation() {
     tenant
         .fixture
         .until("both jobs to be recorded", async || {
-            webhook.admission.settle_recorded() == 0
+            webhook.admission.release_recorded() == 0
         })
         .await;
     // A resync that overlaps a create resets the native count until the next resync.
@@ -218,20 +218,20 @@ async fn native_quota_rejection_leaks_no_reservation() {
     );
     assert_eq!(webhook.decisions(), before + 1, "the webhook was called first");
     assert_eq!(
-        webhook.admission.settle_recorded(),
+        webhook.admission.release_recorded(),
         1,
         "the webhook reserved quota"
     );
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(
-        webhook.admission.settle_recorded(),
+        webhook.admission.release_recorded(),
         1,
         "the reservation has not expired yet"
     );
     tenant
         .fixture
         .until("the reservation to end", async || {
-            webhook.admission.settle_recorded() == 0
+            webhook.admission.release_recorded() == 0
         })
         .await;
     tenant.until_states(&[("InFlight Admitted", 2)]).await;

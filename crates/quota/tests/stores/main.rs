@@ -206,8 +206,11 @@ async fn pruned_artifact_is_released_after_two_listings() {
     assert_eq!(ledger.get("one").expect("there").state, State::Attributed);
     assert_eq!(ledger.usage(TENANT).used_size(), 110);
     listing(&server, &mut ledger, 300).await;
-    let one = ledger.get("one").expect("there");
-    assert_eq!((one.state, one.reason), (State::Released, Reason::NoLongerListed));
+    let record = ledger.get("one").expect("there");
+    assert_eq!(
+        (record.state, record.reason),
+        (State::Released, Reason::NoLongerListed)
+    );
     assert_eq!(ledger.usage(TENANT).used_size(), 100);
 }
 

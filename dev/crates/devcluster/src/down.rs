@@ -134,9 +134,9 @@ fn cgroup_hierarchies() -> Vec<PathBuf> {
 fn unmount(paths: &ClusterPaths) -> Result<()> {
     let started = Instant::now();
     loop {
-        let mut own = mounts_of("self", paths);
-        own.sort_by_key(|target| std::cmp::Reverse(target.len()));
-        for target in &own {
+        let mut local_mounts = mounts_of("self", paths);
+        local_mounts.sort_by_key(|target| std::cmp::Reverse(target.len()));
+        for target in &local_mounts {
             succeeds(&mut cmd("umount", ["--lazy", target]));
         }
         let left = mounts(paths);

@@ -403,9 +403,11 @@ impl Running {
 
 /// `PATH` with the directories of `programs` prepended.
 pub fn path_with(programs: &[PathBuf]) -> Result<OsString> {
-    let own = programs
+    let program_dirs = programs
         .iter()
         .filter_map(|program| program.parent().map(Path::to_owned));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    Ok(std::env::join_paths(own.chain(std::env::split_paths(&path)))?)
+    Ok(std::env::join_paths(
+        program_dirs.chain(std::env::split_paths(&path)),
+    )?)
 }

@@ -171,15 +171,15 @@ mod tests {
 
     #[test]
     fn paths_differ_by_checkout_and_name() {
-        let one = ClusterPaths::new(Path::new("/a"), DEFAULT_CLUSTER, Mode::Privileged).expect("valid");
+        let first = ClusterPaths::new(Path::new("/a"), DEFAULT_CLUSTER, Mode::Privileged).expect("valid");
         let other = ClusterPaths::new(Path::new("/b"), DEFAULT_CLUSTER, Mode::Privileged).expect("valid");
         let named = ClusterPaths::new(Path::new("/a"), "old", Mode::Privileged).expect("valid");
-        assert_ne!(one.id, other.id);
-        assert_ne!(one.id, named.id);
-        assert_eq!(one.kubeconfig(), Path::new("/a/target/cluster/kubeconfig"));
+        assert_ne!(first.id, other.id);
+        assert_ne!(first.id, named.id);
+        assert_eq!(first.kubeconfig(), Path::new("/a/target/cluster/kubeconfig"));
         assert_eq!(named.kubeconfig(), Path::new("/a/target/cluster-old/kubeconfig"));
         assert!(
-            one.netns().len() <= 15,
+            first.netns().len() <= 15,
             "interface names have 15 characters at most"
         );
     }

@@ -212,7 +212,10 @@ fn is_usable_go(env: &str) -> bool {
         .split(|c: char| !c.is_ascii_digit())
         .filter(|part| !part.is_empty())
         .nth(1);
-    minor.and_then(|minor| minor.parse().ok()) >= Some(26) || env.trim_end().ends_with("auto")
+    minor
+        .and_then(|minor| minor.parse::<u32>().ok())
+        .is_some_and(|minor| minor >= 26)
+        || env.trim_end().ends_with("auto")
 }
 
 fn has_writable_cgroups(mounts: &str) -> bool {

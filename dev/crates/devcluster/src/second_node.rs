@@ -68,10 +68,10 @@ fn boot(cluster: &mut Running) -> Result<()> {
 fn kill(cluster: &mut Running) -> Result<()> {
     let suffix = Node::Second.component("");
     let all = std::mem::take(&mut cluster.state.processes);
-    let (own, others): (Vec<_>, _) = all.into_iter().partition(|p| p.name.ends_with(&suffix));
+    let (of_node, others): (Vec<_>, _) = all.into_iter().partition(|p| p.name.ends_with(&suffix));
     cluster.state.processes = others;
     // The kubelet goes first, so that it cannot report the containers as failed.
-    let mut left = processes::kill(&own);
+    let mut left = processes::kill(&of_node);
     let paths = Node::Second.paths(&cluster.paths);
     for _ in 0..5 {
         left.extend(processes::end(&processes::untracked(&paths), Duration::ZERO));

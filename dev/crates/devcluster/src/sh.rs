@@ -25,8 +25,8 @@ pub const NO_PROXY: [(&str, &str); 2] = [("HTTPS_PROXY", ""), ("https_proxy", ""
 
 /// `PATH` plus the sbin directories, which some root shells omit.
 pub fn path() -> String {
-    let own = std::env::var("PATH").unwrap_or_default();
-    format!("{own}:/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
+    let inherited = std::env::var("PATH").unwrap_or_default();
+    format!("{inherited}:/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
 }
 
 /// Runs `command` and returns its standard output. `action` completes the error message "could not …".

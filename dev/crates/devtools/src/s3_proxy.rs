@@ -239,7 +239,7 @@ impl Proxy {
         let mut buffer = vec![0; 1 << 16];
         while let length @ 1.. = server.read(&mut buffer)? {
             if self.state().mode == Mode::LargeDownloadsStalled
-                && content_length(&buffer[..length]) >= Some(LARGE_BYTES)
+                && content_length(&buffer[..length]).is_some_and(|bytes| bytes >= LARGE_BYTES)
                 && bucket
                     .get()
                     .is_some_and(|bucket| self.state().stalls_bucket.iter().all(|applies| applies(bucket)))

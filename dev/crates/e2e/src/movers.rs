@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn consecutive_runs_do_not_overlap() {
-        let one = run(10, Some(12));
+        let first = run(10, Some(12));
         for (other, overlaps) in [
             (run(11, Some(13)), true),
             (run(9, Some(11)), true),
@@ -157,8 +157,8 @@ mod tests {
             (run(13, None), false),
             (run(8, Some(10)), false),
         ] {
-            assert_eq!(one.overlaps(&other), overlaps, "{other:?}");
-            assert_eq!(other.overlaps(&one), overlaps, "{other:?}");
+            assert_eq!(first.overlaps(&other), overlaps, "{other:?}");
+            assert_eq!(other.overlaps(&first), overlaps, "{other:?}");
         }
     }
 }

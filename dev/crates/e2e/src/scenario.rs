@@ -402,6 +402,6 @@ mod tests {
             .flat_map(|thread| thread.join().expect("no panic"))
             .collect();
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
-        assert!(all.iter().all(|one| one.len() == 8), "{:?}", all.first());
+        assert!(all.iter().all(|id| id.len() == 8), "{:?}", all.first());
     }
 }

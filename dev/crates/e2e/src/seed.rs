@@ -167,8 +167,8 @@ pub async fn snapshots(lab: &Lab, set: &Set, members: &[Member]) -> Result<Vec<T
             else {
                 continue;
             };
-            let one: TakenSnapshot = serde_json::from_value(value["taken"].clone())?;
-            taken.insert(one.uid.clone(), one);
+            let snapshot: TakenSnapshot = serde_json::from_value(value["taken"].clone())?;
+            taken.insert(snapshot.uid.clone(), snapshot);
         }
     }
     let all: Vec<TakenSnapshot> = members.iter().filter_map(|m| taken.remove(&m.uid)).collect();

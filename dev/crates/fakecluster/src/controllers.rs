@@ -16,7 +16,7 @@ pub fn collect_garbage(objects: &mut Objects) {
     let uids: BTreeSet<_> = objects
         .by_path
         .values()
-        .map(|one| text(&one["metadata"]["uid"]))
+        .map(|object| text(&object["metadata"]["uid"]))
         .collect();
     let mut garbage = Vec::new();
     let mut emptied = Vec::new();
@@ -229,7 +229,8 @@ pub fn claim_of(pod: &Value, volume: &Value) -> Option<String> {
 pub fn pod_status(pod: &Value, phase: &str, state: &Value) -> Value {
     let is_ready = phase == "Running";
     let containers = items(&pod["spec"]["containers"]).iter();
-    let containers = containers.map(|one| json!({ "name": one["name"], "ready": is_ready, "state": state }));
+    let containers =
+        containers.map(|container| json!({ "name": container["name"], "ready": is_ready, "state": state }));
     json!({
         "phase": phase,
         "conditions": [{ "type": "Ready", "status": if is_ready { "True" } else { "False" } }],

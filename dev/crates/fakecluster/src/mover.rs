@@ -418,26 +418,26 @@ impl Mover<'_> {
 }
 
 fn verify(backups: &[StoredBackup], source: &SourceId) -> Value {
-    let own: Vec<_> = backups
+    let of_source: Vec<_> = backups
         .iter()
         .rev()
         .filter(|backup| backup.source == *source)
         .collect();
-    let damaged: Vec<_> = own
+    let damaged: Vec<_> = of_source
         .iter()
         .filter(|backup| backup.damaged)
         .map(|backup| &backup.id)
         .collect();
-    let mut result = json!({ "snapshots": own.len(), "damaged": damaged.len(), "damagedIds": damaged });
+    let mut result = json!({ "snapshots": of_source.len(), "damaged": damaged.len(), "damagedIds": damaged });
     if !damaged.is_empty() {
-        let message = format!("{} of {} backups are damaged", damaged.len(), own.len());
+        let message = format!("{} of {} backups are damaged", damaged.len(), of_source.len());
         return failure(
             FailureClass::SnapshotsDamaged,
             &message,
             json!({ "verified": result }),
         );
     }
-    if let Some(newest) = own.first() {
+    if let Some(newest) = of_source.first() {
         result["newestId"] = json!(newest.id);
         result["newestFiles"] = json!(newest.files.len());
         result["newestBytes"] = json!(newest.size());

@@ -104,8 +104,8 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
     if let Some(object) = object {
         return approval::find_repository(connection, object).await;
     }
-    let own: Vec<Repository> = objects::list(connection, Some(&connection.namespace), None).await?;
-    let mut all: Vec<_> = own.into_iter().map(RepositoryView::namespaced).collect();
+    let namespaced: Vec<Repository> = objects::list(connection, Some(&connection.namespace), None).await?;
+    let mut all: Vec<_> = namespaced.into_iter().map(RepositoryView::namespaced).collect();
     match list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
         Ok(shared) => all.extend(shared.into_iter().map(RepositoryView::cluster)),
         Err(error) if RequestInfo::forbidden(&error) => {
@@ -177,7 +177,7 @@ mod tests {
             "a db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
             "a data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",
         ] {
-            assert!(shown.iter().any(|one| one == line), "{line}: {shown:#?}");
+            assert!(shown.iter().any(|printed| printed == line), "{line}: {shown:#?}");
         }
         for part in [
             "No backup remains for 1 of 1 PVCs.",

@@ -208,8 +208,8 @@ async fn report(
     let deadline = flags.deadline();
     if flags.wait {
         // The operator would report this only at the deadline of its Job.
-        let violates_quota = |one: &Repository| {
-            mover_resources::quota_remedy(&runs::message(one), Some(&one.spec), &[]).is_some()
+        let violates_quota = |repository: &Repository| {
+            mover_resources::quota_remedy(&runs::message(repository), Some(&repository.spec), &[]).is_some()
         };
         repository = target
             .wait_unless(connection, repository, deadline, violates_quota)
@@ -574,7 +574,7 @@ async fn retry(
     let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, clock::now());
     let password = &current.spec.encryption.password_secret_ref.name;
     objects::patch::<Secret>(connection, password, &touch, false).await?;
-    let attempt = |one: &Repository| one.status.as_ref()?.connection.as_ref()?.next_attempt_at;
+    let attempt = |repository: &Repository| repository.status.as_ref()?.connection.as_ref()?.next_attempt_at;
     for _ in 0..NOTICE_WAIT {
         let is_observed = conditions::get(current.conditions(), conditions::READY)
             .is_none_or(|ready| ready.observed_generation == current.metadata.generation);

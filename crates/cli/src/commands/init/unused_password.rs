@@ -27,7 +27,7 @@ pub fn is_unused(secret: &Secret, all: &[Repository]) -> bool {
     let name = secret.name_any();
     let users: Vec<_> = all
         .iter()
-        .filter(|one| one.spec.encryption.password_secret_ref.name == name)
+        .filter(|repository| repository.spec.encryption.password_secret_ref.name == name)
         .collect();
     let [only] = users.as_slice() else { return false };
     let recorded = only.annotations().get(names::PASSWORD_SECRET_UID);

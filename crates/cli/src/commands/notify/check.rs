@@ -111,18 +111,22 @@ impl Check {
             let is_of_cluster =
                 finding.namespace().is_none() || finding.reason.is(Reason::OperatorUnavailable);
             let mut sent = BTreeMap::<_, ErrorKey>::new();
-            for one in finding
+            for error in finding
                 .with_affected()
-                .filter(|one| one.severity == Severity::Error)
+                .filter(|error| error.severity == Severity::Error)
             {
-                let own = one.namespace().map(str::to_owned);
-                let namespace = if is_of_cluster { None } else { own.clone() };
+                let error_namespace = error.namespace().map(str::to_owned);
+                let namespace = if is_of_cluster {
+                    None
+                } else {
+                    error_namespace.clone()
+                };
                 if let Some(cause) = sent.get(&namespace) {
                     *self.affected.entry(cause.clone()).or_default() += 1;
-                    self.explained.insert(ErrorKey::of(own, one));
+                    self.explained.insert(ErrorKey::of(error_namespace, error));
                 } else {
-                    self.add(namespace.clone(), one);
-                    sent.insert(namespace.clone(), ErrorKey::of(namespace, one));
+                    self.add(namespace.clone(), error);
+                    sent.insert(namespace.clone(), ErrorKey::of(namespace, error));
                 }
             }
         }

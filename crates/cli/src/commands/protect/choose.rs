@@ -22,7 +22,10 @@ pub fn may_need_root(pods: &[Pod], applications: &[Application], pvc: &str) -> O
         .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())))
         .collect();
     writers_may_need_root(&running, pvc).or_else(|| {
-        let templates: Vec<PodSpec> = applications.iter().filter_map(|one| one.pod_with(pvc)).collect();
+        let templates: Vec<PodSpec> = applications
+            .iter()
+            .filter_map(|application| application.pod_with(pvc))
+            .collect();
         let planned: Vec<_> = templates.iter().map(|spec| (spec, None)).collect();
         writers_may_need_root(&planned, pvc)
     })
@@ -45,8 +48,8 @@ fn forbids_root(pod: &PodSpec) -> bool {
     let shared = pod.security_context.as_ref().and_then(|pod| pod.run_as_non_root);
     let mut containers = pod.containers.iter().chain(pod.init_containers.iter().flatten());
     containers.all(|container| {
-        let own = container.security_context.as_ref();
-        own.and_then(|own| own.run_as_non_root).or(shared) == Some(true)
+        let context = container.security_context.as_ref();
+        context.and_then(|context| context.run_as_non_root).or(shared) == Some(true)
     })
 }
 

@@ -185,7 +185,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         confirm_shared_schedules(&plans, &groups, args)?;
         confirm_pruning(&state, &plans, args)?;
     }
-    if root::settle(connection, &state, &plans, args).await? == root::Consent::Declined {
+    if root::obtain_consent(connection, &state, &plans, args).await? == root::Consent::Declined {
         let mut without_root = args.clone();
         without_root.privileged = Some(false);
         plans = plan::for_groups(&state, &without_root, &groups)?.0;

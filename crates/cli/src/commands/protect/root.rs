@@ -15,7 +15,7 @@ use crate::diagnosis::{self, Step};
 use crate::terminal::namespaces::ROOT_CONSEQUENCES;
 use crate::terminal::prompt;
 
-/// Whether the backups may run as root, as decided by [`settle`].
+/// Whether the backups may run as root, as decided by [`obtain_consent`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Consent {
     /// The plans need no further consent.
@@ -29,7 +29,7 @@ pub enum Consent {
 /// # Errors
 /// With the remedies, if there is no terminal, the user may not annotate the namespace, or the user declines despite
 /// `--privileged`. A dry run asks nothing, and fails unless `--privileged` makes the choice.
-pub async fn settle(
+pub async fn obtain_consent(
     connection: &Connection,
     state: &NamespaceState,
     plans: &[PolicyPlan],

@@ -80,20 +80,24 @@ impl NamespaceState {
         let shared = self.repositories(RepositoryKind::ClusterRepository);
         let catalogs = shared.filter_map(|repository| repository.repository_status()?.catalog.as_ref());
         let unplaced = catalogs.map(|catalog| {
-            let own = || {
+            let unplaced_pvcs = || {
                 catalog
                     .unplaced
                     .iter()
-                    .filter(|one| one.namespace == self.namespace)
+                    .filter(|unplaced| unplaced.namespace == self.namespace)
             };
             match catalog
                 .unplaced_namespaces
                 .iter()
-                .find(|one| one.name == self.namespace)
+                .find(|unplaced| unplaced.name == self.namespace)
             {
                 // The status has no room for the names, so any of the PVCs may have backups.
-                Some(namespace) if own().next().is_none() => pvcs.len().min(namespace.pvc_count as usize),
-                Some(_) | None => own().filter(|one| pvcs.contains(&one.pvc)).count(),
+                Some(namespace) if unplaced_pvcs().next().is_none() => {
+                    pvcs.len().min(namespace.pvc_count as usize)
+                }
+                Some(_) | None => unplaced_pvcs()
+                    .filter(|unplaced| pvcs.contains(&unplaced.pvc))
+                    .count(),
             }
         });
         listed.count() + unplaced.sum::<usize>()
@@ -122,7 +126,7 @@ impl NamespaceState {
                 continue;
             }
             let mut applications = self.inventory.applications.iter();
-            let workload = applications.find(|one| one.pod_with(&name).is_some());
+            let workload = applications.find(|application| application.pod_with(&name).is_some());
             // The pod of a Job releases the PVC when it ends.
             let pod = self.pods.iter().find(|pod| {
                 pod.spec.iter().any(|spec| {
@@ -130,7 +134,7 @@ impl NamespaceState {
                 })
             });
             let Some(user) = workload
-                .map(|one| one.name.clone())
+                .map(|application| application.name.clone())
                 .or(pod.map(|pod| pod.name_any()))
             else {
                 continue;

@@ -29,7 +29,7 @@ pub fn plan(
     let schedule = schedule(state, args, current)?;
     let cron = schedule
         .as_ref()
-        .map_or(NIGHTLY, |own| &own.object.spec.schedule.cron);
+        .map_or(NIGHTLY, |schedule| &schedule.object.spec.schedule.cron);
     let mut policy = with_flags(state, args, current)?;
     sources.apply(state, args, &mut policy.spec)?;
     let cache = if args.schedule.is_some() || args.repository.is_some() {
@@ -66,8 +66,8 @@ pub fn plan(
             changed.join(", ")
         )
     };
-    if let Some(own) = schedule.as_ref().filter(|own| own.changes()) {
-        let zone = own.object.spec.schedule.timezone.as_ref();
+    if let Some(schedule) = schedule.as_ref().filter(|schedule| schedule.changes()) {
+        let zone = schedule.object.spec.schedule.timezone.as_ref();
         let zone = zone.map(|zone| format!(" ({zone})")).unwrap_or_default();
         summary.push_str(&format!("\n  Schedule: {}{zone}", describe_schedule(cron)));
     }
@@ -106,12 +106,13 @@ pub fn plan(
 
 /// Lines that name the policy and its schedules if they are suspended, which `protect` does not change.
 fn suspension_notes(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
-    let own = policy.spec.suspend.then(|| ("policy", policy.name_any()));
+    let suspended_policy = policy.spec.suspend.then(|| ("policy", policy.name_any()));
     let schedules = state.inventory.iter::<SnapshotSchedule>();
-    let schedules = schedules.filter(|one| one.spec.schedule.suspend && schedule::schedules(one, policy));
-    let suspended = own
+    let schedules =
+        schedules.filter(|schedule| schedule.spec.schedule.suspend && schedule::schedules(schedule, policy));
+    let suspended = suspended_policy
         .into_iter()
-        .chain(schedules.map(|one| ("schedule", one.name_any())));
+        .chain(schedules.map(|schedule| ("schedule", schedule.name_any())));
     let notes = suspended.map(|(kind, name)| {
         let resume = Command::new("resume")
             .arg(format!("{kind}/{name}"))
@@ -173,7 +174,7 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
     let mut all: Vec<_> = policy.spec.repository_refs().cloned().collect();
     if all
         .iter()
-        .any(|own| own.name == wanted.name && own.kind == wanted.kind)
+        .any(|reference| reference.name == wanted.name && reference.kind == wanted.kind)
     {
         return Ok(());
     }
@@ -210,14 +211,14 @@ fn schedule(
     schedules.retain(|schedule| schedule::schedules(schedule, policy));
     match schedules.as_slice() {
         [] => create::schedule(state, args, &name).map(Some),
-        [own] if own.spec.policy_ref.is_some() => {
-            let mut new = own.clone();
+        [only] if only.spec.policy_ref.is_some() => {
+            let mut new = only.clone();
             choose::set_times(
                 &mut new.spec.schedule,
                 args.schedule.as_deref(),
                 args.timezone.as_deref(),
             )?;
-            updated(args, own, new).map(Some)
+            updated(args, only, new).map(Some)
         }
         others => {
             ensure!(

@@ -37,7 +37,10 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
             .any(|(hard, used)| hard.is_some_and(|hard| used > 0 && used >= hard.saturating_mul(times)))
     };
     // A child tenant can have both kinds of backups.
-    let kinds = namespace.consumers.iter().map(|one| one.name.split('/').next());
+    let kinds = namespace
+        .consumers
+        .iter()
+        .map(|consumer| consumer.name.split('/').next());
     let has_snapshots = parts.logical > 0 || kinds.clone().any(|kind| kind == Some("SnapshotPolicy"));
     let has_backups = !has_snapshots || kinds.clone().any(|kind| kind != Some("SnapshotPolicy"));
     let mut advice = Vec::new();

@@ -81,15 +81,15 @@ async fn quotas(
         namespace,
         ..list_request("resourcequotas")
     };
-    let own = match (list(&scoped(connection, None)).await, namespace) {
-        (Err(error), Some(own)) if RequestInfo::forbidden(&error) => own,
+    let tenant = match (list(&scoped(connection, None)).await, namespace) {
+        (Err(error), Some(tenant)) if RequestInfo::forbidden(&error) => tenant,
         (all, _) => return all.map_err(|error| request.failed(error)),
     };
     let mut all = Vec::new();
-    for name in std::iter::once(own).chain(ancestors(own)) {
+    for name in std::iter::once(tenant).chain(ancestors(tenant)) {
         match list(&scoped::<ResourceQuota>(connection, Some(name))).await {
             Ok(quotas) => all.extend(quotas),
-            Err(error) if name != own && RequestInfo::forbidden(&error) => hidden.push(name.to_owned()),
+            Err(error) if name != tenant && RequestInfo::forbidden(&error) => hidden.push(name.to_owned()),
             Err(error) => return Err(request.failed(error)),
         }
     }

@@ -130,12 +130,17 @@ fn overview(namespaces: &[Namespace], wide: bool) -> String {
 /// `report` also has the ancestors whose limits the namespace shares.
 fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> String {
     let mut text = String::new();
-    let is_full = |one: &Namespace| {
-        one.hard_bytes.is_some_and(|hard| one.used_bytes >= hard)
-            || one.hard_count.is_some_and(|hard| one.used_count >= hard)
+    let is_full = |tenant: &Namespace| {
+        tenant.hard_bytes.is_some_and(|hard| tenant.used_bytes >= hard)
+            || tenant.hard_count.is_some_and(|hard| tenant.used_count >= hard)
     };
-    let is_shared = |one: &Namespace| namespace.shares_limits_of.contains(&one.namespace);
-    if is_full(namespace) || report.namespaces.iter().any(|one| is_shared(one) && is_full(one)) {
+    let is_shared = |tenant: &Namespace| namespace.shares_limits_of.contains(&tenant.namespace);
+    if is_full(namespace)
+        || report
+            .namespaces
+            .iter()
+            .any(|tenant| is_shared(tenant) && is_full(tenant))
+    {
         let effect = match report.enforced {
             Some(true) => "Backups that would add to the usage do not run. Restores still run.",
             Some(false) => "Backups still run.",

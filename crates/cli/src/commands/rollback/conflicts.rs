@@ -49,7 +49,7 @@ pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str
         found.extend(
             autoscalers
                 .iter()
-                .filter_map(|one| autoscaler(one, workload, namespace)),
+                .filter_map(|candidate| autoscaler(candidate, workload, namespace)),
         );
         found.extend(gitops::conflicts(connection, workload).await);
     }
@@ -123,8 +123,9 @@ async fn jobs(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Conflict>> {
             .status
             .iter()
             .flat_map(|status| status.conditions.iter().flatten());
-        let has_ended = conditions
-            .any(|one| one.status == "True" && ["Complete", "Failed"].contains(&one.type_.as_str()));
+        let has_ended = conditions.any(|condition| {
+            condition.status == "True" && ["Complete", "Failed"].contains(&condition.type_.as_str())
+        });
         if !has_ended
             && job
                 .spec

@@ -332,9 +332,9 @@ impl<'a> Rollback<'a> {
                 )
             }
         };
-        let own = self.plans.iter().flat_map(|plan| &plan.safety_backup);
-        let own: Vec<_> = own.map(|snapshot| snapshot.name_any()).collect();
-        self.cancel_safety_backups(&own).await;
+        let planned = self.plans.iter().flat_map(|plan| &plan.safety_backup);
+        let planned: Vec<_> = planned.map(|snapshot| snapshot.name_any()).collect();
+        self.cancel_safety_backups(&planned).await;
         if is_written {
             return Ok(format!(
                 "{message}\nThe workload stays stopped, because its data may be partly restored. Roll back to \
@@ -354,8 +354,8 @@ impl<'a> Rollback<'a> {
     /// What a later command needs if this one dies now.
     fn state(&self, workload: &Workload) -> RollbackState {
         let mut written = self.leftovers.written.clone();
-        let own = self.safety_backups.get();
-        if own.is_some() {
+        let taken = self.safety_backups.get();
+        if taken.is_some() {
             written.extend(pvcs(self.plans).into_iter().map(str::to_owned));
         }
         let first = self.leftovers.first_safety_backup.as_ref();
@@ -363,8 +363,8 @@ impl<'a> Rollback<'a> {
             replicas: workload.usual_replicas(),
             written,
             first_safety_backup: first
-                .or(own.and_then(|all| all.first()))
-                .map(|one| one.name_any()),
+                .or(taken.and_then(|all| all.first()))
+                .map(|backup| backup.name_any()),
             run: self.run.clone(),
         }
     }
@@ -406,8 +406,8 @@ impl<'a> Rollback<'a> {
             let rollback = Command::new("rollback").arg(format!("snapshot/{}", snapshot.name_any()));
             rollback.namespace(&self.connection.namespace).to_string()
         };
-        let own = self.safety_backups.get().map_or(&[][..], Vec::as_slice);
-        let is_incomplete = own.iter().any(snapshots::is_incomplete);
+        let taken = self.safety_backups.get().map_or(&[][..], Vec::as_slice);
+        let is_incomplete = taken.iter().any(snapshots::is_incomplete);
         let first = self.leftovers.first_safety_backup.as_ref().filter(|first| {
             let mut sources = self
                 .plans
@@ -416,7 +416,7 @@ impl<'a> Rollback<'a> {
             sources.all(|source| source.name != first.name_any())
         });
         let mut text = String::new();
-        if let Some(snapshot) = own.first() {
+        if let Some(snapshot) = taken.first() {
             let result = if is_incomplete {
                 ", back to the partly restored files"
             } else {
@@ -437,9 +437,9 @@ impl<'a> Rollback<'a> {
         let preferred = if is_incomplete {
             first
         } else {
-            own.first().or(first)
+            taken.first().or(first)
         };
-        transcript::update(|transcript| transcript.undo_snapshot = preferred.map(|one| one.name_any()));
+        transcript::update(|transcript| transcript.undo_snapshot = preferred.map(|backup| backup.name_any()));
         text
     }
 }

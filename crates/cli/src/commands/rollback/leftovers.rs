@@ -32,7 +32,8 @@ impl Leftovers {
     /// If a PVC other than `pvcs` may be partly restored, because the workloads would start on it.
     pub async fn find(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<Self> {
         let namespace = Some(connection.namespace.as_str());
-        let is_affected = |pvc: &str| pvcs.contains(&pvc) || workloads.iter().any(|one| one.uses(pvc));
+        let is_affected =
+            |pvc: &str| pvcs.contains(&pvc) || workloads.iter().any(|workload| workload.uses(pvc));
 
         let mut restores = objects::list::<Restore>(connection, namespace, Some(names::ROLLBACK)).await?;
         restores.retain(|restore| {
@@ -79,7 +80,7 @@ impl Leftovers {
         let safety_backups = all
             .iter()
             .filter(is_unfinished)
-            .map(|one| one.name_any())
+            .map(|snapshot| snapshot.name_any())
             .collect();
         let first = workloads
             .iter()

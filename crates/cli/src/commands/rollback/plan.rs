@@ -160,7 +160,7 @@ async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Res
         .policy
         .iter()
         .chain(&policies)
-        .find(|own| own.reported_pvcs().contains(&pvc.as_str()))
+        .find(|policy| policy.reported_pvcs().contains(&pvc.as_str()))
     {
         ensure!(
             !policy.spec.suspend,
@@ -192,7 +192,7 @@ async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Res
         .as_ref()
         .and_then(snapshots::identity)
         .map(|identity| identity.username.as_str());
-    let lost = lost.filter(|name| is_name(name) && policies.iter().all(|own| own.name_any() != *name));
+    let lost = lost.filter(|name| is_name(name) && policies.iter().all(|policy| policy.name_any() != *name));
     Ok((
         lost.unwrap_or(run).to_owned(),
         RepositoryRef {

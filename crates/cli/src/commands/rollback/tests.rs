@@ -267,10 +267,10 @@ async fn doctor_names_the_command_that_finishes_a_rollback_which_then_offers_bot
         .assert_has("RollbackUnfinished")
         .command("rollback snapshot/");
     let output = expect(&env, &finish, DONE, WHILE_STOPPED).await;
-    let own = newest(&env, "snapshots");
+    let latest = newest(&env, "snapshots");
     output
         .assert_has(&format!(
-            "within a week: kubectl holdfast rollback snapshot/{own} "
+            "within a week: kubectl holdfast rollback snapshot/{latest} "
         ))
         .assert_has(&format!(
             "first unfinished rollback: kubectl holdfast rollback snapshot/{first} "
@@ -403,7 +403,7 @@ async fn all_pvcs_return_to_one_run_or_the_rollback_is_refused() {
     let first_run = env.list("snapshots");
     let of_logs = first_run
         .iter()
-        .find(|one| one["status"]["snapshot"]["identity"]["sourcePath"] == "/pvc/logs");
+        .find(|snapshot| snapshot["status"]["snapshot"]["identity"]["sourcePath"] == "/pvc/logs");
     let of_logs = format!(
         "snapshots/{}",
         of_logs.unwrap()["metadata"]["name"].as_str().unwrap()

@@ -52,8 +52,8 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Ve
         let related = index.related(object);
         for mut finding in of_object(&relevance, object, &related, now) {
             // The newest Snapshot stands for those of the same PVC.
-            let own = (!object.kind.is::<Snapshot>()).then(|| finding.object.clone());
-            let key = (own, related.clone(), finding.reason.clone(), finding.severity);
+            let subject = (!object.kind.is::<Snapshot>()).then(|| finding.object.clone());
+            let key = (subject, related.clone(), finding.reason.clone(), finding.severity);
             finding.related = related.clone();
             groups
                 .entry((finding.object.namespace.clone(), key))
@@ -197,7 +197,7 @@ impl<'a> Relevance<'a> {
         }
         if object.restore_phase() == Some(RestorePhase::Failed) {
             let restored = related.pvc.as_ref().and_then(|pvc| self.restored.get(pvc));
-            return restored.is_none_or(|at| Some(*at) <= object.started());
+            return restored.is_none_or(|at| object.started().is_some_and(|started| *at <= started));
         }
         let Some(phase) = object.snapshot_phase() else {
             return true;

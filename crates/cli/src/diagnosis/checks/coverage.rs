@@ -23,9 +23,11 @@ const NAMED: usize = 4;
 
 pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
     let schedules: Vec<_> = inventory.iter().collect();
-    let unscheduled = inventory
-        .iter()
-        .filter(|policy| !schedules.iter().any(|one| schedule::schedules(one, policy)));
+    let unscheduled = inventory.iter().filter(|policy| {
+        !schedules
+            .iter()
+            .any(|schedule| schedule::schedules(schedule, policy))
+    });
     // Protecting a PVC that has lost its data is the wrong advice, until it is restored or the loss is accepted.
     let namespace = |name: &str| ObjectName::new::<Namespace>(None, name);
     let mut troubled: BTreeSet<_> = volumes.iter().map(Volume::pvc).collect();

@@ -16,7 +16,7 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
     let reached = inventory
         .limits()
         .into_iter()
-        .filter(|limit| limit.used >= Some(limit.hard));
+        .filter(|limit| limit.used.is_some_and(|used| used >= limit.hard));
     reached.map(|limit| finding(inventory, &limit)).collect()
 }
 

@@ -48,10 +48,9 @@ fn untested_pvc(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Findin
         return None;
     }
     let is_mounted = |pvc: &str| {
-        inventory
-            .applications
-            .iter()
-            .any(|one| one.namespace.as_deref() == namespace && one.pod_with(pvc).is_some())
+        inventory.applications.iter().any(|application| {
+            application.namespace.as_deref() == namespace && application.pod_with(pvc).is_some()
+        })
     };
     let pvc = policy
         .reported_pvcs()
@@ -172,13 +171,13 @@ fn changed_image(inventory: &Inventory, test: &RestoreTest, pvc: &str) -> Option
     let local = inventory
         .applications
         .iter()
-        .filter(|one| one.namespace == test.restore.metadata.namespace);
+        .filter(|application| application.namespace == test.restore.metadata.namespace);
     let containers = local
-        .filter_map(|one| one.pod_with(pvc))
+        .filter_map(|application| application.pod_with(pvc))
         .flat_map(|pod| pod.containers);
     let mut images: Vec<_> = containers
-        .filter(|one| one.name == tested.name)
-        .map(|one| one.image)
+        .filter(|container| container.name == tested.name)
+        .map(|container| container.image)
         .collect();
     if images.contains(&tested.image) {
         return None;

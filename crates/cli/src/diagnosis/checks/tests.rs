@@ -229,7 +229,7 @@ fn usage_above_the_limit_before_a_prune_is_a_warning() {
         let found = all(&inventory, now());
         let quota = found
             .iter()
-            .find(|one| one.reason.is(Reason::QuotaExceeded))
+            .find(|finding| finding.reason.is(Reason::QuotaExceeded))
             .unwrap();
         assert_eq!(quota.severity, Warning);
         assert!(

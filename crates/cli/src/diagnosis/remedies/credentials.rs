@@ -46,10 +46,15 @@ impl Context<'_> {
         let mut references = secret_references(self.object);
         references.extend(self.repository_object().into_iter().flat_map(secret_references));
         // The Jobs of a namespaced object can only read Secrets in its namespace.
-        let own = self.this.namespace();
+        let object_namespace = self.this.namespace();
         let mut secrets: BTreeSet<_> = references
             .into_iter()
-            .filter_map(|(name, namespace)| Some((word(name)?, word_or(own.or(namespace), self.namespace))))
+            .filter_map(|(name, namespace)| {
+                Some((
+                    word(name)?,
+                    word_or(object_namespace.or(namespace), self.namespace),
+                ))
+            })
             .collect();
         if secrets.is_empty() {
             secrets.insert(("NAME", self.namespace));

@@ -72,10 +72,10 @@ struct Context<'a> {
 
 impl<'a> Context<'a> {
     fn new(index: &'a Index<'a>, finding: &Finding, object: &'a AnyObject) -> Self {
-        let own = object.meta().namespace.as_deref();
-        let namespace = own.unwrap_or(&index.inventory.operator.namespace);
+        let object_namespace = object.meta().namespace.as_deref();
+        let namespace = object_namespace.unwrap_or(&index.inventory.operator.namespace);
         let related = finding.related.clone();
-        let any_policy = || ObjectName::new::<SnapshotPolicy>(own.or(Some("NAMESPACE")), "NAME");
+        let any_policy = || ObjectName::new::<SnapshotPolicy>(object_namespace.or(Some("NAMESPACE")), "NAME");
         let any_repository = || ObjectName::new::<Repository>(Some(namespace), "NAME");
         Self {
             index,

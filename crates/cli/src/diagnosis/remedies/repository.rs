@@ -243,7 +243,7 @@ impl Context<'_> {
             }
             is_later
                 && backup.snapshot_phase() == Some(SnapshotPhase::Succeeded)
-                && backup.started() < Some(found_at)
+                && backup.started().is_none_or(|started| started < found_at)
         })
     }
 
@@ -457,7 +457,10 @@ mod tests {
         );
         let spec = json!({ "repository": { "name": "vault" } });
         inventory.insert("Maintenance", "own", 1, spec, json!({}));
-        let own = commands(&inventory, "TakeoverRequired");
-        assert!(own.contains("/own ") && own.contains(r#"{"ownership":"#), "{own}");
+        let remedies = commands(&inventory, "TakeoverRequired");
+        assert!(
+            remedies.contains("/own ") && remedies.contains(r#"{"ownership":"#),
+            "{remedies}"
+        );
     }
 }

@@ -237,12 +237,12 @@ fn summary(name: &str, schedule: &str, zone: &str, pod: &PodSpec) -> String {
             .volume_mounts
             .iter()
             .flatten()
-            .map(|one| (&one.name, one.mount_path.as_str()));
+            .map(|mount| (&mount.name, mount.mount_path.as_str()));
         let devices = container
             .volume_devices
             .iter()
             .flatten()
-            .map(|one| (&one.name, one.device_path.as_str()));
+            .map(|device| (&device.name, device.device_path.as_str()));
         let wanted = mounts.chain(devices).filter(|(name, _)| {
             pod.volumes
                 .iter()

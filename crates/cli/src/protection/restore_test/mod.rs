@@ -48,7 +48,7 @@ pub async fn find(
     let listed = budget.list(pages, |_| true).await.map_err(failed)?;
     let mut cron_jobs: BTreeMap<_, _> = listed
         .into_iter()
-        .map(|one| ((one.namespace(), one.name_any()), one))
+        .map(|cron_job| ((cron_job.namespace(), cron_job.name_any()), cron_job))
         .collect();
     let tests = restores.into_iter().map(|restore| RestoreTest {
         cron_job: cron_jobs.remove(&(restore.namespace(), restore.name_any())),

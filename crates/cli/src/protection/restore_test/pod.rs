@@ -92,8 +92,8 @@ pub fn build(
         enable_service_links: Some(false),
         // The shell ignores SIGTERM, and the copies are discarded.
         termination_grace_period_seconds: Some(1),
-        affinity: node_affinity.map(|own| Affinity {
-            node_affinity: Some(own),
+        affinity: node_affinity.map(|affinity| Affinity {
+            node_affinity: Some(affinity),
             ..Affinity::default()
         }),
         hostname: source.hostname,
@@ -101,13 +101,13 @@ pub fn build(
         image_pull_secrets: source.image_pull_secrets,
         node_selector: source.node_selector,
         runtime_class_name: source.runtime_class_name,
-        security_context: source.security_context.map(|own| PodSecurityContext {
-            run_as_user: own.run_as_user,
-            run_as_group: own.run_as_group,
-            run_as_non_root: own.run_as_non_root,
-            fs_group: own.fs_group,
-            fs_group_change_policy: own.fs_group_change_policy,
-            supplemental_groups: own.supplemental_groups,
+        security_context: source.security_context.map(|context| PodSecurityContext {
+            run_as_user: context.run_as_user,
+            run_as_group: context.run_as_group,
+            run_as_non_root: context.run_as_non_root,
+            fs_group: context.fs_group,
+            fs_group_change_policy: context.fs_group_change_policy,
+            supplemental_groups: context.supplemental_groups,
             ..PodSecurityContext::default()
         }),
         tolerations: source.tolerations,
@@ -122,7 +122,7 @@ fn container(subject: &Subject<'_>, command: &[String]) -> Container {
         .env
         .into_iter()
         .flatten()
-        .filter_map(|one| variable(one, &subject.pod))
+        .filter_map(|entry| variable(entry, &subject.pod))
         .collect();
     let env_from: Vec<_> = source
         .env_from
@@ -177,17 +177,17 @@ fn without_devices(mut resources: ResourceRequirements) -> ResourceRequirements 
 /// The user of the pod's first container. Profiles and capabilities are never copied.
 fn security_context(pod: &PodSpec) -> Option<SecurityContext> {
     let shared = pod.security_context.clone().unwrap_or_default();
-    let own = pod
+    let from_container = pod
         .containers
         .first()?
         .security_context
         .clone()
         .unwrap_or_default();
     let mut context = SecurityContext {
-        run_as_user: own.run_as_user.or(shared.run_as_user),
-        run_as_group: own.run_as_group,
-        run_as_non_root: own.run_as_non_root.or(shared.run_as_non_root),
-        read_only_root_filesystem: own.read_only_root_filesystem,
+        run_as_user: from_container.run_as_user.or(shared.run_as_user),
+        run_as_group: from_container.run_as_group,
+        run_as_non_root: from_container.run_as_non_root.or(shared.run_as_non_root),
+        read_only_root_filesystem: from_container.read_only_root_filesystem,
         ..SecurityContext::default()
     };
     // The namespace of such a pod may enforce the restricted Pod Security Standard, which requires these values.
@@ -239,9 +239,10 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
         }),
         spec: PersistentVolumeClaimSpec {
             access_modes: spec.access_modes,
-            resources: spec
-                .resources
-                .map(|own| VolumeResourceRequirements { limits: None, ..own }),
+            resources: spec.resources.map(|resources| VolumeResourceRequirements {
+                limits: None,
+                ..resources
+            }),
             storage_class_name: chosen_class.or(own_class),
             // No existing volume matches, and provisioners that would ignore `dataSourceRef`, such as local-path, refuse a PVC
             // with a selector. Kubernetes does not apply the selector to the volume that the operator hands over.

@@ -65,19 +65,22 @@ impl<'a> Subject<'a> {
                 .any(|name| self.protected.contains_key(name))
         };
         let preferred = [requested, previous, self.default_container.as_deref()];
-        self.pod
-            .containers
-            .sort_by_key(|one| (preferred.map(|name| name != Some(&one.name)), !writes(one)));
+        self.pod.containers.sort_by_key(|container| {
+            (
+                preferred.map(|name| name != Some(&container.name)),
+                !writes(container),
+            )
+        });
         Ok(())
     }
 
     /// Copies the `imagePullSecrets` of the application's ServiceAccount, because the test pod runs without that account.
     pub fn inherit_pull_secrets(&mut self, accounts: &[ServiceAccount]) {
-        let own = accounts
+        let pod_account = accounts
             .iter()
             .find(|account| Some(account.name_any()) == self.pod.service_account_name);
         if self.pod.image_pull_secrets.is_none() {
-            self.pod.image_pull_secrets = own.and_then(|account| account.image_pull_secrets.clone());
+            self.pod.image_pull_secrets = pod_account.and_then(|account| account.image_pull_secrets.clone());
         }
     }
 }

@@ -36,13 +36,13 @@ pub enum Lease {
     Yield,
 }
 
-/// Decides ownership for the client named `own`.
+/// Decides ownership for the client named `claimant`.
 #[must_use]
-pub fn lease(found: Found<'_>, own: &str, takeover: Takeover) -> Lease {
+pub fn lease(found: Found<'_>, claimant: &str, takeover: Takeover) -> Lease {
     match found {
         Found::Unsupported => Lease::Owned,
         Found::Unowned => Lease::Claim,
-        Found::Owner(name) if name == own => Lease::Owned,
+        Found::Owner(name) if name == claimant => Lease::Owned,
         Found::Owner(_) => match takeover {
             Takeover::Force => Lease::Claim,
             Takeover::Never | Takeover::Prompt => Lease::Yield,

@@ -101,11 +101,11 @@ fn other_namespace_hostname_needs_grant_in_cluster_repository() {
         ..adopter
     };
     assert!(matches!(adopt(&found, &granted), Adoption::Adopt { .. }));
-    let own = Adopter {
+    let namespaced = Adopter {
         shared: false,
         ..adopter
     };
-    assert!(matches!(adopt(&found, &own), Adoption::Adopt { .. }));
+    assert!(matches!(adopt(&found, &namespaced), Adoption::Adopt { .. }));
 }
 
 #[test]
@@ -269,11 +269,15 @@ fn no_input_combination_adopts_unsafely() {
         for tagged in [Tagged::ThisCluster, Tagged::OtherCluster, Tagged::Untagged] {
             for recorded in [Recorded::Free, Recorded::ByObject, Recorded::Unknown] {
                 for identity in identities {
-                    for (own, shared, grants_hostname, policy) in identities.iter().flat_map(|own| {
-                        [(false, false), (true, false), (true, true)]
-                            .iter()
-                            .flat_map(move |(s, g)| POLICIES.iter().map(move |p| (*own, *s, *g, *p)))
-                    }) {
+                    for (policy_identity, shared, grants_hostname, policy) in
+                        identities.iter().flat_map(|policy_identity| {
+                            [(false, false), (true, false), (true, true)]
+                                .iter()
+                                .flat_map(move |(s, g)| {
+                                    POLICIES.iter().map(move |p| (*policy_identity, *s, *g, *p))
+                                })
+                        })
+                    {
                         for (retained, contested) in [(true, false), (false, true), (true, true)] {
                             let found = Found {
                                 tagged,
@@ -285,7 +289,7 @@ fn no_input_combination_adopts_unsafely() {
                                 taken_since: false,
                             };
                             let adopter = Adopter {
-                                identity: own,
+                                identity: policy_identity,
                                 shared,
                                 grants_hostname,
                                 policy,
@@ -305,7 +309,7 @@ fn no_input_combination_adopts_unsafely() {
                             taken_since: false,
                         };
                         let adopter = Adopter {
-                            identity: own,
+                            identity: policy_identity,
                             shared,
                             grants_hostname,
                             policy,
@@ -320,7 +324,7 @@ fn no_input_combination_adopts_unsafely() {
                         };
                         adopted += 1;
                         assert!(tagged != Tagged::OtherCluster && recorded == Recorded::Free);
-                        assert_eq!(identity, own);
+                        assert_eq!(identity, policy_identity);
                         assert!(!shared || grants_hostname || identity.hostname == "app");
                         assert_ne!(becomes, Policy::Unknown);
                         match journal_entry {

@@ -114,7 +114,7 @@ fn unsynced_cache_waits_and_requeues_in_15_seconds() {
             .iter()
             .all(|d| d.verdict == DeletionVerdict::Wait(Wait::CacheNotSynced))
     );
-    assert!(plan.is_settled());
+    assert!(plan.is_noop());
     assert_eq!(plan.repositories[0].condition(), None, "unknown, never zero");
     assert_eq!(plan.wake_at, Some(t(1015)));
     assert_eq!(
@@ -137,7 +137,7 @@ fn other_operator_blocks_all_decisions() {
     foreign.foreign_manager = true;
     foreign.repositories[0].acknowledgement = Some("2027-01-15T08:00:00Z".into());
     let plan = decide(&foreign);
-    assert!(plan.is_settled());
+    assert!(plan.is_noop());
     assert!(
         plan.decisions
             .iter()

@@ -704,10 +704,10 @@ fn effective_cascade_is_stricter_of_snapshot_and_schedule() {
         Some(Cascade::Delete),
         Some(Cascade::Unknown),
     ];
-    for own in all {
+    for snapshot in all {
         for schedule in all {
             let both = [
-                own.unwrap_or(Cascade::Retain),
+                snapshot.unwrap_or(Cascade::Retain),
                 schedule.unwrap_or(Cascade::Delete),
             ];
             let expected = if both.contains(&Cascade::Retain) {
@@ -717,7 +717,11 @@ fn effective_cascade_is_stricter_of_snapshot_and_schedule() {
             } else {
                 Cascade::Delete
             };
-            assert_eq!(effective_cascade(own, schedule), expected, "{own:?} {schedule:?}");
+            assert_eq!(
+                effective_cascade(snapshot, schedule),
+                expected,
+                "{snapshot:?} {schedule:?}"
+            );
         }
     }
 }

@@ -480,7 +480,7 @@ proptest! {
             }
             ever_held.extend(plan.decisions.iter().filter(|d| d.verdict.is_held()).map(|d| d.uid.clone()));
             apply(&mut queue, &plan);
-            if plan.is_settled() {
+            if plan.is_noop() {
                 break;
             }
         }

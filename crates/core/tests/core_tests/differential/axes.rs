@@ -306,20 +306,20 @@ fn member(at: impl Fn(Axis) -> usize) -> SnapshotFacts {
 }
 
 fn repositories(at: impl Fn(Axis) -> usize) -> Vec<RepositoryFacts> {
-    let mut own = repository("own", [Some(3), Some(0), None, Some(1)][at(Axis::Threshold)]);
-    own.on_namespace_delete = [
+    let mut primary = repository("own", [Some(3), Some(0), None, Some(1)][at(Axis::Threshold)]);
+    primary.on_namespace_delete = [
         OnNamespaceDelete::Orphan,
         OnNamespaceDelete::Delete,
         OnNamespaceDelete::Unknown,
     ][at(Axis::OnNamespaceDelete)];
-    own.latest_held_deletion_at =
+    primary.latest_held_deletion_at =
         [None, Some(t(DELETED)), Some(t(DELETED - 1)), None, None][at(Axis::HeldThrough)];
-    own.suspend = at(Axis::Suspend) == 1;
-    own.connected = at(Axis::Connected) == 0;
-    own.backoff_until = [None, Some(t(1001))][at(Axis::RepositoryBackoff)];
-    acknowledgement(&mut own, at(Axis::Acknowledgement).try_into().unwrap());
+    primary.suspend = at(Axis::Suspend) == 1;
+    primary.connected = at(Axis::Connected) == 0;
+    primary.backoff_until = [None, Some(t(1001))][at(Axis::RepositoryBackoff)];
+    acknowledgement(&mut primary, at(Axis::Acknowledgement).try_into().unwrap());
     let mut second = match at(Axis::Second) {
-        0 => return vec![own],
+        0 => return vec![primary],
         4 => return Vec::new(),
         choice => repository("second", [Some(0), Some(2), None][choice - 1]),
     };
@@ -333,7 +333,7 @@ fn repositories(at: impl Fn(Axis) -> usize) -> Vec<RepositoryFacts> {
     ][at(Axis::OnNamespaceDelete)];
     second.suspend = at(Axis::Suspend) == 2;
     acknowledgement(&mut second, at(Axis::OtherAcknowledgement).try_into().unwrap());
-    vec![own, second]
+    vec![primary, second]
 }
 
 /// Builds the queue and settings for `point`.
@@ -358,10 +358,10 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         repository: Resolution::Unreadable,
         ..counted("uid-f")
     };
-    let live = |own: bool, started| LiveBatch {
+    let live = |is_primary: bool, started| LiveBatch {
         job: "snapdel-nas-0".into(),
         repository: key("own"),
-        members: vec![if own { MEMBER.into() } else { "uid-b".into() }],
+        members: vec![if is_primary { MEMBER.into() } else { "uid-b".into() }],
         started,
         created_at: t(990),
     };

@@ -230,13 +230,13 @@ pub const BUGS: &[Bug] = &[
         Rule::Breaker,
         |l, s, n| {
             with_queue(l, s, n, |queue| {
-                if let [own, second] = queue.repositories.as_mut_slice()
-                    && own.acknowledgement.is_some()
+                if let [first, second] = queue.repositories.as_mut_slice()
+                    && first.acknowledgement.is_some()
                 {
-                    second.acknowledgement.clone_from(&own.acknowledgement);
+                    second.acknowledgement.clone_from(&first.acknowledgement);
                     second
                         .recorded_acknowledgement
-                        .clone_from(&own.recorded_acknowledgement);
+                        .clone_from(&first.recorded_acknowledgement);
                 }
             })
         },

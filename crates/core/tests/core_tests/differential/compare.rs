@@ -49,10 +49,10 @@ fn withdrawal(queue: &DeletionQueue, expected: &[Expected]) -> Option<bool> {
         .filter(|(member, _)| batch.members.contains(&member.uid))
         .map(|(_, expected)| expected)
         .collect();
-    let settled = |entry: &&Expected| entry.rule == Rule::DeletionQueue;
+    let is_queued = |entry: &&Expected| entry.rule == Rule::DeletionQueue;
     if assigned
         .iter()
-        .any(|entry| !entry.verdict.deletes() && !settled(entry))
+        .any(|entry| !entry.verdict.deletes() && !is_queued(entry))
     {
         return Some(true);
     }
@@ -153,13 +153,13 @@ fn in_parallel<T: Send>(end: u64, each: impl Fn(u64, &mut T) + Sync, fresh: impl
                 let each = &each;
                 let fresh = &fresh;
                 scope.spawn(move || {
-                    let mut own = fresh();
+                    let mut partial = fresh();
                     let mut index = worker;
                     while index < end {
-                        each(index, &mut own);
+                        each(index, &mut partial);
                         index += workers;
                     }
-                    own
+                    partial
                 })
             })
             .collect();

@@ -375,20 +375,20 @@ fn isolated_or_retried_deletion_does_not_shorten_window() {
 }
 
 #[test]
-fn plan_is_settled_only_without_writes() {
-    let settled = |queue: &DeletionQueue| decide(queue).is_settled();
-    assert!(settled(&queue(vec![])));
-    // Each kind of write makes the plan unsettled.
-    assert!(!settled(&queue(vec![SnapshotFacts {
+fn plan_is_noop_only_without_writes() {
+    let is_noop = |queue: &DeletionQueue| decide(queue).is_noop();
+    assert!(is_noop(&queue(vec![])));
+    // Each kind of write counts.
+    assert!(!is_noop(&queue(vec![SnapshotFacts {
         skip: true,
         ..member("a", 100)
     }])));
-    assert!(!settled(&queue(vec![member("a", 100)])));
+    assert!(!is_noop(&queue(vec![member("a", 100)])));
     let waiting = SnapshotFacts {
         sharing: Sharing::Unknown,
         ..member("a", 100)
     };
-    assert!(settled(&queue(vec![waiting.clone()])));
+    assert!(is_noop(&queue(vec![waiting.clone()])));
     let held = SnapshotFacts {
         held: HeldCondition::Held { since: t(100) },
         ..member("a", 100)
@@ -402,17 +402,17 @@ fn plan_is_settled_only_without_writes() {
     let mut known = queue(vec![held]);
     known.repositories[0].latest_held_deletion_at = Some(t(100));
     known.latch = stored_latch(10);
-    assert!(settled(&known));
+    assert!(is_noop(&known));
     known.latch = stored_latch(9);
-    assert!(!settled(&known), "the stored latch is out of date");
+    assert!(!is_noop(&known), "the stored latch is out of date");
     known.latch = stored_latch(10);
     known.repositories[0].latest_held_deletion_at = None;
-    assert!(!settled(&known), "the latch is to be raised");
+    assert!(!is_noop(&known), "the latch is to be raised");
     let mut acknowledged = queue(vec![waiting]);
     acknowledged.repositories[0].acknowledgement = Some(t(50).to_string());
-    assert!(!settled(&acknowledged), "to be recorded first");
+    assert!(!is_noop(&acknowledged), "to be recorded first");
     let mut marked = queue(members(10, 100));
     marked.repositories[0].latest_held_deletion_at = Some(t(100));
     marked.latch = stored_latch(10);
-    assert!(!settled(&marked), "held and not marked yet");
+    assert!(!is_noop(&marked), "held and not marked yet");
 }

@@ -10,7 +10,7 @@ use holdfast_core::repository::managed_maintenance::{
 const BASELINE: ManagedMaintenanceFacts = ManagedMaintenanceFacts {
     enabled: None,
     records_owner: true,
-    settled: true,
+    repository_ready: true,
     in_place: true,
     overlaps: false,
     other: false,
@@ -40,8 +40,8 @@ fn maintenance_is_created_by_default_if_format_records_owner() {
     for (change, reason) in without {
         let mut facts = with(change);
         assert_eq!(decide(&facts), (ManagedAction::Keep, reason));
-        for own in [ManagedState::UpToDate, ManagedState::Differs] {
-            facts.own = own;
+        for state in [ManagedState::UpToDate, ManagedState::Differs] {
+            facts.own = state;
             assert_eq!(
                 decide(&facts),
                 (ManagedAction::Remove, reason),
@@ -69,11 +69,15 @@ fn managed_maintenance_is_updated_only_on_difference() {
 
 #[test]
 fn suspended_or_unconnected_repository_changes_nothing() {
-    let none = with(|f| f.settled = false);
+    let none = with(|f| f.repository_ready = false);
     assert_eq!(decide(&none), (ManagedAction::Keep, Reason::MaintenancePending));
     for enabled in [None, Some(true), Some(false)] {
-        for own in [ManagedState::UpToDate, ManagedState::Differs] {
-            let facts = ManagedMaintenanceFacts { enabled, own, ..none };
+        for state in [ManagedState::UpToDate, ManagedState::Differs] {
+            let facts = ManagedMaintenanceFacts {
+                enabled,
+                own: state,
+                ..none
+            };
             assert_eq!(
                 decide(&facts),
                 (ManagedAction::Keep, Reason::MaintenanceConfigured)
@@ -85,20 +89,20 @@ fn suspended_or_unconnected_repository_changes_nothing() {
 #[test]
 fn overlapping_repository_has_no_managed_maintenance() {
     for enabled in [None, Some(true)] {
-        for settled in [true, false] {
-            for own in [
+        for repository_ready in [true, false] {
+            for state in [
                 ManagedState::Absent,
                 ManagedState::UpToDate,
                 ManagedState::Differs,
             ] {
                 let facts = ManagedMaintenanceFacts {
                     enabled,
-                    settled,
-                    own,
+                    repository_ready,
+                    own: state,
                     overlaps: true,
                     ..BASELINE
                 };
-                let act = if own == ManagedState::Absent {
+                let act = if state == ManagedState::Absent {
                     ManagedAction::Keep
                 } else {
                     ManagedAction::Remove

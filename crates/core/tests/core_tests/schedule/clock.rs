@@ -88,8 +88,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn runs(&self, own: &str) -> Runs {
-        let others = || self.existing.iter().filter(|(name, _)| *name != own);
+    fn runs(&self, slot_name: &str) -> Runs {
+        let others = || self.existing.iter().filter(|(name, _)| *name != slot_name);
         let count = |begun: bool| u32::try_from(others().filter(|(_, b)| **b == begun).count()).unwrap();
         Runs {
             begun: count(true),

@@ -518,9 +518,9 @@ fn selected_policies_get_distinct_snapshot_names() {
         "equal concatenations must not collide"
     );
     let long = "p".repeat(80);
-    let one = selected_name("s", &(long.clone() + "1"), slot);
+    let first = selected_name("s", &(long.clone() + "1"), slot);
     let two = selected_name("s", &(long + "2"), slot);
-    assert!(one.len() == 63 && two.len() == 63 && one != two);
+    assert!(first.len() == 63 && two.len() == 63 && first != two);
 }
 
 proptest! {
@@ -547,11 +547,11 @@ proptest! {
 
     #[test]
     fn slots_advance_and_agree_across_replicas(start in 0_i64..400_000_000, jitter in 0_i64..7200) {
-        let one = timetable("H */2 * * *", Some("America/New_York"), jitter);
+        let two_hourly = timetable("H */2 * * *", Some("America/New_York"), jitter);
         let two = timetable("H */2 * * *", Some("America/New_York"), jitter);
         let mut after = Timestamp::from_second(1_700_000_000 + start).unwrap();
         for _ in 0..20 {
-            let slot = one.next_after(after).unwrap();
+            let slot = two_hourly.next_after(after).unwrap();
             prop_assert!(slot > after && slot.duration_since(after).as_hours() <= 6);
             prop_assert_eq!(slot, two.next_after(after).unwrap());
             // From anywhere before it, the next slot is never later than this one.

@@ -131,7 +131,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Option<Next
             after(ctx, view, state, taken).await?;
         }
     }
-    Ok(Some(Next::Settled))
+    Ok(Some(Next::AwaitChange))
 }
 
 /// Whether the backup is reading the source or about to. The application does not stay paused for a blocked backup.
@@ -282,5 +282,5 @@ async fn remove_finalizer(ctx: &Context, view: &SnapshotView) -> Result<Option<N
         .lock()
         .await
         .retain(|policy, name| policy.namespace != key.namespace || *name != key.name);
-    Ok(Some(Next::Settled))
+    Ok(Some(Next::AwaitChange))
 }

@@ -77,7 +77,7 @@ pub async fn before(
         }
         _ => pause(ctx, &take_turn(ctx, view).await?, hooks, &group, &running, now).await?,
     }
-    Ok(Some(Next::Settled))
+    Ok(Some(Next::AwaitChange))
 }
 
 fn commands(hooks: &[Hook]) -> Vec<WorkloadExec> {

@@ -26,7 +26,10 @@ pub async fn request_scan(ctx: &Context, job: &JobView) {
     let now = ctx.clock.now();
     let namespace = job.key().namespace;
     for repository in ctx.cache.repositories_of(&QueueKey::Physical(id.to_owned())) {
-        if repository.key.namespace().is_none_or(|own| own == namespace)
+        if repository
+            .key
+            .namespace()
+            .is_none_or(|repository_namespace| repository_namespace == namespace)
             && let Err(error) =
                 status::update_latest(ctx, &repository, |status| scan::schedule(ctx, status, now)).await
         {
@@ -52,8 +55,8 @@ pub fn abandoned(ctx: &Context, repository: &RepositoryView) -> Option<Abandoned
 
 /// `None` if the backup has succeeded, or if its Snapshot is gone and the Job is therefore being deleted.
 fn source_of(ctx: &Context, job: &JobView) -> Option<SourceId> {
-    let own = job.key().namespace;
-    let namespace = job.tenant(&ctx.settings.namespace).unwrap_or(&own);
+    let job_namespace = job.key().namespace;
+    let namespace = job.tenant(&ctx.settings.namespace).unwrap_or(&job_namespace);
     let snapshot = ctx
         .cache
         .snapshot(&ObjectKey::new(namespace, job.annotation(names::JOB_OWNER)?))?;

@@ -123,12 +123,12 @@ impl Groups {
                 pod.fs_group_change_policy.or(Some("OnRootMismatch".into())),
             )
         };
-        let (own, own_policy) = configured(&mover.settings);
+        let (configured_image, own_policy) = configured(&mover.settings);
         let (of_repository, repository_policy) = configured(&mover.repository.mover_defaults());
         let of_repository = of_repository.unwrap_or(MOVER_UID);
         // Root needs no group, and `restore::write::user` has chosen the groups of a Job with a target.
         let restores = mover.target.is_some();
-        let fs_group = own.or((!mover.privileged && !restores).then_some(MOVER_UID));
+        let fs_group = configured_image.or((!mover.privileged && !restores).then_some(MOVER_UID));
         let mut groups = Self {
             fs_group,
             change_policy: fs_group.and(own_policy),

@@ -176,8 +176,8 @@ fn join_groups(spec: &mut MoverSpec, repository: &RepositoryView, groups: impl I
         let mut all = pod.and_then(|pod| pod.supplemental_groups).unwrap_or_default();
         if !all.contains(&group) {
             all.push(group);
-            let own = spec.own.pod_security_context.get_or_insert_default();
-            own.supplemental_groups = Some(all);
+            let context = spec.own.pod_security_context.get_or_insert_default();
+            context.supplemental_groups = Some(all);
         }
     }
 }
@@ -308,11 +308,11 @@ fn inherit(mut spec: MoverSpec, from: Option<PodSecurityContext>) -> Option<Move
     };
     let user = spec.own.user().or(from.run_as_user);
     let group = spec.own.group().or(from.run_as_group);
-    let own = spec.own.security_context.get_or_insert_default();
-    (own.run_as_user, own.run_as_group) = (user, group);
-    let own = spec.own.pod_security_context.get_or_insert_default();
-    own.fs_group = own.fs_group.or(from.fs_group);
-    own.supplemental_groups = own.supplemental_groups.take().or(from.supplemental_groups);
+    let context = spec.own.security_context.get_or_insert_default();
+    (context.run_as_user, context.run_as_group) = (user, group);
+    let context = spec.own.pod_security_context.get_or_insert_default();
+    context.fs_group = context.fs_group.or(from.fs_group);
+    context.supplemental_groups = context.supplemental_groups.take().or(from.supplemental_groups);
     Some(spec)
 }
 

@@ -58,7 +58,7 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
                 .metadata
                 .namespace
                 .as_deref()
-                .is_some_and(|own| namespaces.contains(own))
+                .is_some_and(|namespace| namespaces.contains(namespace))
     });
     let namespaces: BTreeSet<_> = finished.iter().map(|job| job.key().namespace).collect();
     for namespace in namespaces {

@@ -25,11 +25,11 @@ use std::sync::Arc;
 /// Reconciles one Maintenance.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let maintenance = ctx.cache.maintenance(key);
     let Some(maintenance) = maintenance.filter(|m| m.metadata.deletion_timestamp.is_none()) else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     if let Some(request) = schedule::invalid_request(&maintenance) {
         report::reject_request(ctx, &maintenance, request).await?;

@@ -57,11 +57,11 @@ fn parse(maintenance: &Maintenance, effort: Effort, now: Timestamp) -> Result<Ti
         full,
         timezone,
     } = maintenance.spec.schedule.clone().unwrap_or_default();
-    let (own, default) = match effort {
+    let (configured, default) = match effort {
         Effort::Quick => (quick, QUICK_CRON),
         Effort::Full => (full, FULL_CRON),
     };
-    let (cron, jitter) = match own {
+    let (cron, jitter) = match configured {
         Some(CronSpec {
             cron,
             jitter,

@@ -27,12 +27,12 @@ const RESYNC: SignedDuration = SignedDuration::from_mins(10);
 /// Reconciles one RepositoryReplication.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     let replication = ctx.cache.replication(key);
     let Some(replication) = replication.filter(|r| r.metadata.deletion_timestamp.is_none()) else {
         ctx.metrics.replication(&key.namespace, &key.name, None, false);
-        return delete_extra::forget(ctx, key).await.map(|()| Next::Settled);
+        return delete_extra::forget(ctx, key).await.map(|()| Next::AwaitChange);
     };
     let source = source::resolve(ctx, &replication);
     let delete_extra = match &source {

@@ -28,7 +28,8 @@ pub(super) fn has_passed(
         .into_iter()
         .filter_map(|(mode, _)| run(mode));
     let mut all = [Mode::Quick, Mode::Deep].into_iter().filter_map(run);
-    configured.all(|run| run.damage.is_none()) && all.any(|run| run.last_success_at >= Some(found_at))
+    configured.all(|run| run.damage.is_none())
+        && all.any(|run| run.last_success_at.is_some_and(|passed_at| passed_at >= found_at))
 }
 
 /// Clears the damage of the policy's repositories if no source is left to check. `status` is newer than the cache.
@@ -38,7 +39,7 @@ pub(super) async fn clear_if_verified(
     status: &SnapshotPolicyStatus,
 ) -> Result<(), Error> {
     let mut targets = targets::active(&ctx.cache, policy);
-    targets.retain(|own| found_at(ctx, own).is_some_and(|at| has_passed(Some(status), own, at)));
+    targets.retain(|target| found_at(ctx, target).is_some_and(|at| has_passed(Some(status), target, at)));
     let mut repositories: Vec<_> = targets.iter().filter_map(Target::repository_key).collect();
     repositories.dedup();
     for repository in repositories {
@@ -46,7 +47,7 @@ pub(super) async fn clear_if_verified(
             continue;
         };
         let queue = ctx.cache.queue_of(&repository);
-        let is_settled = |target: &Target| {
+        let is_verified = |target: &Target| {
             let is_own = ObjectKey::of(&*target.policy) == ObjectKey::of(&**policy);
             let status = if is_own {
                 Some(status)
@@ -62,7 +63,7 @@ pub(super) async fn clear_if_verified(
         let policies = ctx.cache.policies_of(&queue);
         if policies
             .iter()
-            .all(|other| targets::active(&ctx.cache, other).iter().all(is_settled))
+            .all(|other| targets::active(&ctx.cache, other).iter().all(is_verified))
         {
             damage::clear(ctx, &repository, found_at).await?;
         }

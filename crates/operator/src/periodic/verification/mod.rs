@@ -52,13 +52,13 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         Some(policy) if ctx.cache.is_synced() && policy.metadata.deletion_timestamp.is_none() => policy,
         _ => {
             ctx.metrics.verification(&key.namespace, &key.name, None, false);
-            return Ok(Next::Settled);
+            return Ok(Next::AwaitChange);
         }
     };
     let pod_settings = job::pod_settings(&policy);
     let next = driver::reconcile(ctx, &VerificationJob { policy, pod_settings }).await?;
     Ok(if limits::is_queued(ctx, &object) {
-        Next::Settled
+        Next::AwaitChange
     } else {
         next
     })

@@ -49,7 +49,9 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
     // A Job that started before the damage was found read only a sample, so its success must not count as later.
     let created = job.job.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let found_at = known_damage::found_at(ctx, &target);
-    let passed_at = created.filter(|at| Some(*at) < found_at).unwrap_or(now);
+    let passed_at = created
+        .filter(|at| found_at.is_some_and(|found_at| *at < found_at))
+        .unwrap_or(now);
     // Only a run without a verdict is retried. Another attempt would find the same damage.
     let failures = match verdict {
         Ok(_) => 0,

@@ -37,7 +37,8 @@ fn has_filled(restore: &Restore, pvc: &Pvc) -> bool {
         .as_ref()
         .filter(|status| status.phase == Some(RestorePhase::Completed));
     let written = completed.and_then(|status| status.timing.as_ref()?.end_time);
-    existing_pvc::exclusive_pvc(restore) == Some(&pvc.name) && written > Some(pvc.created)
+    existing_pvc::exclusive_pvc(restore) == Some(&pvc.name)
+        && written.is_some_and(|written| written > pvc.created)
 }
 
 /// Whether the Restore selects a source by the target's name, and its policy has none for `pvc`.
@@ -51,7 +52,7 @@ fn lacks_source(cache: &Cache, facts: &RestoreFacts, pvc: &str) -> bool {
 /// Selects the PVC to populate. Returns `None` to continue with the recorded PVC. A blocked PVC gives way to others.
 pub fn choose_pvc(facts: &RestoreFacts) -> Option<RestoreStep> {
     if facts.populating_uid().is_none() {
-        return Some(begin(unfilled(facts)).unwrap_or_else(|| nothing_to_fill(facts)));
+        return Some(begin(unpopulated(facts)).unwrap_or_else(|| nothing_to_fill(facts)));
     }
     let Some(pvc) = facts.target_pvc() else {
         return Some(RestoreStep::AwaitPvc);
@@ -60,7 +61,7 @@ pub fn choose_pvc(facts: &RestoreFacts) -> Option<RestoreStep> {
         return Some(bound_elsewhere(pvc));
     }
     if pvc.is_blocked() && facts.job.is_none() && facts.stage() != Stage::HandingOver {
-        return begin(unfilled(facts).filter(|other| !other.is_blocked() && !was_attempted(facts, other)));
+        return begin(unpopulated(facts).filter(|other| !other.is_blocked() && !was_attempted(facts, other)));
     }
     None
 }
@@ -85,19 +86,19 @@ pub fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
 pub fn next_pvc(facts: &RestoreFacts) -> Option<RestoreStep> {
     let has_failed = facts.status().phase == Some(RestorePhase::Failed);
     let retries_all = has_failed && facts.is_edited();
-    if let Some(step) = begin(unfilled(facts).filter(|pvc| retries_all || !was_attempted(facts, pvc))) {
+    if let Some(step) = begin(unpopulated(facts).filter(|pvc| retries_all || !was_attempted(facts, pvc))) {
         return Some(step);
     }
     // A failure no longer matters once other Restores, such as those of a rollback, have filled every PVC.
     let pvc = facts.target_pvc()?;
-    (has_failed && pvc.was_restored && unfilled(facts).next().is_none()).then(|| {
+    (has_failed && pvc.was_restored && unpopulated(facts).next().is_none()).then(|| {
         let message = format!("Another Restore has filled PVC {}.", pvc.name);
         RestoreStep::Finish(RestoreReason::TargetAlreadyBound, message)
     })
 }
 
 /// The unbound PVCs, followed by those that a provisioner bound before the operator saw them, so that each is reported.
-fn unfilled(facts: &RestoreFacts) -> impl Iterator<Item = &Pvc> {
+fn unpopulated(facts: &RestoreFacts) -> impl Iterator<Item = &Pvc> {
     let unbound = facts.claims.iter().filter(|pvc| pvc.volume.is_none());
     let bound_empty = facts
         .claims

@@ -52,7 +52,7 @@ pub(super) fn check(facts: &RestoreFacts, remedy: &str) -> Option<RestoreStep> {
 /// Returns the next step of the hand-over, or `None` once the target PVC is bound to the volume.
 pub(super) fn hand_over(facts: &RestoreFacts, remedy: &str) -> Option<RestoreStep> {
     match (facts.target_pvc().zip(volume(facts)), &facts.prime_pvc) {
-        (Some((pvc, volume)), _) if pvc.volume.iter().any(|own| own != volume) => {
+        (Some((pvc, volume)), _) if pvc.volume.iter().any(|bound| bound != volume) => {
             Some(new_pvc::already_exists(pvc))
         }
         (Some((pvc, _)), _) if pvc.bound => None,
@@ -139,7 +139,7 @@ pub async fn rebind(
             status.target.get_or_insert_default().volume = Some(volume.to_owned());
         })
         .await?;
-        return Ok(Rebind::Pending(Next::Settled));
+        return Ok(Rebind::Pending(Next::AwaitChange));
     }
     let api: Api<PersistentVolume> = Api::all(ctx.client.clone());
     let Some(found) = find(&api, volume).await? else {

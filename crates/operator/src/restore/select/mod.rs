@@ -152,15 +152,15 @@ fn reject_empty_snapshot(
     Some(RestoreStep::Retry(RestoreReason::EmptySnapshot, message, None))
 }
 
-/// Applies `spec.policy` when none of the source's `own` snapshots matches. `others` are sources that may be the same volume.
+/// Applies `spec.policy` when none of the source's `backup_count` snapshots matches. `others` are sources that may be the same volume.
 fn no_snapshot(
     facts: &RestoreFacts,
     problem: &str,
-    own: u64,
+    backup_count: u64,
     others: &[String],
     now: Timestamp,
 ) -> RestoreStep {
-    let has_data = (own > 0 || !others.is_empty()) && !approval::allows_empty(facts);
+    let has_data = (backup_count > 0 || !others.is_empty()) && !approval::allows_empty(facts);
     let suffix = match others {
         [] => String::new(),
         _ => format!("; backups exist for {}", others.join(", ")),
@@ -193,7 +193,7 @@ fn no_snapshot(
             }
         }
         Missing::Fail => {
-            let remedy = if own > 0 {
+            let remedy = if backup_count > 0 {
                 "List them with `kubectl holdfast snapshots`, and choose one by its time or name."
             } else if policy.on_missing_snapshot.is_some() {
                 "Take a backup first."
@@ -203,7 +203,7 @@ fn no_snapshot(
             };
             RestoreStep::Fail(RestoreReason::SnapshotMissing, format!("{problem}. {remedy}"))
         }
-        Missing::HasData => prevent_empty_volume(facts, &problem, own),
+        Missing::HasData => prevent_empty_volume(facts, &problem, backup_count),
         Missing::Continue => RestoreStep::Select(Box::new(ResolvedRestore {
             resolution: Resolution::NoSnapshot,
             pinned_at: now,
@@ -212,8 +212,8 @@ fn no_snapshot(
     }
 }
 
-fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, own: u64) -> RestoreStep {
-    if own > 0 {
+fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, backup_count: u64) -> RestoreStep {
+    if backup_count > 0 {
         let message = format!(
             "{problem}. The Restore does not proceed with an empty volume while the source has backups. \
              Correct offset, asOf or snapshotID in spec.source."

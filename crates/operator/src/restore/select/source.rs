@@ -327,8 +327,8 @@ fn select_target(
         }
         // Also if a selector matches only one PVC: a new replica must not receive the data of the first.
         None if policy.spec.has_several_sources() => {
-            let own = Target::of(&facts.restore).pvc_name(facts);
-            let mut pvcs = facts.source_pvc().into_iter().chain(own);
+            let target_pvc = Target::of(&facts.restore).pvc_name(facts);
+            let mut pvcs = facts.source_pvc().into_iter().chain(target_pvc);
             let pvc = pvcs.find(|pvc| targets::knows_pvc(cache, policy, pvc));
             pvc.map(|pvc| targets::of_pvc(policy, pvc)).unwrap_or_default()
         }

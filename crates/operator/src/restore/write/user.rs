@@ -51,17 +51,17 @@ pub async fn apply(
     workloads: &Workloads,
     mover: &mut Mover,
 ) -> Result<RecordedUser, StartError> {
-    let own = restore_settings(workloads, &facts.restore).await?;
-    if own.needs_consent() {
+    let settings = restore_settings(workloads, &facts.restore).await?;
+    if settings.needs_consent() {
         privileged::check(ctx, "Restore", &facts.key(), Reason::PrivilegedMoverNotPermitted).await?;
     }
-    mover.apply_inherited(&own);
+    mover.apply_inherited(&settings);
     let inputs = observe(
         ctx,
         facts,
         snapshot,
         workloads,
-        own,
+        settings,
         mover.repository.mover_defaults(),
     )
     .await?;
@@ -99,7 +99,7 @@ async fn observe<'a>(
     facts: &'a RestoreFacts,
     resolved: &'a ResolvedRestore,
     workloads: &Workloads,
-    own: MoverSpec,
+    settings: MoverSpec,
     defaults: MoverDefaults,
 ) -> Result<Inputs<'a>, Error> {
     let target = Target::of(&facts.restore);
@@ -119,7 +119,7 @@ async fn observe<'a>(
             .backup_user
             .clone()
             .unwrap_or_else(|| configured_backup_user(ctx, facts, &defaults)),
-        own,
+        own: settings,
         defaults,
         workload,
         recorded: resolved.application_user.clone().unwrap_or_default(),

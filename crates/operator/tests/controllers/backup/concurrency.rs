@@ -40,7 +40,7 @@ async fn contended(backups: &[(&str, usize)]) -> Fixture {
             })
             .await;
             let has_job = fixture.ctx.cache.job(&key).is_some();
-            assert!(has_job || next == Next::Settled, "{key} polls while it waits");
+            assert!(has_job || next == Next::AwaitChange, "{key} polls while it waits");
         }
     }
     fixture
@@ -53,7 +53,7 @@ async fn drain(fixture: &Fixture) -> Vec<String> {
     loop {
         while let Some(key) = ctx.queues.snapshots.take().now_or_never() {
             reconcile_snapshot(ctx, &key).await.unwrap();
-            ctx.queues.snapshots.done(key, Next::Settled);
+            ctx.queues.snapshots.done(key, Next::AwaitChange);
         }
         let running = ctx.cache.jobs(|job| !job.is_terminal());
         assert!(running.len() <= 1);

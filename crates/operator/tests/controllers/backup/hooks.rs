@@ -188,7 +188,7 @@ async fn pause_ends_on_the_event_of_the_volume_snapshot() {
     let reconcile_queued = async || {
         while let Ok(key) = tokio::time::timeout(Duration::from_millis(100), queue.take()).await {
             reconcile_snapshot(&ctx, &key).await.unwrap();
-            queue.done(key, Next::Settled);
+            queue.done(key, Next::AwaitChange);
         }
         test.commands.lock().unwrap().last().unwrap().args.join(" ")
     };

@@ -159,15 +159,19 @@ async fn old_repository_approval_does_not_apply_to_new_policy() {
 /// A bucket with the ClusterRepository `shared` and a Repository of the namespace `backup` over it.
 fn shared_bucket() -> Fixture {
     let fixture = shared(10);
-    let mut own = fixture.server.get(SHARED).unwrap();
-    own["kind"] = json!("Repository");
-    own["metadata"] = json!({ "name": "nas", "namespace": "backup", "uid": "nas-uid", "annotations": {} });
-    own["spec"].as_object_mut().unwrap().remove("allowedNamespaces");
-    own["spec"]["encryption"]["passwordSecretRef"]
+    let mut namespaced = fixture.server.get(SHARED).unwrap();
+    namespaced["kind"] = json!("Repository");
+    namespaced["metadata"] =
+        json!({ "name": "nas", "namespace": "backup", "uid": "nas-uid", "annotations": {} });
+    namespaced["spec"]
+        .as_object_mut()
+        .unwrap()
+        .remove("allowedNamespaces");
+    namespaced["spec"]["encryption"]["passwordSecretRef"]
         .as_object_mut()
         .unwrap()
         .remove("namespace");
-    fixture.server.put(&repository_path(), own);
+    fixture.server.put(&repository_path(), namespaced);
     fixture.server.put(
         "/api/v1/namespaces/bank",
         json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "bank" } }),

@@ -188,11 +188,11 @@ async fn thousands_of_snapshots_are_adopted_in_one_scan() {
     let adopted = fixture.of_origin("adopted");
     assert_eq!(adopted.len(), 4_898);
     assert!(fixture.of_origin("discovered").is_empty());
-    for one in &adopted {
-        assert_eq!(one["spec"]["policyRef"]["name"], "p");
-        assert_eq!(one["status"]["phase"], "Succeeded");
-        assert_eq!(one["status"]["origin"], "adopted");
-        assert_eq!(one["spec"]["deletionPolicy"], "Delete");
+    for snapshot in &adopted {
+        assert_eq!(snapshot["spec"]["policyRef"]["name"], "p");
+        assert_eq!(snapshot["status"]["phase"], "Succeeded");
+        assert_eq!(snapshot["status"]["origin"], "adopted");
+        assert_eq!(snapshot["spec"]["deletionPolicy"], "Delete");
     }
     let repository = fixture.server.get(&repository_path()).unwrap();
     assert_eq!(repository["status"]["catalog"]["discoveredBackupCount"], 0);
@@ -242,9 +242,9 @@ async fn assert_only_kept_are_adopted(deletion_policy: &str) {
 async fn adoption_uses_effective_identity() {
     let fixture = Fixture::new(10);
     let mut all = listing(4);
-    for one in &mut all[..2] {
-        one.source.username = "app".into();
-        one.source.hostname = "old-cluster".into();
+    for snapshot in &mut all[..2] {
+        snapshot.source.username = "app".into();
+        snapshot.source.hostname = "old-cluster".into();
     }
     fixture.adopter(json!({ "identity": { "username": "app", "hostname": "old-cluster" } }));
     fixture.scanned(&all).await;
@@ -298,7 +298,7 @@ async fn policies_sharing_an_identity_adopt_nothing() {
 
 #[tokio::test]
 async fn adoption_ignore_disables_adoption() {
-    for (own, repository_mode, adopted) in [
+    for (policy_mode, repository_mode, adopted) in [
         (json!("Ignore"), Value::Null, 0),
         (Value::Null, json!("Ignore"), 0),
         (json!("Adopt"), json!("Ignore"), 3),
@@ -308,12 +308,12 @@ async fn adoption_ignore_disables_adoption() {
         fixture.server.edit(&repository_path(), |r| {
             r["spec"]["catalog"] = json!({ "adoption": repository_mode })
         });
-        fixture.adopter(json!({ "adoption": own }));
+        fixture.adopter(json!({ "adoption": policy_mode }));
         fixture.scanned(&listing(3)).await;
         assert_eq!(
             fixture.of_origin("adopted").len(),
             adopted,
-            "{own} {repository_mode}"
+            "{policy_mode} {repository_mode}"
         );
         assert_eq!(fixture.of_origin("discovered").len(), 3 - adopted);
     }

@@ -128,10 +128,13 @@ async fn bounded_status_counts_every_pvc_of_the_missing_namespaces() {
         assert_eq!((rest.namespaces, rest.pvcs), (omitted, omitted * 3));
         let named = || catalog.unplaced_namespaces.iter();
         assert_eq!(
-            named().map(|one| one.pvc_count).sum::<u32>() + rest.pvcs,
+            named().map(|namespace| namespace.pvc_count).sum::<u32>() + rest.pvcs,
             namespaces * 3
         );
-        assert_eq!(named().filter(|one| one.not_allowed).count(), not_allowed);
+        assert_eq!(
+            named().filter(|namespace| namespace.not_allowed).count(),
+            not_allowed
+        );
         assert_eq!(catalog.unplaced.len(), 498, "no namespace has a part of its PVCs");
     }
 }

@@ -333,7 +333,7 @@ async fn namespace_with_an_object_quota_gets_each_newest_backup_and_stops_no_oth
         let all = fixture.server.under(path_in(namespace, "").trim_end_matches('/'));
         assert!(
             all.iter()
-                .any(|(_, own)| own["status"]["snapshot"]["kopiaSnapshotID"] == id),
+                .any(|(_, snapshot)| snapshot["status"]["snapshot"]["kopiaSnapshotID"] == id),
             "{id}"
         );
     }

@@ -136,7 +136,7 @@ async fn pending_job_follows_its_volume() {
         fixture.runs("a").await;
         let uid = || fixture.job_of("a").expect("a Job")["metadata"]["uid"].take();
         let first = uid();
-        let own = json!({
+        let mover_pod = json!({
             "metadata": {
                 "name": "a-x", "namespace": "backup", "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": first },
                 "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "a", "uid": first, "controller": true }],
@@ -144,7 +144,7 @@ async fn pending_job_follows_its_volume() {
             "spec": { "nodeName": node, "containers": [] },
             "status": { "phase": phase },
         });
-        fixture.server.put(&format!("{PODS}/a-x"), own);
+        fixture.server.put(&format!("{PODS}/a-x"), mover_pod);
         let a_while_ago = Timestamp::now() - SignedDuration::from_secs(30);
         fixture.server.set_created(&format!("{JOBS}/a"), a_while_ago);
         move_to(volume);
@@ -176,14 +176,15 @@ async fn copy_is_read_where_the_source_volume_is_stored() {
     let has = |key: &str| json!({ "key": key, "operator": "Exists" });
     let term =
         |keys: &[&str]| json!({ "matchExpressions": keys.iter().map(|key| has(key)).collect::<Vec<_>>() });
-    let own = affinity(json!([term(&["own"])]));
+    let configured = affinity(json!([term(&["own"])]));
     let both = affinity(json!([term(&["own", "x"]), term(&["own", "y"])]));
     for (mode, is_local, expected) in [
         ("Auto", true, [both, json!([has("there")])]),
-        ("Auto", false, [own.clone(), Value::Null]),
-        ("Disabled", true, [own.clone(), Value::Null]),
+        ("Auto", false, [configured.clone(), Value::Null]),
+        ("Disabled", true, [configured.clone(), Value::Null]),
     ] {
-        let fixture = csi(json!({ "mover": { "affinity": own, "sourceColocation": { "mode": mode } } }));
+        let fixture =
+            csi(json!({ "mover": { "affinity": configured, "sourceColocation": { "mode": mode } } }));
         pod(&fixture, "there", "Running", "data");
         if is_local {
             fixture.server.edit("/api/v1/persistentvolumes/v", |volume| {

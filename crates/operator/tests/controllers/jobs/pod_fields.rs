@@ -362,9 +362,9 @@ async fn snapshot_failure_policy_overrides_that_of_the_policy_field_by_field() {
     let fixture = Fixture::new(10);
     let of_policy =
         json!({ "activeDeadlineSeconds": 4321, "backoffLimit": 1, "progressDeadlineSeconds": 77 });
-    let own = json!({ "failurePolicy": { "backoffLimit": 5 } });
+    let overrides = json!({ "failurePolicy": { "backoffLimit": 5 } });
     let job = fixture
-        .backup_job(json!({ "failurePolicy": of_policy }), own)
+        .backup_job(json!({ "failurePolicy": of_policy }), overrides)
         .await;
     assert_eq!(
         job["spec"]["template"]["spec"]["containers"][0]["env"],

@@ -225,8 +225,8 @@ async fn policy_without_a_setting_gets_no_copy_if_the_namespace_has_its_own_secr
         fixture.server.edit(&policy_path(), |p| {
             p["spec"]["credentialProjection"] = Value::Null
         });
-        let own = json!({ "metadata": { "name": "key" }, "data": { "KOPIA_PASSWORD": password } });
-        fixture.server.put(&format!("{SECRETS}/key"), own);
+        let tenant_secret = json!({ "metadata": { "name": "key" }, "data": { "KOPIA_PASSWORD": password } });
+        fixture.server.put(&format!("{SECRETS}/key"), tenant_secret);
         fixture.runs("a").await;
         assert_eq!(fixture.job_of("a").is_some(), has_job);
         assert_eq!(fixture.server.under(SECRETS).len(), 1);

@@ -60,7 +60,7 @@ async fn job_with_other_name_gets_no_projected_secret() {
     fixture.projecting("a");
     fixture.runs("a").await;
     fixture.is_active("a");
-    let own = fixture.projected_secrets();
+    let projected = fixture.projected_secrets();
     // This Job sorts before the Snapshot's Job and never finishes.
     let mut other = fixture.job_of("a").unwrap();
     other["metadata"]["name"] = json!("0");
@@ -73,7 +73,7 @@ async fn job_with_other_name_gets_no_projected_secret() {
             .map(|c| c["metadata"]["name"].clone())
             .collect::<Vec<_>>()
     };
-    assert_eq!(names(&fixture.projected_secrets()), names(&own));
+    assert_eq!(names(&fixture.projected_secrets()), names(&projected));
     fixture.complete_backup("a").await;
     assert!(fixture.projected_secrets().is_empty());
     let done = fixture.server.get(&snapshot_path("a")).unwrap();
@@ -265,14 +265,15 @@ async fn projected_secret_is_deleted_after_switch_to_namespaced_repository() {
     assert_eq!(fixture.projected_secrets().len(), 1);
     // As after a crash between the copy and its Job.
     fixture.server.remove(&format!("{JOBS}/a"));
-    let mut own = fixture.server.get(SHARED).unwrap();
-    own["kind"] = json!("Repository");
-    own["metadata"] = json!({ "name": "nas", "namespace": "backup", "uid": "nas-uid", "generation": 1 });
+    let mut namespaced = fixture.server.get(SHARED).unwrap();
+    namespaced["kind"] = json!("Repository");
+    namespaced["metadata"] =
+        json!({ "name": "nas", "namespace": "backup", "uid": "nas-uid", "generation": 1 });
     for field in ["allowedNamespaces", "credentialProjection"] {
-        own["spec"].as_object_mut().unwrap().remove(field);
+        namespaced["spec"].as_object_mut().unwrap().remove(field);
     }
-    own["spec"]["encryption"]["passwordSecretRef"] = json!({ "name": "key", "key": "KOPIA_PASSWORD" });
-    fixture.server.put(&crate::fixture::repository_path(), own);
+    namespaced["spec"]["encryption"]["passwordSecretRef"] = json!({ "name": "key", "key": "KOPIA_PASSWORD" });
+    fixture.server.put(&crate::fixture::repository_path(), namespaced);
     let key = fixture
         .server
         .get("/api/v1/namespaces/holdfast-system/secrets/key")

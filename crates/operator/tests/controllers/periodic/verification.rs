@@ -187,7 +187,7 @@ async fn nothing_runs_before_the_first_backup_or_while_suspended() {
         fixture
             .server
             .edit(&policy_path(), |policy| policy[part][field] = value);
-        assert_eq!(reconcile(&fixture).await, Next::Settled);
+        assert_eq!(reconcile(&fixture).await, Next::AwaitChange);
         assert!(fixture.server.under(JOBS).is_empty());
     }
 }
@@ -288,7 +288,7 @@ async fn damage_is_reported_until_a_full_read_succeeds() {
 
 #[tokio::test]
 async fn scratch_volume_uses_policy_then_repository_settings() {
-    for (own, size, class) in [
+    for (setting, size, class) in [
         (("capacity", "5Gi"), "5Gi", "slow"),
         (("storageClassName", "fast"), "1Gi", "fast"),
     ] {
@@ -299,7 +299,7 @@ async fn scratch_volume_uses_policy_then_repository_settings() {
             (shared, SHARED.to_owned()),
         ] {
             let mut deep = yearly();
-            deep[own.0] = json!(own.1);
+            deep[setting.0] = json!(setting.1);
             enable(&fixture, json!({ "deep": deep }));
             fixture.server.edit(&path, |r| {
                 r["spec"]["moverDefaults"]["scratch"] =
@@ -534,7 +534,7 @@ async fn policies_take_turns_and_share_a_pack_check_that_found_nothing() {
                 policy["metadata"]["annotations"][names::RUN_REQUESTED] = json!(Timestamp::now());
             });
         }
-        assert_eq!(reconcile(&fixture).await, Next::Settled);
+        assert_eq!(reconcile(&fixture).await, Next::AwaitChange);
         assert_eq!(verified(&fixture).1, "ConcurrencyLimitReached");
 
         let (path, first) = fixture.only_job();

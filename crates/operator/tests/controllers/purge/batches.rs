@@ -175,7 +175,7 @@ async fn finished_job_is_recorded_before_large_wave_is_marked() {
     );
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
-    assert!(fixture.job().is_none(), "settled");
+    assert!(fixture.job().is_none(), "no Job remains");
     assert_eq!(marked(), 300, "before the remaining Snapshots are marked");
     fixture.reconcile().await;
     assert_eq!(marked(), 700);

@@ -255,7 +255,7 @@ async fn snapshots_are_charged_once_a_quota_has_a_backup_key() {
     assert!(
         problems
             .iter()
-            .any(|one| one["reason"] == "BackupBlocked" && one["cause"] == "QuotaExceeded")
+            .any(|problem| problem["reason"] == "BackupBlocked" && problem["cause"] == "QuotaExceeded")
     );
     cluster.fixture.ctx.settings.quota.enforcement = false;
     assert_eq!(cluster.reconcile("a").await, "Running");

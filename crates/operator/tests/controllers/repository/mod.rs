@@ -534,7 +534,7 @@ async fn sharing_the_unique_id_of_another_namespace_needs_its_password() {
 
 #[tokio::test]
 async fn only_writable_objects_of_one_repository_are_reported_as_shared() {
-    for (own, other, expected) in [
+    for (first, other, expected) in [
         ("ReadWrite", "ReadWrite", true),
         ("ReadWrite", "ReadOnly", false),
         ("ReadOnly", "ReadWrite", false),
@@ -546,13 +546,13 @@ async fn only_writable_objects_of_one_repository_are_reported_as_shared() {
         fixture
             .server
             .put(&repository_path().replace("/nas", "/second"), second);
-        set_mode(&fixture, own);
+        set_mode(&fixture, first);
         fixture.connects().await;
         let conditions = fixture.nas()["status"]["conditions"].to_string();
         assert_eq!(
             conditions.contains("SharedRepository"),
             expected,
-            "{own} {other}: {conditions}"
+            "{first} {other}: {conditions}"
         );
     }
 }

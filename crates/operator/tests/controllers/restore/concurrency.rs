@@ -51,7 +51,7 @@ async fn running(fixture: &Fixture) -> Vec<String> {
     limits::grant_free_slots(ctx);
     while let Some(key) = ctx.queues.restores.take().now_or_never() {
         reconcile(fixture, &key).await;
-        ctx.queues.restores.done(key, Next::Settled);
+        ctx.queues.restores.done(key, Next::AwaitChange);
     }
     let jobs = ctx.cache.unfinished_jobs();
     jobs.iter()
@@ -90,7 +90,7 @@ async fn shared_repository_runs_eight_lookups_and_keeps_one_slot_from_each_names
     } });
     for n in 0..10 {
         let next = request(&fixture, "backup", &format!("r{n}"), shared.clone()).await;
-        assert!(n < 7 || next == Next::Settled, "r{n} polls while it waits");
+        assert!(n < 7 || next == Next::AwaitChange, "r{n} polls while it waits");
     }
     assert_eq!(fixture.projected_secrets().len(), 7);
     assert!(

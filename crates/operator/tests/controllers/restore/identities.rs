@@ -122,8 +122,11 @@ async fn browse_session_passes_the_checks_of_a_restore() {
 async fn browse_session_has_one_job_and_is_deleted_when_it_ends() {
     for cause in ["idle", "old", "revoked", "failed"] {
         let fixture = lab();
-        let own = json!({ "identity": { "username": "p", "hostname": "backup.lab" } });
-        assert_eq!(browse(&fixture, vault(), own).await, ("Running".to_owned(), true));
+        let by_identity = json!({ "identity": { "username": "p", "hostname": "backup.lab" } });
+        assert_eq!(
+            browse(&fixture, vault(), by_identity).await,
+            ("Running".to_owned(), true)
+        );
         let (path, job) = fixture.only_job();
         let work = crate::jobs::pod_fields::work(&job);
         assert_eq!(

@@ -46,7 +46,7 @@ async fn finished_populator_makes_no_requests_until_a_pvc_names_it() {
     create_pvc(&fixture, "first", Some("back"), "Bound").await;
     assert_eq!(status()["phase"], "Completed");
     let next = reconcile_restore(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
-    assert_eq!(next.unwrap(), Next::Settled, "no timer requeues the Restore");
+    assert_eq!(next.unwrap(), Next::AwaitChange, "no timer requeues the Restore");
 
     let lists = fixture.server.reads(PVCS);
     let requests = fixture.server.request_count();
@@ -67,7 +67,7 @@ async fn unclaimed_populator_is_ready_and_does_not_poll() {
         .server
         .edit(RESTORE, |r| r["spec"]["target"] = json!({ "populator": {} }));
     let next = reconcile_restore(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
-    assert_eq!(next.unwrap(), Next::Settled);
+    assert_eq!(next.unwrap(), Next::AwaitChange);
     let restore = fixture.server.get(RESTORE).unwrap();
     let conditions = restore["status"]["conditions"].as_array().unwrap().iter();
     let active = conditions.filter(|condition| condition["status"] == "True");

@@ -28,10 +28,10 @@ fn with_application() -> Fixture {
 fn ids(job: &Value) -> Value {
     let pod = &job["spec"]["template"]["spec"];
     let shared = &pod["securityContext"];
-    let own = &pod["containers"][0]["securityContext"];
+    let container_context = &pod["containers"][0]["securityContext"];
     json!([
-        own["runAsUser"],
-        own["runAsGroup"],
+        container_context["runAsUser"],
+        container_context["runAsGroup"],
         shared["fsGroup"],
         shared["supplementalGroups"]
     ])
@@ -541,7 +541,7 @@ async fn backup_runs_as_a_non_root_application_and_keeps_the_repositorys_groups(
 #[tokio::test]
 async fn configured_user_or_group_of_a_backup_is_not_replaced() {
     let with = |field: &str| json!({ "securityContext": { field: 5 } });
-    for (own, defaults, expected) in [
+    for (overrides, defaults, expected) in [
         (with("runAsUser"), json!({}), json!([5, null, 65532, null])),
         (with("runAsGroup"), json!({}), json!([null, 5, 65532, null])),
         (json!({}), with("runAsUser"), json!([5, null, 65532, null])),
@@ -550,7 +550,7 @@ async fn configured_user_or_group_of_a_backup_is_not_replaced() {
         fixture
             .server
             .edit(&repository_path(), |r| r["spec"]["moverDefaults"] = defaults);
-        let job = fixture.backup_job(json!({ "mover": own }), json!({})).await;
+        let job = fixture.backup_job(json!({ "mover": overrides }), json!({})).await;
         assert_eq!(ids(&job), expected);
         assert!(work(&job)["operation"]["backup"]["items"][0]["defaultUser"].is_null());
     }

@@ -361,8 +361,10 @@ async fn prunes_after_an_edit_are_not_routine() {
     assert_eq!(fixture.pruned_as("RetentionChange"), 20);
     let policy = fixture.server.get(&policy_path()).unwrap();
     assert_eq!(policy["status"]["retention"]["completedGeneration"], 2);
-    let one = fixture.server.writes(&Method::PATCH, "/snapshots/").remove(0);
-    let kept = one.body["metadata"]["annotations"][KEPT].as_str().unwrap();
+    let first_patch = fixture.server.writes(&Method::PATCH, "/snapshots/").remove(0);
+    let kept = first_patch.body["metadata"]["annotations"][KEPT]
+        .as_str()
+        .unwrap();
     assert_eq!(kept.split(',').count(), 10);
     // Prunes that new backups replace are routine, regardless of their number.
     for n in 30..60 {

@@ -33,11 +33,11 @@ async fn lease_counts_only_in_a_trusted_namespace() {
         malformed["spec"]["renewTime"] = json!(OUT_OF_RANGE);
         fixture.server.put(&path("other"), malformed);
         let state = Foreign::unknown();
-        let own = ("own".to_owned(), names::LEADER_LEASE.to_owned());
+        let lease_key = ("own".to_owned(), names::LEADER_LEASE.to_owned());
         let poll = foreign::run(
             fixture.server.client(),
             state.clone(),
-            own,
+            lease_key,
             vec!["trusted".to_owned()],
             Clock::system(),
             CancellationToken::new(),

@@ -444,8 +444,8 @@ async fn recreating_pruned_snapshot_does_not_loop() {
     }
     let key = ObjectKey::new("backup", "p");
     retention::reconcile(&fixture.ctx, &key).await.expect("reconcile");
-    let one = fixture.server.get(&snapshot_path("one")).unwrap();
-    assert_eq!(one["metadata"]["annotations"][BY], "retention");
+    let first = fixture.server.get(&snapshot_path("one")).unwrap();
+    assert_eq!(first["metadata"]["annotations"][BY], "retention");
     let policy = fixture
         .server
         .get(&format!("{GROUP}/snapshotpolicies/p"))
@@ -474,17 +474,17 @@ async fn recreating_pruned_snapshot_does_not_loop() {
                 }),
             );
         }
-        let one = ObjectKey::new("backup", "one");
+        let first = ObjectKey::new("backup", "one");
         for _ in 0..3 {
-            reconcile_snapshot(&fixture.ctx, &one).await.expect("reconcile");
+            reconcile_snapshot(&fixture.ctx, &first).await.expect("reconcile");
         }
         retention::reconcile(&fixture.ctx, &key).await.expect("reconcile");
         runs += fixture.server.writes(&Method::POST, JOBS).len();
     }
     assert_eq!(runs, 0);
-    let one = fixture.server.get(&snapshot_path("one")).unwrap();
-    assert_eq!(one["status"]["phase"], "Failed");
-    assert_eq!(fixture.condition(&one, "Ready").1, "RecreatedAfterPrune");
+    let first = fixture.server.get(&snapshot_path("one")).unwrap();
+    assert_eq!(first["status"]["phase"], "Failed");
+    assert_eq!(fixture.condition(&first, "Ready").1, "RecreatedAfterPrune");
     let two = fixture.server.get(&snapshot_path("two")).unwrap();
     assert!(two["metadata"]["deletionTimestamp"].is_null());
     // The recreated Snapshot has no data, so deleting it needs no Job.

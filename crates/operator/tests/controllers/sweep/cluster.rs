@@ -186,12 +186,14 @@ impl Cluster {
     /// Modifies a Snapshot just before the operator writes its status.
     pub fn inject_conflict(&mut self, objects: &mut Objects, path: &str) {
         if self.conflicts > 0
-            && let Some(own) = path.strip_suffix("/status").filter(|p| p.contains("/snapshots/"))
-            && objects.by_path.contains_key(own)
+            && let Some(snapshot_path) = path.strip_suffix("/status").filter(|p| p.contains("/snapshots/"))
+            && objects.by_path.contains_key(snapshot_path)
         {
             self.conflicts -= 1;
             let count = self.conflicts.to_string();
-            objects.edit(own, |s| s["metadata"]["labels"]["meddled"] = json!(count));
+            objects.edit(snapshot_path, |s| {
+                s["metadata"]["labels"]["meddled"] = json!(count)
+            });
         }
     }
 }

@@ -169,7 +169,7 @@ fn check_entry(objects: &Objects, entry: &Value) -> Result<(), String> {
     let undeleted = !annotated(entry, UNDELETE).is_null() || entry["spec"]["snapshot"]["undelete"] == true;
     let obstacles = [
         (
-            time(&entry["spec"]["expiresAt"]) > Some(objects.clock.now()),
+            time(&entry["spec"]["expiresAt"]).is_some_and(|expiry| expiry > objects.clock.now()),
             "it has not expired",
         ),
         (!entry["status"]["hold"].is_null(), "it is held"),
@@ -245,7 +245,7 @@ impl Invariants {
         let kept = kept(objects, snapshot);
         let uid = text(&snapshot["metadata"]["uid"]);
         let in_flight = of(objects, "jobs").any(|(_, job)| {
-            let running = job["status"]["active"].as_i64() > Some(0);
+            let running = job["status"]["active"].as_i64().is_some_and(|pods| pods > 0);
             running && text(annotated(job, MEMBERS)).split(',').any(|m| m == uid)
         });
         if in_flight {

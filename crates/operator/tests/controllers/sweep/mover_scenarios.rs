@@ -25,7 +25,11 @@ pub fn all() -> Vec<Scenario> {
                     vec![step(
                         |o| {
                             let s1 = o.by_path.get(&snapshot_path("s1"));
-                            s1.is_some_and(|s| s["status"]["deletion"]["attempts"].as_u64() >= Some(2))
+                            s1.is_some_and(|s| {
+                                s["status"]["deletion"]["attempts"]
+                                    .as_u64()
+                                    .is_some_and(|attempts| attempts >= 2)
+                            })
                         },
                         snapshot_path("s1"),
                         skip,

@@ -233,7 +233,7 @@ impl Simulation {
         }
         self.write(run_seen(&self.ledger, &fact, t(self.now)));
         if self.alive() && !self.waits_for_its_backup(uid) {
-            self.reservations.settle(uid);
+            self.reservations.release(uid);
         }
     }
 

@@ -231,8 +231,8 @@ async fn invented_job_names_cannot_flood_events_or_memory() {
 async fn plan_has_a_condition_from_a_rejected_run_until_an_admitted_one() {
     let server = Arc::new(Server::default());
     let now = Timestamp::now();
-    let own = json!({ "type": "Error", "status": "False", "reason": "Valid", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" });
-    *server.status.lock().expect("no panic") = json!({ "conditions": [own] });
+    let existing_condition = json!({ "type": "Error", "status": "False", "reason": "Valid", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" });
+    *server.status.lock().expect("no panic") = json!({ "conditions": [existing_condition] });
     let conditions = || server.status.lock().expect("no panic")["conditions"].clone();
     let mut tracker = tracker(&server);
     let run = format!("shop-{}", now.as_second() / 60);
@@ -257,5 +257,9 @@ async fn plan_has_a_condition_from_a_rejected_run_until_an_admitted_one() {
         );
     }
     tracker.set_condition("tenant-acme", "shop", None).await;
-    assert_eq!(conditions(), json!([own]), "Cozystack's condition is kept");
+    assert_eq!(
+        conditions(),
+        json!([existing_condition]),
+        "Cozystack's condition is kept"
+    );
 }

@@ -212,7 +212,10 @@ async fn succeeded_job_stays_pending_until_its_backup_is_recorded() {
         has_status: true,
     };
     ctx.ledger.wrote(&recorded[0], Some(version));
-    assert_eq!(reconcile(&ctx, &item).await.expect("reconciled"), Next::Settled);
+    assert_eq!(
+        reconcile(&ctx, &item).await.expect("reconciled"),
+        Next::AwaitChange
+    );
     assert_eq!(ctx.job(UID), JobSeen::Recorded);
 }
 
@@ -229,7 +232,7 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
         tokio::time::sleep(Duration::from_millis(5)).await;
         ctx.observe(succeeded(ago));
         let next = reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
-        assert_eq!(next, Next::Settled);
+        assert_eq!(next, Next::AwaitChange);
         let reasons: Vec<Reason> = ctx
             .ledger
             .read(|ledger| ledger.records().map(|record| record.reason).collect());

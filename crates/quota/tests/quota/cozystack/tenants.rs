@@ -152,7 +152,9 @@ async fn foundationdb_backups_with_one_name_are_charged_to_both_tenants() {
         let metric = format!(r#"cozystack_backup_quota_shared_artifacts{{namespace="{namespace}"}}"#);
         tenant
             .fixture
-            .until(&metric, async || tenant.operator.metric(&metric) > Some(0.0))
+            .until(&metric, async || {
+                tenant.operator.metric(&metric).is_some_and(|value| value > 0.0)
+            })
             .await;
     }
     test.delete_tenant().await;

@@ -28,13 +28,13 @@ fn help(plugin: &Path, command: &[&str]) -> Result<String> {
     } else {
         format!("## {}", command.join(" "))
     };
-    let own = text
+    let description = text
         .trim()
         .split("\n\n")
         .filter(|part| command.is_empty() || !part.starts_with("Connection options:"));
     let mut page = format!(
         "{heading}\n\n```text\n{}\n```\n\n",
-        own.collect::<Vec<_>>().join("\n\n")
+        description.collect::<Vec<_>>().join("\n\n")
     );
     let lists = text
         .split("\n\n")

@@ -38,7 +38,7 @@ async fn manual_snapshot_runs_unprivileged_and_records_its_result() -> Result<()
     );
     let stats = status.stats.context("stats")?;
     assert!(
-        stats.size_bytes > 20_000 && stats.bytes_new > Some(0),
+        stats.size_bytes > 20_000 && stats.bytes_new.is_some_and(|bytes| bytes > 0),
         "{stats:?}"
     );
     assert_eq!((stats.files_new, stats.files_unchanged), (5, 0));

@@ -193,7 +193,10 @@ async fn held_deletions_are_listed_and_approval_deletes() -> Result<()> {
         .as_array()
         .context("the output has no list of deletions")?;
     assert_eq!(
-        states.iter().map(|one| &one["state"]).collect::<Vec<_>>(),
+        states
+            .iter()
+            .map(|deletion| &deletion["state"])
+            .collect::<Vec<_>>(),
         ["Held"; 4],
         "{listed}"
     );

@@ -222,7 +222,7 @@ async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Res
     let cascade = Patch::Merge(json!({ "spec": { "deletion": { "onPolicyDelete": "Delete" } } }));
     policies.patch(POLICY, &PatchParams::default(), &cascade).await?;
     policies.delete(POLICY, &DeleteParams::default()).await?;
-    none_left(&policies, "the policy to be gone", TIMEOUT, |one| one == POLICY).await?;
+    none_left(&policies, "the policy to be gone", TIMEOUT, |name| name == POLICY).await?;
     let without_policy = Instant::now();
     scenario.gone(name).await?;
     let deleted = until("the delete Job to end", TIMEOUT, || async {
@@ -238,7 +238,10 @@ async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Res
         "{deleted:?}"
     );
     // Because of the batch window, the Job finishes after the policy is gone.
-    ensure!(deleted.ended > Some(without_policy), "{deleted:?}");
+    ensure!(
+        deleted.ended.is_some_and(|ended| ended > without_policy),
+        "{deleted:?}"
+    );
     Ok(())
 }
 

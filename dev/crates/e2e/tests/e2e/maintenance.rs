@@ -96,7 +96,10 @@ async fn full_maintenance_marks_unused_data() -> Result<()> {
     assert!(run.succeeded, "{}", run.message);
     let full = status.full.context("status.full")?;
     // The random file is marked now and reclaimed after the engine's safety period.
-    assert!(full.pending_reclaim_bytes > Some(15_000), "{full:?}");
+    assert!(
+        full.pending_reclaim_bytes.is_some_and(|bytes| bytes > 15_000),
+        "{full:?}"
+    );
     assert_eq!(full.last_content_reclaimed_bytes, Some(0), "{full:?}");
     let size = scenario
         .repository_ready()

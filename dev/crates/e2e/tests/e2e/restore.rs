@@ -141,7 +141,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
         let has = attributes(&lab, &ns, "back").await?;
         let may: Vec<_> = had
             .iter()
-            .filter(|one| !one.contains(" security."))
+            .filter(|line| !line.contains(" security."))
             .cloned()
             .collect();
         assert_eq!(has, may, "attributes that its owner may set");
@@ -149,7 +149,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     let differ: Vec<_> = actual
         .owners
         .iter()
-        .filter(|one| !original.owners.contains(one))
+        .filter(|line| !original.owners.contains(line))
         .collect();
     assert_eq!(differ.len(), 1, "{differ:?}");
     assert!(differ[0].ends_with(" ./theirs"), "{differ:?}");

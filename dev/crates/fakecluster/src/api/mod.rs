@@ -377,8 +377,8 @@ impl Server {
         match (api_path.name, api_path.sub) {
             (None, _) => objects.list(&api_path, query),
             (Some(name), sub) => {
-                let own = sub.map_or(path, |sub| path.trim_end_matches(&format!("/{sub}")));
-                let found = objects.by_path.get(own).cloned();
+                let object_path = sub.map_or(path, |sub| path.trim_end_matches(&format!("/{sub}")));
+                let found = objects.by_path.get(object_path).cloned();
                 found.ok_or_else(|| ApiError::not_found(&api_path, name))
             }
         }
@@ -387,8 +387,8 @@ impl Server {
     fn write(&self, write: &Write, kind: &str, dry: bool) -> (StatusCode, Result<Value, ApiError>) {
         let path = write.path.as_str();
         let body = &write.body;
-        let own = path.trim_end_matches("/status");
-        let before = self.get(own);
+        let object_path = path.trim_end_matches("/status");
+        let before = self.get(object_path);
         let mut objects = self.objects();
         let (code, response) = match write.method {
             // Events are only logged.
@@ -419,15 +419,15 @@ impl Server {
             .as_ref()
             .ok()
             .and_then(|o| o["metadata"]["name"].as_str());
-        let own = match (&write.method, created) {
+        let object_path = match (&write.method, created) {
             (&Method::POST, Some(name)) => format!("{path}/{name}"),
-            _ => own.to_owned(),
+            _ => object_path.to_owned(),
         };
-        let now = objects.by_path.get(&own).cloned();
+        let now = objects.by_path.get(&object_path).cloned();
         drop(objects);
         match (now, before) {
-            (Some(now), _) => self.update_cache(&own, &now, false),
-            (None, Some(before)) => self.update_cache(&own, &before, true),
+            (Some(now), _) => self.update_cache(&object_path, &now, false),
+            (None, Some(before)) => self.update_cache(&object_path, &before, true),
             (None, None) => {}
         }
         (code, response)

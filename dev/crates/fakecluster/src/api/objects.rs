@@ -215,7 +215,7 @@ impl Objects {
         let api_path = parse_path(path)?;
         let name = api_path.name.unwrap_or_default();
         let is_status = api_path.sub == Some("status");
-        let own = if is_status {
+        let object_path = if is_status {
             path.trim_end_matches("/status")
         } else {
             path
@@ -228,7 +228,7 @@ impl Objects {
                 format!("the name of the object ({named}) does not match the name on the URL ({name})");
             return Err(ApiError::plain(StatusCode::BAD_REQUEST, "BadRequest", &message));
         }
-        let old = self.by_path.get(own).cloned();
+        let old = self.by_path.get(object_path).cloned();
         let old = old.ok_or_else(|| ApiError::not_found(&api_path, name))?;
         let mut new = changed(&old, change)?;
         let version = new["metadata"]["resourceVersion"].as_str().unwrap_or_default();
@@ -292,10 +292,10 @@ impl Objects {
         }
         if deleting && finalizers(&new).is_empty() {
             // The event gets a new resource version, but the response keeps the previous one.
-            self.store(own, new.clone(), EventType::Deleted);
+            self.store(object_path, new.clone(), EventType::Deleted);
             return Ok(new);
         }
-        Ok(self.store(own, new, EventType::Modified))
+        Ok(self.store(object_path, new, EventType::Modified))
     }
 
     pub fn delete(&mut self, path: &str, options: &Value, dry: bool) -> Result<Value, ApiError> {

@@ -233,13 +233,13 @@ fn plugin_violations(file: &str, source: &str) -> Vec<String> {
         match (module, resolve(module, path).as_deref()) {
             ([.., "tests" | "fixtures" | "printed_commands"] | ["testing", ..], _)
             | (_, Some(["cache" | "testing", ..])) => false,
-            ([own, ..], None) if rank(own) < rank("terminal") => {
+            ([source, ..], None) if rank(source) < rank("terminal") => {
                 path.split("::").any(|name| PRINTERS.contains(&name))
             }
             // A recovery overwrites an existing PVC with a rollback.
             (["commands", "restore", "all", "overwrite"], Some(["commands", "rollback", ..])) => false,
-            (["commands", own, ..], Some(["commands", target @ ..])) => target.first() != Some(own),
-            ([own, ..], Some([target, ..])) => rank(target).is_none() || rank(target) > rank(own),
+            (["commands", source, ..], Some(["commands", target @ ..])) => target.first() != Some(source),
+            ([source, ..], Some([target, ..])) => rank(target).is_none() || rank(target) > rank(source),
             _ => false,
         }
     })
@@ -316,10 +316,14 @@ fn allowed(from: &[&str], to: &[&str]) -> bool {
     match (from, to) {
         _ if EXCEPTIONS.iter().any(excepted) => true,
         (["lib" | "main"] | ["quota", ..], _) | (_, ["quota", "snapshot_quota", ..]) => true,
-        (["restore", own @ ..], ["restore", target @ ..]) => {
-            own.is_empty() || restore_rank(target).is_some_and(|rank| Some(rank) <= restore_rank(own))
+        (["restore", source @ ..], ["restore", target @ ..]) => {
+            source.is_empty()
+                || restore_rank(target)
+                    .is_some_and(|rank| restore_rank(source).is_some_and(|limit| rank <= limit))
         }
-        ([own, ..], [target, ..]) => rank(target).is_some() && (own == target || rank(target) < rank(own)),
+        ([source, ..], [target, ..]) => {
+            rank(target).is_some() && (source == target || rank(target) < rank(source))
+        }
         _ => false,
     }
 }

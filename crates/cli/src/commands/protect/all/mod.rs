@@ -66,7 +66,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let mut output = String::new();
     if count(&plans) > 0 {
         flags.say(&format!("{}\n\n{settings}\n", plan::describe(&plans).trim_end()))?;
-        let with_root = settle_root(args, &mut plans)?;
+        let with_root = decide_root_access(args, &mut plans)?;
         if flags.dry_run.is_some() {
             output = preview(connection, &plans, flags).await?;
         } else if count(&plans) > 0 {
@@ -135,8 +135,8 @@ fn describe_settings(args: &Args) -> Result<String> {
 /// One line for each distinct message, which starts with the namespaces that have it.
 fn by_message<'a>(all: impl Iterator<Item = (&'a str, &'a Vec<String>)>) -> String {
     let mut messages = BTreeMap::<&str, BTreeSet<String>>::new();
-    for (namespace, own) in all {
-        for message in own {
+    for (namespace, namespace_messages) in all {
+        for message in namespace_messages {
             messages.entry(message).or_default().insert(namespace.to_owned());
         }
     }
@@ -225,7 +225,7 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
 }
 
 /// Asks once about root, and adapts the plans to the answer. Returns the namespaces in which to allow root.
-fn settle_root(args: &Args, plans: &mut [NamespacePlan]) -> Result<BTreeSet<String>> {
+fn decide_root_access(args: &Args, plans: &mut [NamespacePlan]) -> Result<BTreeSet<String>> {
     let needing = plans.iter().filter(|plan| plan.needs_root());
     let mut consent =
         args.namespaces

@@ -252,7 +252,10 @@ pub fn describe(namespaces: &[NamespacePlan]) -> String {
 
 fn row(state: &NamespaceState, plan: &PolicyPlan) -> [String; 8] {
     let spec = &plan.policy.object.spec;
-    let repositories: Vec<_> = spec.repository_refs().map(|one| one.name.as_str()).collect();
+    let repositories: Vec<_> = spec
+        .repository_refs()
+        .map(|reference| reference.name.as_str())
+        .collect();
     let cache = spec
         .mover
         .as_ref()

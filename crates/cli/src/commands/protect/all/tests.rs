@@ -230,7 +230,7 @@ fn yes_leaves_out_only_the_policies_that_need_root() {
         backup.edit(|snapshot| snapshot["status"]["stats"] = json!({ "restoreNeedsRoot": true }));
         let args = args(flags);
         let mut plans = [NamespacePlan::new(state, Vec::new(), &args)];
-        assert_eq!(settle_root(&args, &mut plans).unwrap().len(), allowed);
+        assert_eq!(decide_root_access(&args, &mut plans).unwrap().len(), allowed);
         assert_eq!(count(&plans), expected);
         assert_eq!(
             plans[0].problems.concat().contains("--allow-root=shop"),

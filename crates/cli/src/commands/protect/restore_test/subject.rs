@@ -21,17 +21,17 @@ pub fn find<'a>(
 ) -> Result<Vec<Subject<'a>>> {
     let mut applications = state.inventory.applications.clone();
     applications.extend(state.pods.iter().cloned().map(Application::from));
-    applications.sort_by_key(|one| {
+    applications.sort_by_key(|application| {
         !targets
             .iter()
-            .any(|target| target.ends_with(&format!("/{}", one.name)))
+            .any(|target| target.ends_with(&format!("/{}", application.name)))
     });
     let mut pvcs: Vec<_> = plan
         .pvcs
         .iter()
         .filter_map(|pvc| {
             let mut users = applications.iter();
-            users.find_map(|one| Some((pvc.as_str(), one, one.pod_with(pvc)?)))
+            users.find_map(|application| Some((pvc.as_str(), application, application.pod_with(pvc)?)))
         })
         .collect();
     // Replicas come first and by ordinal, because they also cover the PVCs that they share.

@@ -177,9 +177,12 @@ fn each_replica_gets_a_test_with_its_own_block_volume_and_the_shared_pvc() {
     assert_eq!(plan.tests.len(), 2);
     for (ordinal, test) in plan.tests.iter().enumerate() {
         assert!(test.summary.contains("/photos, /dev/disk\n"), "{}", test.summary);
-        let own = format!("disk-db-{ordinal}");
+        let pvc_name = format!("disk-db-{ordinal}");
         assert_eq!(
-            stored(test).copies()[own.as_str()].spec.volume_mode.as_deref(),
+            stored(test).copies()[pvc_name.as_str()]
+                .spec
+                .volume_mode
+                .as_deref(),
             Some("Block")
         );
     }
@@ -284,7 +287,7 @@ fn doctor_reports_a_new_pvc_that_no_test_restores() {
     assert!(
         found
             .iter()
-            .any(|one| one.message == "No restore test covers PVC db-1."),
+            .any(|finding| finding.message == "No restore test covers PVC db-1."),
         "{found:?}"
     );
 }

@@ -232,23 +232,23 @@ pub fn pvcs(rows: &[Row<'_>], layout: Layout) -> String {
     }
     let actions: BTreeSet<_> = rows.iter().map(|row| row.action).collect();
     let lines = actions.into_iter().map(|action| {
-        let own = || rows.iter().filter(move |row| row.action == action);
+        let matching_rows = || rows.iter().filter(move |row| row.action == action);
         [
             action.to_owned(),
-            own().count().to_string(),
-            own()
+            matching_rows().count().to_string(),
+            matching_rows()
                 .map(|row| row.namespace)
                 .collect::<BTreeSet<_>>()
                 .len()
                 .to_string(),
             cell(
-                own()
+                matching_rows()
                     .filter_map(|row| row.bytes)
                     .reduce(i64::saturating_add)
                     .map(units::bytes),
             ),
-            time(own().filter_map(|row| row.started).min()),
-            time(own().filter_map(|row| row.started).max()),
+            time(matching_rows().filter_map(|row| row.started).min()),
+            time(matching_rows().filter_map(|row| row.started).max()),
         ]
     });
     let columns = [

@@ -31,7 +31,7 @@ pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
     // A status lists a limited number of namespaces, so each scan can reveal more.
     loop {
         let mut missing = recovery.backups.missing();
-        missing.retain(|own| seen.insert(own.name.clone()));
+        missing.retain(|namespace| seen.insert(namespace.name.clone()));
         if missing.is_empty() {
             return Ok(());
         }
@@ -41,38 +41,38 @@ pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
                 .say("Their policies and earlier backups are known only once the namespaces exist.");
         }
         let mut created = BTreeSet::new();
-        for own in choose(recovery, missing)? {
+        for namespace in choose(recovery, missing)? {
             match create(
-                &connection.in_namespace(&own.name),
-                recovery.consent.root.contains(&own.name),
+                &connection.in_namespace(&namespace.name),
+                recovery.consent.root.contains(&namespace.name),
             )
             .await
             {
-                Ok(()) => drop(created.insert(own.name)),
-                Err(error) => recovery.tally.fail(subject(&own), format!("{error:#}")),
+                Ok(()) => drop(created.insert(namespace.name)),
+                Err(error) => recovery.tally.fail(subject(&namespace), format!("{error:#}")),
             }
         }
         if created.is_empty() {
             return Ok(());
         }
         recovery.say(&format!("Created namespace {}.", recovery.layout.names(&created)))?;
-        let has_backups = |own: &_| {
-            catalog(own)
+        let has_backups = |repository: &_| {
+            catalog(repository)
                 .unplaced_namespaces
                 .iter()
-                .any(|own| created.contains(&own.name))
+                .any(|namespace| created.contains(&namespace.name))
         };
         recovery.backups.scan(connection, args, has_backups).await?;
         recovery.backups = Backups::list(connection, args).await?;
-        for own in recovery
+        for namespace in recovery
             .backups
             .missing()
             .iter()
-            .filter(|own| created.contains(&own.name))
+            .filter(|namespace| created.contains(&namespace.name))
         {
             let doctor = Command::new("doctor").all_namespaces();
             let reason = format!("The repository has not listed the backups. To find out why:\n    {doctor}");
-            recovery.tally.fail(subject(own), reason);
+            recovery.tally.fail(subject(namespace), reason);
         }
         recovery.consent.namespaces.extend(created);
     }
@@ -86,42 +86,43 @@ fn subject(namespace: &UnplacedNamespace) -> Subject<'_> {
 fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Result<Vec<UnplacedNamespace>> {
     let last = recovery.backups.last_plausible(recovery.args);
     let mut chosen = Vec::new();
-    for own in missing {
-        let ended_at = choice::lags(own.start_time, own.previous_start_time, last).then_some(own.start_time);
-        let accepted_in = recovery.backups.accepted_in(&own);
+    for namespace in missing {
+        let ended_at = choice::lags(namespace.start_time, namespace.previous_start_time, last)
+            .then_some(namespace.start_time);
+        let accepted_in = recovery.backups.accepted_in(&namespace);
         if !accepted_in.is_empty() && recovery.args.namespaces.all_namespaces {
             recovery
                 .tally
-                .skip(subject(&own), "A user has accepted the loss.");
+                .skip(subject(&namespace), "A user has accepted the loss.");
         } else if !accepted_in.is_empty() {
             // In a new namespace, each PVC would inherit the acceptance and be left out.
             let reason = format!(
                 "A user has accepted the loss. To restore it anyway, first withdraw the acceptance:\n    \
                  kubectl annotate {} {}-",
                 accepted_in.join(" "),
-                health::namespace_key(&own.name)
+                health::namespace_key(&namespace.name)
             );
-            recovery.tally.fail(subject(&own), reason);
-        } else if own.not_allowed {
+            recovery.tally.fail(subject(&namespace), reason);
+        } else if namespace.not_allowed {
             let reason = "The repository's spec.allowedNamespaces excludes it. Add it there, or create it with the \
                           labels that the selector requires.";
-            recovery.tally.fail(subject(&own), reason);
-        } else if questions::includes(recovery, &own.name, own.pvc_count as usize, ended_at)? {
-            chosen.push(own);
+            recovery.tally.fail(subject(&namespace), reason);
+        } else if questions::includes(recovery, &namespace.name, namespace.pvc_count as usize, ended_at)? {
+            chosen.push(namespace);
         }
     }
     let needing = chosen
         .iter()
-        .filter(|own| own.needs_root)
-        .map(|own| own.name.as_str());
+        .filter(|namespace| namespace.needs_root)
+        .map(|namespace| namespace.name.as_str());
     let undecided = questions::allow_root(recovery, needing)?;
     // A repeated command could not correct the owners of the files.
-    for own in chosen.extract_if(.., |own| undecided.contains(&own.name)) {
+    for namespace in chosen.extract_if(.., |namespace| undecided.contains(&namespace.name)) {
         let reason = format!(
             "The backups ask for root. {} To restore without root, create the namespace first.",
             describe::how_to_allow_root()
         );
-        recovery.tally.fail(subject(&own), reason);
+        recovery.tally.fail(subject(&namespace), reason);
     }
     let question = format!(
         "Create {}, and then show the plan?",
@@ -138,12 +139,17 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
         backups,
         ..
     } = recovery;
-    let pvcs: usize = missing.iter().map(|own| own.pvc_count as usize).sum();
+    let pvcs: usize = missing.iter().map(|namespace| namespace.pvc_count as usize).sum();
     let mut text = format!(
         "Missing namespaces: {}. They have backups of {} ({}).\n",
-        layout.names(missing.iter().map(|own| &own.name)),
+        layout.names(missing.iter().map(|namespace| &namespace.name)),
         units::count(pvcs, "PVC"),
-        units::bytes(missing.iter().map(|own| i128::from(own.size_bytes)).sum::<i128>())
+        units::bytes(
+            missing
+                .iter()
+                .map(|namespace| i128::from(namespace.size_bytes))
+                .sum::<i128>()
+        )
     );
     for (_, more) in backups.omitted() {
         text += &format!(
@@ -151,8 +157,11 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
             more.namespaces, more.pvcs
         );
     }
-    let mut details: Vec<_> = backups.shared().flat_map(|own| catalog(own).unplaced).collect();
-    details.retain(|pvc| missing.iter().any(|own| own.name == pvc.namespace));
+    let mut details: Vec<_> = backups
+        .shared()
+        .flat_map(|repository| catalog(repository).unplaced)
+        .collect();
+    details.retain(|pvc| missing.iter().any(|namespace| namespace.name == pvc.namespace));
     // A dry run cannot show the plan, which needs the namespaces.
     if details.len() == pvcs && args.flags.dry_run.is_some() {
         let rows: Vec<_> = details
@@ -164,8 +173,8 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
     text += "Backups do not record the labels, annotations or quotas of a namespace.\n";
     let with_root = missing
         .iter()
-        .filter(|own| own.needs_root || recovery.consent.root.contains(&own.name));
-    let with_root: Vec<_> = with_root.map(|own| own.name.as_str()).collect();
+        .filter(|namespace| namespace.needs_root || recovery.consent.root.contains(&namespace.name));
+    let with_root: Vec<_> = with_root.map(|namespace| namespace.name.as_str()).collect();
     if !with_root.is_empty() {
         text += &format!(
             "If you allow root, namespace {} gets the label {POD_SECURITY_LABEL}=baseline, which rejects privileged \

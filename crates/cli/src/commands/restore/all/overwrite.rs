@@ -28,12 +28,12 @@ pub async fn applications<'p, 'a>(connection: &Connection, plan: &'p Plan<'a>) -
         let Ok(workloads) = workload::find(connection, &[choice.pvc]).await else {
             return vec![all];
         };
-        let own: BTreeSet<_> = workloads.iter().map(Workload::title).collect();
+        let workload_titles: BTreeSet<_> = workloads.iter().map(Workload::title).collect();
         let (titles, choices): (Vec<_>, Vec<_>) = groups
-            .extract_if(.., |(other, _)| !other.is_disjoint(&own))
+            .extract_if(.., |(other, _)| !other.is_disjoint(&workload_titles))
             .unzip();
         groups.push((
-            titles.into_iter().flatten().chain(own).collect(),
+            titles.into_iter().flatten().chain(workload_titles).collect(),
             [choices.concat(), vec![choice]].concat(),
         ));
     }
@@ -102,7 +102,7 @@ pub async fn report_stopped(recovery: &Recovery<'_>, plan: &Plan<'_>) {
     let pvcs: Vec<_> = plan
         .choices(|action| action == Action::Keep)
         .iter()
-        .map(|own| own.pvc)
+        .map(|choice| choice.pvc)
         .collect();
     let workloads = workload::find(&recovery.connection.in_namespace(plan.name()), &pvcs).await;
     for workload in workloads.unwrap_or_default() {

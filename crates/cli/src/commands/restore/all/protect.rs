@@ -185,10 +185,10 @@ fn schedule_state(lost: &LostPolicy<'_>, namespace: &str) -> State {
     } else {
         None
     };
-    match tool.or(record.schedules.iter().find_map(|own| own.managed_by)) {
+    match tool.or(record.schedules.iter().find_map(|schedule| schedule.managed_by)) {
         Some(tool) => State::LeftTo(tool.name()),
         None if record.schedules.is_empty() => State::Unscheduled,
-        None if record.schedules.iter().all(|own| own.suspend) => State::Suspended(
+        None if record.schedules.iter().all(|schedule| schedule.suspend) => State::Suspended(
             Command::new("resume")
                 .arg(format!("schedule/{}", record.policy))
                 .namespace(namespace)
@@ -225,7 +225,7 @@ fn protect_commands(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namesp
     for choice in choices {
         // A policy with the same name continues the same history.
         let (username, _) = choice::owner(choice.snapshot);
-        let name = word(username).filter(|name| policies.iter().all(|own| own.name_any() != *name));
+        let name = word(username).filter(|name| policies.iter().all(|policy| policy.name_any() != *name));
         lost.entry(name.unwrap_or(choice.pvc))
             .or_default()
             .push(choice.pvc);

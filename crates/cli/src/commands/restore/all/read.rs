@@ -202,8 +202,8 @@ impl Backups {
             .snapshots
             .values()
             .flatten()
-            .filter(|own| snapshots::is_default_candidate(own));
-        let unlisted = this.missing().into_iter().map(|own| own.start_time);
+            .filter(|snapshot| snapshots::is_default_candidate(snapshot));
+        let unlisted = this.missing().into_iter().map(|namespace| namespace.start_time);
         this.newest = listed
             .filter_map(snapshots::started)
             .chain(unlisted)
@@ -214,30 +214,34 @@ impl Backups {
 
     /// The repository of a backup, if the user may read it.
     pub fn repository_of(&self, backup: &Snapshot) -> Option<&AnyObject> {
-        self.repositories.iter().find(|own| is_in(backup, own))
+        self.repositories
+            .iter()
+            .find(|repository| is_in(backup, repository))
     }
 
     /// The ClusterRepositories.
     pub fn shared(&self) -> impl Iterator<Item = &AnyObject> {
         self.repositories
             .iter()
-            .filter(|own| own.kind.is::<ClusterRepository>())
+            .filter(|repository| repository.kind.is::<ClusterRepository>())
     }
 
     /// The namespaces that have to be created or allowed before their backups get Snapshots.
     pub fn missing(&self) -> Vec<UnplacedNamespace> {
         let mut all: Vec<_> = self
             .shared()
-            .flat_map(|own| catalog(own).unplaced_namespaces)
+            .flat_map(|repository| catalog(repository).unplaced_namespaces)
             .collect();
         // A name with a dot has the suffix of another cluster.
-        all.retain(|own| !own.name.contains('.') && self.scope.iter().all(|name| *name == own.name));
+        all.retain(|namespace| {
+            !namespace.name.contains('.') && self.scope.iter().all(|name| *name == namespace.name)
+        });
         // Several repositories usually have backups of the same PVCs.
-        all.sort_by_key(|own| {
+        all.sort_by_key(|namespace| {
             (
-                own.name.clone(),
-                own.not_allowed,
-                std::cmp::Reverse(own.start_time),
+                namespace.name.clone(),
+                namespace.not_allowed,
+                std::cmp::Reverse(namespace.start_time),
             )
         });
         all.dedup_by(|a, b| a.name == b.name);
@@ -250,7 +254,7 @@ impl Backups {
             return Vec::new();
         }
         self.shared()
-            .filter_map(|own| Some((own.name_any(), catalog(own).unplaced_omitted?)))
+            .filter_map(|repository| Some((repository.name_any(), catalog(repository).unplaced_omitted?)))
             .collect()
     }
 
@@ -262,10 +266,13 @@ impl Backups {
     /// The repositories in which a user has accepted the loss of the namespace since its newest backup.
     pub fn accepted_in(&self, namespace: &UnplacedNamespace) -> Vec<String> {
         let key = health::namespace_key(&namespace.name);
-        let accepted_at = |own: &AnyObject| own.annotations().get(&key)?.parse::<Timestamp>().ok();
+        let accepted_at =
+            |repository: &AnyObject| repository.annotations().get(&key)?.parse::<Timestamp>().ok();
         self.shared()
-            .filter(|own| accepted_at(own) > Some(namespace.start_time))
-            .map(|own| own.object_name().to_string())
+            .filter(|repository| {
+                accepted_at(repository).is_some_and(|accepted| accepted > namespace.start_time)
+            })
+            .map(|repository| repository.object_name().to_string())
             .collect()
     }
 
@@ -273,8 +280,8 @@ impl Backups {
     pub fn is_fallback(&self, namespace: &str) -> bool {
         let mut catalogs = self
             .shared()
-            .filter_map(|own| own.repository_spec()?.catalog.as_ref());
-        catalogs.any(|own| own.fallback_namespace.as_deref() == Some(namespace))
+            .filter_map(|repository| repository.repository_spec()?.catalog.as_ref());
+        catalogs.any(|catalog| catalog.fallback_namespace.as_deref() == Some(namespace))
     }
 
     /// Explains which backups are left out because of their hostname's suffix. Empty if there are none.
@@ -345,7 +352,10 @@ impl Backups {
             tally.fail(Subject::Repository(&name, more.pvcs as usize), reason);
         }
         // A cluster that has its own name shares the repository on purpose. One without may have lost its name.
-        for repository in self.shared().filter(|own| cluster_name(own).is_none()) {
+        for repository in self
+            .shared()
+            .filter(|repository| cluster_name(repository).is_none())
+        {
             let pvcs: usize = pvcs_by_suffix(repository, self.scope.as_deref()).values().sum();
             if pvcs > 0 && !self.ran_beside_named_clusters(repository) {
                 let reason = "It has backups of a named cluster, and this cluster has no name. Set \
@@ -381,8 +391,8 @@ impl Backups {
         wanted: impl Fn(&AnyObject) -> bool,
     ) -> Result<()> {
         let deadline = args.flags.deadline();
-        let scans =
-            stream::iter(self.repositories.iter().filter(|own| wanted(own))).map(|repository| async move {
+        let scans = stream::iter(self.repositories.iter().filter(|repository| wanted(repository))).map(
+            |repository| async move {
                 if args.flags.dry_run.is_some() || catalog(repository).last_refresh_at.is_none() {
                     scan::wait_for(connection, repository.clone(), deadline)
                         .await
@@ -390,7 +400,8 @@ impl Backups {
                 } else {
                     scan::request(connection, repository, deadline).await.map(drop)
                 }
-            });
+            },
+        );
         scans.buffer_unordered(PARALLEL_NAMESPACES).try_collect().await
     }
 
@@ -403,15 +414,24 @@ impl Backups {
             let init = Command::new("init URL --existing --password-file FILE");
             (format!("namespace {namespace}"), init.namespace(namespace))
         };
-        let own = self.repositories.iter().filter(|own| own.kind.is::<Repository>());
-        let unplaced: Vec<_> = own.flat_map(|repository| catalog(repository).unplaced).collect();
+        let namespaced = self
+            .repositories
+            .iter()
+            .filter(|repository| repository.kind.is::<Repository>());
+        let unplaced: Vec<_> = namespaced
+            .flat_map(|repository| catalog(repository).unplaced)
+            .collect();
         let other_clusters = self.describe_other_clusters();
         let advice = match elsewhere::describe(connection, &unplaced).await {
             Some(owners) => owners,
             None if !other_clusters.is_empty() => other_clusters,
             None if self.repositories.is_empty() => format!("To connect to a repository:\n    {init}"),
             None => {
-                let names: Vec<_> = self.repositories.iter().map(|own| own.name_any()).collect();
+                let names: Vec<_> = self
+                    .repositories
+                    .iter()
+                    .map(|repository| repository.name_any())
+                    .collect();
                 format!(
                     "Check the URL of repository {}, and which namespaces it allows.",
                     names.join(", ")
@@ -435,11 +455,11 @@ fn cluster_name(repository: &AnyObject) -> Option<&str> {
 /// Counts the PVCs whose backups had another cluster's suffix in the last scan, in one namespace or (`None`) in all.
 fn pvcs_by_suffix(repository: &AnyObject, scope: Option<&str>) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::<String, usize>::new();
-    for own in catalog(repository).unplaced_namespaces {
-        if let Some((namespace, suffix)) = own.name.split_once('.')
+    for unplaced in catalog(repository).unplaced_namespaces {
+        if let Some((namespace, suffix)) = unplaced.name.split_once('.')
             && scope.is_none_or(|name| name == namespace)
         {
-            *counts.entry(suffix.to_owned()).or_default() += own.pvc_count as usize;
+            *counts.entry(suffix.to_owned()).or_default() += unplaced.pvc_count as usize;
         }
     }
     counts
@@ -447,18 +467,18 @@ fn pvcs_by_suffix(repository: &AnyObject, scope: Option<&str>) -> BTreeMap<Strin
 
 /// Whether the backup is in the repository.
 pub fn is_in(backup: &Snapshot, repository: &AnyObject) -> bool {
-    snapshots::repository_ref(backup)
-        .is_some_and(|own| own.kind.as_str() == repository.kind.name && own.name == repository.name_any())
-        && repository
-            .namespace()
-            .is_none_or(|own| Some(own) == backup.namespace())
+    snapshots::repository_ref(backup).is_some_and(|reference| {
+        reference.kind.as_str() == repository.kind.name && reference.name == repository.name_any()
+    }) && repository
+        .namespace()
+        .is_none_or(|namespace| Some(namespace) == backup.namespace())
 }
 
 /// The repositories that a namespace can use and that the user may list. For `None`, all repositories. Also returns
 /// whether the user was forbidden to list ClusterRepositories.
 async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<(Vec<AnyObject>, bool)> {
-    let own = objects::list::<Repository>(connection, scope, None).await?;
-    let mut all = own
+    let namespaced = objects::list::<Repository>(connection, scope, None).await?;
+    let mut all = namespaced
         .into_iter()
         .map(AnyObject::try_from)
         .collect::<Result<Vec<_>>>()?;

@@ -30,9 +30,9 @@ pub struct Takeover<'a> {
 pub fn describe(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> String {
     let automatic = plan(recovery, plans)
         .into_iter()
-        .filter(|own| own.follows_from_answer);
+        .filter(|takeover| takeover.follows_from_answer);
     let effects: BTreeSet<_> = automatic
-        .map(|own| format!(" If it is gone, this cluster will {}.", own.effect))
+        .map(|takeover| format!(" If it is gone, this cluster will {}.", takeover.effect))
         .collect();
     effects.into_iter().collect()
 }
@@ -67,9 +67,9 @@ pub fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<
         }
         // A Restic repository records no owner, so `init --existing` leaves maintenance to whoever created it. Recorded
         // settings show that this was Holdfast, and not a tool that still runs.
-        let is_ours = backups
-            .iter()
-            .any(|own| snapshots::discovered(own).is_some_and(|own| own.protection.is_some()));
+        let is_ours = backups.iter().any(|backup| {
+            snapshots::discovered(backup).is_some_and(|discovered| discovered.protection.is_some())
+        });
         let is_unmaintained =
             |spec: &&RepositorySpec| spec.engine == Engine::Restic && spec.maintenance.is_none();
         if is_ours && let Some(spec) = repository.repository_spec().filter(is_unmaintained) {
@@ -93,7 +93,7 @@ pub fn restored_from<'a>(repository: &AnyObject, plans: &[Plan<'a>]) -> Vec<&'a 
     let namespace = repository.namespace();
     let users = plans
         .iter()
-        .filter(|plan| namespace.iter().all(|own| own == plan.name()));
+        .filter(|plan| namespace.iter().all(|name| name == plan.name()));
     let backups = users.flat_map(Plan::restored).map(|choice| choice.snapshot);
     backups.filter(|backup| is_in(backup, repository)).collect()
 }

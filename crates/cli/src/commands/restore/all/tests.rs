@@ -211,7 +211,7 @@ async fn recovery_does_not_wait_for_delayed_scans_and_scans_once_for_all_namespa
     assert!(
         env.list("snapshots")
             .iter()
-            .all(|own| own["spec"]["policyRef"]["name"] == "wiki")
+            .all(|snapshot| snapshot["spec"]["policyRef"]["name"] == "wiki")
     );
 }
 
@@ -531,7 +531,7 @@ async fn confirmed_retention_leaves_no_backup_without_a_policy() {
     assert!(
         env.list("snapshots")
             .iter()
-            .all(|own| own["spec"]["policyRef"]["name"] == "wiki")
+            .all(|snapshot| snapshot["spec"]["policyRef"]["name"] == "wiki")
     );
 }
 

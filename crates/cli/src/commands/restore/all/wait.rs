@@ -65,11 +65,11 @@ impl Waiter {
     /// The state of a Restore that is blocked, or else of one that is writing, or else of the oldest.
     pub fn message(&self) -> String {
         let pending = self.0.borrow();
-        let restores = pending.iter().map(|own| &own.restore);
-        let first = restores.min_by_key(|own| {
+        let restores = pending.iter().map(|entry| &entry.restore);
+        let first = restores.min_by_key(|restore| {
             (
-                runs::obstacle(own.conditions()).is_none(),
-                own.progress().is_none(),
+                runs::obstacle(restore.conditions()).is_none(),
+                restore.progress().is_none(),
             )
         });
         first.map_or_else(String::new, |restore| {

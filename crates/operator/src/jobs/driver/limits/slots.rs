@@ -142,8 +142,8 @@ pub(super) struct Capacity<'a> {
 impl Capacity<'_> {
     /// Returns how a Job of `namespace` would be counted, or the limit that it has to wait for.
     pub fn admit(&self, namespace: &str) -> Result<Slot, Blocked> {
-        let own = || self.slots.iter().filter(|slot| slot.namespace == namespace);
-        let class = if self.request.is_rollback && own().all(|slot| slot.class != Class::Rollback) {
+        let in_namespace = || self.slots.iter().filter(|slot| slot.namespace == namespace);
+        let class = if self.request.is_rollback && in_namespace().all(|slot| slot.class != Class::Rollback) {
             Class::Rollback
         } else {
             self.check_repository()?;
@@ -151,12 +151,12 @@ impl Capacity<'_> {
         };
         let central_operation = self.repository.central.then_some(self.request.operation);
         if central_operation.is_some() {
-            let same = own().filter(|slot| slot.central_operation == central_operation);
+            let same = in_namespace().filter(|slot| slot.central_operation == central_operation);
             central::check_slots(self.ctx, same.count())?;
         }
         if let Some((limit @ 2.., field)) = class.limit(self.repository)
             && self.repository.key.namespace().is_none()
-            && own()
+            && in_namespace()
                 .filter(|slot| slot.is_in(self.ctx, self.repository, class))
                 .count()
                 >= limit - 1

@@ -190,7 +190,7 @@ fn only_listed_secrets_are_readable() -> Result<()> {
         json!(["holdfast-system", ["holdfast-tls"]]),
         json!(["shop", ["a", "b"]]),
     ];
-    if found.len() != wanted.len() || wanted.iter().any(|one| !found.contains(one)) {
+    if found.len() != wanted.len() || wanted.iter().any(|rule| !found.contains(rule)) {
         bail!("the Secrets that are read are {found:?}");
     }
     Ok(())

@@ -101,7 +101,7 @@ impl<'a> Applications<'a> {
         proxy.stall_large_downloads(move |bucket| {
             volumes
                 .iter()
-                .any(|(own, volume)| own == bucket && is_partly_restored(volume))
+                .any(|(volume_bucket, volume)| volume_bucket == bucket && is_partly_restored(volume))
         });
         let (plugin, kubeconfig) = (&self.env.plugin, &site.running.kubeconfig());
         let namespace = &self.namespace;

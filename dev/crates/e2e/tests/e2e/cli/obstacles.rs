@@ -48,9 +48,9 @@ async fn scheduled_backup_runs_once_its_pod_has_room() -> Result<()> {
         let all = scenario.snapshots().await?;
         let retried = all
             .iter()
-            .find(|one| one.status.iter().any(|status| status.interrupted.is_some()));
-        Ok(retried.map_or(Poll::Pending("no retry yet".into()), |one| {
-            Poll::Ready(one.name_any())
+            .find(|snapshot| snapshot.status.iter().any(|status| status.interrupted.is_some()));
+        Ok(retried.map_or(Poll::Pending("no retry yet".into()), |snapshot| {
+            Poll::Ready(snapshot.name_any())
         }))
     })
     .await?;

@@ -39,7 +39,7 @@ async fn root_application() -> Result<(Scenario, User)> {
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
-async fn one_refusal_settles_root_access() -> Result<()> {
+async fn one_refusal_decides_root_access() -> Result<()> {
     let (scenario, user) = root_application().await?;
     user.follow_remedy(&scenario, &format!("{PROTECT} --yes"), "Nothing was changed")
         .await?;
@@ -71,7 +71,7 @@ async fn one_refusal_settles_root_access() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
-async fn one_question_settles_root_access() -> Result<()> {
+async fn one_question_decides_root_access() -> Result<()> {
     let (scenario, _) = root_application().await?;
     let command = format!("{} {PROTECT} -n {}", plugin()?.display(), scenario.namespace);
     // `script` provides a terminal.

@@ -245,7 +245,8 @@ impl Shared {
             self.alice.ns(),
             self.bob.ns()
         );
-        let own = format!("kubectl -n {CENTRAL} get jobs,volumesnapshotcontents -o name -l '{tenants}'");
+        let list_central =
+            format!("kubectl -n {CENTRAL} get jobs,volumesnapshotcontents -o name -l '{tenants}'");
         let columns = "custom-columns=:.kind,:.metadata.name,:.metadata.ownerReferences[0].name,\
             :.spec.claimRef.namespace,:.spec.volumeSnapshotRef.namespace";
         let kinds = "pvc,volumesnapshots,pv,volumesnapshotcontents";
@@ -255,7 +256,7 @@ impl Shared {
         )
         .await?;
         let others = all.lines().filter(|line| line.contains(&self.name));
-        Ok(run(&self.lab, &own).await? + &others.into_iter().collect::<Vec<_>>().join("\n"))
+        Ok(run(&self.lab, &list_central).await? + &others.into_iter().collect::<Vec<_>>().join("\n"))
     }
 
     async fn diagnose(&self) -> String {

@@ -365,7 +365,8 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
     eventually("the held Snapshots to be replaced", || async {
         let all = scenario.recorded().await?;
         ensure!(
-            all.iter().all(|one| one.metadata.deletion_timestamp.is_none()),
+            all.iter()
+                .all(|snapshot| snapshot.metadata.deletion_timestamp.is_none()),
             "{all:?}"
         );
         Ok(())

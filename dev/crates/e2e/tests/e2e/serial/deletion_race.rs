@@ -139,7 +139,9 @@ async fn round(
                 .filter(|s| s.uid().is_some_and(|uid| ours.contains(&uid)));
             Ok(match left.clone().next() {
                 None => Poll::Ready(()),
-                Some(one) => Poll::Pending(format!("{} remain; {}", left.count(), blocked_reason(one))),
+                Some(snapshot) => {
+                    Poll::Pending(format!("{} remain; {}", left.count(), blocked_reason(snapshot)))
+                }
             })
         },
     )
@@ -154,8 +156,8 @@ async fn round(
         "round {n}: finalizer removed but snapshot still listed: {over:?}"
     );
 
-    for one in &wanted {
-        scenario.succeeded_within(&one.name, LIMIT).await?;
+    for snapshot in &wanted {
+        scenario.succeeded_within(&snapshot.name, LIMIT).await?;
     }
     let whole = started.elapsed();
     kept.extend(recorded(scenario, &wanted).await?);

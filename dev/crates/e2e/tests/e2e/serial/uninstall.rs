@@ -145,15 +145,19 @@ async fn crd_deletion_keeps_the_data() -> Result<()> {
 
 /// Waits until the policy has adopted all five snapshots.
 async fn adopted(scenario: &Scenario) -> Result<BTreeSet<Revision>> {
-    let is_taken_over = |one: &Snapshot| {
-        let status = one.status.as_ref();
+    let is_taken_over = |snapshot: &Snapshot| {
+        let status = snapshot.status.as_ref();
         status.is_some_and(|s| s.origin == Some(Origin::Adopted) && s.phase == Some(SnapshotPhase::Succeeded))
-            && one.spec.policy_ref.as_ref().is_some_and(|p| p.name == POLICY)
+            && snapshot
+                .spec
+                .policy_ref
+                .as_ref()
+                .is_some_and(|p| p.name == POLICY)
     };
     // Adoption waits for a delayed scan.
     until("the policy to take over all five", TIMEOUT, || async {
         let all = scenario.snapshots().await?;
-        let taken = all.iter().filter(|one| is_taken_over(one)).count();
+        let taken = all.iter().filter(|snapshot| is_taken_over(snapshot)).count();
         Ok(if taken == 5 && all.len() == 5 {
             Poll::Ready(revisions(&all))
         } else {
@@ -169,7 +173,7 @@ type Revision = (String, Option<String>, Option<i64>);
 /// Detects recreated or edited objects. resourceVersion would also change on status updates.
 fn revisions(all: &[Snapshot]) -> BTreeSet<Revision> {
     all.iter()
-        .map(|one| (one.name_any(), one.uid(), one.metadata.generation))
+        .map(|object| (object.name_any(), object.uid(), object.metadata.generation))
         .collect()
 }
 

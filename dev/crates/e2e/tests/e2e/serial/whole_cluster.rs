@@ -67,8 +67,8 @@ async fn two_commands_protect_every_namespace_and_two_recover_them() -> Result<(
     );
     user.expect(&format!("{init} --wait=false"), 0, "can obtain these keys")
         .await?;
-    let own = [&shop.namespace, &blog.namespace, &system.namespace];
-    let patch = json!({ "spec": { "allowedNamespaces": { "all": null, "list": own } } });
+    let namespaces = [&shop.namespace, &blog.namespace, &system.namespace];
+    let patch = json!({ "spec": { "allowedNamespaces": { "all": null, "list": namespaces } } });
     shop.kubectl(&format!("patch kopiacrepo/{name} --type=merge -p '{patch}'"))
         .await?;
     user.expect(&init, 0, "kubectl holdfast protect --all -A").await?;
