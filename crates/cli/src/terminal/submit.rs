@@ -32,8 +32,8 @@ pub struct Flags {
     #[arg(long)]
     pub name: Option<String>,
     /// Create nothing. Add -o yaml to print the manifest; `server` also runs admission checks.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_parser = ["client", "server"], value_name = "MODE")]
-    pub dry_run: Option<String>,
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_enum, value_name = "MODE")]
+    pub dry_run: Option<DryRun>,
     /// Wait for the result. Interrupting the wait does not cancel the work.
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = clap::ArgAction::Set, value_name = "BOOL")]
     pub wait: bool,
@@ -43,6 +43,13 @@ pub struct Flags {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     pub output: Output,
+}
+
+/// Where a dry run checks the object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum DryRun {
+    Client,
+    Server,
 }
 
 impl Flags {
@@ -71,7 +78,7 @@ impl Flags {
         let mut manifests = Vec::new();
         for object in objects {
             validate(object)?;
-            if self.dry_run.as_deref() == Some("server") {
+            if self.dry_run == Some(DryRun::Server) {
                 create(connection, object, true).await?;
             }
             lines.push_str(&format!("{} created (dry run)\n", title(object)));

@@ -24,11 +24,63 @@ pub const VARIABLES: [&str; 5] = ["namespace", "policyName", "labels", "annotati
 /// Internal alias for the variable `namespace`, which is a reserved word in CEL.
 const NAMESPACE_ALIAS: &str = "__namespace__";
 
+/// Why an expression was rejected. The caller prefixes the message with the field path.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ExpressionError {
+    /// The expression has only whitespace.
+    #[error("is empty: remove the field or enter a CEL expression")]
+    Empty,
+    /// The length exceeds [`MAX_BYTES`].
+    #[error("has {0} bytes, at most {MAX_BYTES} are allowed")]
+    TooLong(usize),
+    /// The number of operators exceeds [`MAX_OPERATORS`].
+    #[error(
+        "has {0} operators, dots and brackets, at most {MAX_OPERATORS} are allowed: simplify the expression"
+    )]
+    TooManyOperators(usize),
+    /// The nesting exceeds [`MAX_DEPTH`].
+    #[error("nests brackets and conditionals (? :) deeper than {MAX_DEPTH}: simplify the expression")]
+    TooDeep,
+    /// The expression has text that would defeat the aliasing of `namespace`.
+    #[error("must not contain triple quotes or {NAMESPACE_ALIAS}")]
+    ReservedText,
+    /// The parser rejected the expression.
+    #[error("is not valid CEL: {0}")]
+    Syntax(String),
+    /// The expression has a comprehension, whose cost has no bound.
+    #[error(
+        "uses a loop (all, exists, exists_one, map, filter), which is not supported: look up the label by its key"
+    )]
+    Loop,
+    /// The expression uses a variable that its field does not define.
+    #[error("uses the unknown variable {name}; available variables: {available}")]
+    UnknownVariable {
+        /// The first unknown variable, in alphabetical order.
+        name: String,
+        /// The defined variables, separated by commas.
+        available: String,
+    },
+    /// The result has another type than the field needs.
+    #[error("must return a {expected}, but returns a {actual}")]
+    WrongType {
+        /// The CEL type that the field needs.
+        expected: &'static str,
+        /// The CEL type of the result.
+        actual: String,
+    },
+    /// The evaluation failed, for example because a label is missing.
+    #[error("cannot be evaluated: {0}")]
+    Evaluation(String),
+    /// The CEL library panicked.
+    #[error("could not be processed by the CEL library: rewrite the expression")]
+    Panicked,
+}
+
 /// Validates an expression without evaluating it.
 ///
 /// # Errors
-/// If the expression is invalid or exceeds a limit. The caller prefixes the message with the field path.
-pub fn check(text: &str) -> Result<(), String> {
+/// If the expression is invalid or exceeds a limit.
+pub fn check(text: &str) -> Result<(), ExpressionError> {
     catch_panic(|| read(text, &Arc::new(Env::stdlib()), &VARIABLES).map(drop))
 }
 
@@ -43,7 +95,7 @@ pub fn references_variable(text: &str, variable: &str) -> bool {
 ///
 /// # Errors
 /// As for [`check`], or if evaluation fails or does not return a string.
-pub fn evaluate(text: &str, policy: &PolicyContext<'_>) -> Result<String, String> {
+pub fn evaluate(text: &str, policy: &PolicyContext<'_>) -> Result<String, ExpressionError> {
     catch_panic(|| {
         let env = Arc::new(Env::stdlib());
         let program = read(text, &env, &VARIABLES)?;
@@ -55,14 +107,20 @@ pub fn evaluate(text: &str, policy: &PolicyContext<'_>) -> Result<String, String
         context.add_variable_from_value("annotations", map(policy.annotations));
         match program.execute(&context) {
             Ok(Value::String(value)) => Ok(value.as_str().to_owned()),
-            Ok(other) => Err(format!("must return a string, but returns a {}", other.type_of())),
-            Err(error) => Err(format!("cannot be evaluated: {}", one_line(&error.to_string()))),
+            Ok(other) => Err(ExpressionError::WrongType {
+                expected: "string",
+                actual: other.type_of().to_string(),
+            }),
+            Err(error) => Err(ExpressionError::Evaluation(one_line(&error.to_string()))),
         }
     })
 }
 
 /// Evaluates a boolean expression over the named values, with the same limits as [`evaluate`].
-pub(crate) fn evaluate_bool(text: &str, variables: &[(&'static str, Value)]) -> Result<bool, String> {
+pub(crate) fn evaluate_bool(
+    text: &str,
+    variables: &[(&'static str, Value)],
+) -> Result<bool, ExpressionError> {
     catch_panic(|| {
         let env = Arc::new(Env::stdlib());
         let names: Vec<&str> = variables.iter().map(|(name, _)| *name).collect();
@@ -73,8 +131,11 @@ pub(crate) fn evaluate_bool(text: &str, variables: &[(&'static str, Value)]) -> 
         }
         match program.execute(&context) {
             Ok(Value::Bool(value)) => Ok(value),
-            Ok(other) => Err(format!("must return a bool, but returns a {}", other.type_of())),
-            Err(error) => Err(format!("cannot be evaluated: {}", one_line(&error.to_string()))),
+            Ok(other) => Err(ExpressionError::WrongType {
+                expected: "bool",
+                actual: other.type_of().to_string(),
+            }),
+            Err(error) => Err(ExpressionError::Evaluation(one_line(&error.to_string()))),
         }
     })
 }
@@ -88,47 +149,33 @@ fn map(entries: Option<&BTreeMap<String, String>>) -> HashMap<String, String> {
 }
 
 /// Converts a panic in the CEL library into an error.
-fn catch_panic<T>(operation: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|_| {
-        Err("could not be processed by the CEL library: rewrite the expression".to_owned())
-    })
+fn catch_panic<T>(operation: impl FnOnce() -> Result<T, ExpressionError>) -> Result<T, ExpressionError> {
+    catch_unwind(AssertUnwindSafe(operation)).unwrap_or(Err(ExpressionError::Panicked))
 }
 
-fn read(text: &str, env: &Arc<Env>, variables: &[&str]) -> Result<Program, String> {
+fn read(text: &str, env: &Arc<Env>, variables: &[&str]) -> Result<Program, ExpressionError> {
     if text.trim().is_empty() {
-        return Err("is empty: remove the field or enter a CEL expression".to_owned());
+        return Err(ExpressionError::Empty);
     }
     if text.len() > MAX_BYTES {
-        return Err(format!(
-            "has {} bytes, at most {MAX_BYTES} are allowed",
-            text.len()
-        ));
+        return Err(ExpressionError::TooLong(text.len()));
     }
     let signs = text.chars().filter(|c| ".+-*/%<>=!&|?:[]{}(),".contains(*c));
     let operators = signs.count() + count_in_operators(text);
     if operators > MAX_OPERATORS {
-        return Err(format!(
-            "has {operators} operators, dots and brackets, at most {MAX_OPERATORS} are allowed: \
-             simplify the expression"
-        ));
+        return Err(ExpressionError::TooManyOperators(operators));
     }
     if depth(text) > MAX_DEPTH {
-        return Err(format!(
-            "nests brackets and conditionals (? :) deeper than {MAX_DEPTH}: simplify the expression"
-        ));
+        return Err(ExpressionError::TooDeep);
     }
     if text.contains("'''") || text.contains("\"\"\"") || text.contains(NAMESPACE_ALIAS) {
-        return Err(format!("must not contain triple quotes or {NAMESPACE_ALIAS}"));
+        return Err(ExpressionError::ReservedText);
     }
     let program = env
         .compile(&alias_namespace(text))
-        .map_err(|error| format!("is not valid CEL: {}", one_line(&error.to_string())))?;
+        .map_err(|error| ExpressionError::Syntax(one_line(&error.to_string())))?;
     if has_loop(program.expression()) {
-        return Err(
-            "uses a loop (all, exists, exists_one, map, filter), which is not supported: look up the \
-         label by its key"
-                .to_owned(),
-        );
+        return Err(ExpressionError::Loop);
     }
     let references = program.references();
     let mut unknown: Vec<&str> = references
@@ -145,10 +192,10 @@ fn read(text: &str, env: &Arc<Env>, variables: &[&str]) -> Result<Program, Strin
         .collect();
     unknown.sort_unstable();
     if let Some(unknown) = unknown.first() {
-        return Err(format!(
-            "uses the unknown variable {unknown}; available variables: {}",
-            variables.join(", ")
-        ));
+        return Err(ExpressionError::UnknownVariable {
+            name: (*unknown).to_owned(),
+            available: variables.join(", "),
+        });
     }
     Ok(program)
 }

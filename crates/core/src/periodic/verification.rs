@@ -42,7 +42,7 @@ pub fn check_success(text: &str, run: &Passed<'_>) -> Result<(), String> {
     let problem = match expression::evaluate_bool(text, &variables) {
         Ok(true) => return Ok(()),
         Ok(false) => "is false".to_owned(),
-        Err(error) => error,
+        Err(error) => error.to_string(),
     };
     let show = |count: Option<u64>| count.map_or_else(|| "unknown".to_owned(), |n| n.to_string());
     Err(format!(

@@ -274,7 +274,10 @@ fn in_operator_counts_toward_limit() {
             let count = 1024 / chain.len() - 1;
             let text = format!("{}1", chain.repeat(count));
             let error = expression::check(&text).unwrap_err();
-            assert!(error.contains("operators, dots and brackets"), "{error}");
+            assert!(
+                matches!(error, expression::ExpressionError::TooManyOperators(_)),
+                "{error}"
+            );
             let within = format!("{}1", chain.repeat(8));
             assert!(
                 expression::evaluate(&within, &context).is_err(),

@@ -8,10 +8,11 @@ use super::{Args, CLEAR_TEXT_WARNING};
 use crate::client::connect;
 use crate::client::manifest::Manifest;
 use crate::protection::mover_resources;
+use crate::terminal::submit::DryRun;
 
 /// Whether to use [`preview`]. With a kubeconfig, a dry run asks the cluster, so that it never prints a second password.
 pub fn applies(connection: &connect::Args, args: &Args) -> bool {
-    args.flags.dry_run.as_deref() == Some("client") && !connection.is_configured()
+    args.flags.dry_run == Some(DryRun::Client) && !connection.is_configured()
 }
 
 /// Returns the manifests for a namespace that has neither the Repository nor its Secrets.

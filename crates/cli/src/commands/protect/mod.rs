@@ -31,7 +31,7 @@ use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::output::print;
 use crate::terminal::restore_test::run_tests;
-use crate::terminal::submit::Flags;
+use crate::terminal::submit::{DryRun, Flags};
 use crate::terminal::{prompt, quota, scan};
 use crate::workloads::pvc_group::{self, Group};
 use plan::PolicyPlan;
@@ -85,8 +85,8 @@ pub struct Args {
     #[arg(long, value_name = "PERIOD=COUNT", value_delimiter = ',')]
     keep: Vec<String>,
     /// How to read the volume. Defaults to snapshot if its storage supports that, and else direct.
-    #[arg(long, value_name = "METHOD", value_parser = ["snapshot", "clone", "direct"], ignore_case = true)]
-    copy_method: Option<String>,
+    #[arg(long, value_name = "METHOD", value_enum, ignore_case = true)]
+    copy_method: Option<CopyMethodArg>,
     /// Whether to back up as root, which the namespace must allow. Defaults to true if the application may need it.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     privileged: Option<bool>,
@@ -97,6 +97,13 @@ pub struct Args {
     yes: bool,
     #[command(flatten)]
     flags: Flags,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum CopyMethodArg {
+    Snapshot,
+    Clone,
+    Direct,
 }
 
 impl Args {
@@ -114,10 +121,10 @@ impl Args {
 
     /// The value of `--copy-method`, and what a backup then reads.
     fn copy_method(&self) -> Option<(CopyMethod, &'static str)> {
-        Some(match self.copy_method.as_deref()?.to_lowercase().as_str() {
-            "snapshot" => (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot"),
-            "clone" => (CopyMethod::Clone, "a clone of the volume"),
-            _ => (CopyMethod::Direct, "the live volume"),
+        Some(match self.copy_method? {
+            CopyMethodArg::Snapshot => (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot"),
+            CopyMethodArg::Clone => (CopyMethod::Clone, "a clone of the volume"),
+            CopyMethodArg::Direct => (CopyMethod::Direct, "the live volume"),
         })
     }
 }
@@ -169,7 +176,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
     let tests = TestPlan::read(connection, &state, args, &plans).await?;
-    if flags.dry_run.as_deref() != Some("client") {
+    if flags.dry_run != Some(DryRun::Client) {
         // A rejected schedule must not leave a policy that never runs.
         let mut planned = Vec::new();
         for plan in &plans {

@@ -28,7 +28,7 @@ use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::diagnosis::inventory;
 use crate::terminal::output::print;
-use crate::terminal::submit::Flags;
+use crate::terminal::submit::{DryRun, Flags};
 use crate::terminal::{backup, namespaces, prompt, quota};
 use crate::workloads::pvc_group;
 use plan::NamespacePlan;
@@ -207,7 +207,7 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
         plan.state = NamespaceState::read(connection).await?;
         plan.plan(args);
     }
-    if args.flags.dry_run.as_deref() == Some("client") {
+    if args.flags.dry_run == Some(DryRun::Client) {
         return Ok(());
     }
     let mut admitted = Vec::new();
