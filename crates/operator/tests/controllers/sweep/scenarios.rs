@@ -2,8 +2,8 @@
 
 use super::cluster::ScenarioStep;
 use super::setup::{
-    ALLOW, KEPT_SNAPSHOT_IDS, OP, SKIP, Setup, at, condition, delete, is_true, mark_pruned, repository_path,
-    snapshot_path,
+    ALLOW, KEPT_SNAPSHOT_IDS, OP, SKIP, Setup, Threshold, at, condition, delete, is_true, mark_pruned,
+    repository_path, snapshot_path,
 };
 use super::{bin_scenarios, cause_scenarios, mover_scenarios};
 use crate::fake_api::objects::Objects;
@@ -26,6 +26,13 @@ pub struct Scenario {
     /// The sampled sweep injects one in this many of its faults. Above 1 for scenarios that mostly repeat the
     /// requests of others.
     pub stride: usize,
+}
+
+impl Scenario {
+    /// Lets each operator process run for longer, so that retries and timeouts occur.
+    pub fn running_for_seconds(self, seconds: u64) -> Self {
+        Self { seconds, ..self }
+    }
 }
 
 /// Returns a scenario with user actions.
@@ -116,7 +123,8 @@ pub fn all() -> Vec<Scenario> {
     all
 }
 
-fn wave(setup: &mut Setup<'_>, count: i64, threshold: u32) {
+/// Creates the repository `nas` with `count` Snapshots that a user deleted.
+pub fn delete_snapshots(setup: &mut Setup<'_>, count: i64, threshold: Threshold) {
     setup.repository("nas", "id", threshold);
     setup.deleted(count);
 }
@@ -127,22 +135,26 @@ fn nas() -> String {
 
 fn breaker() -> Vec<Scenario> {
     vec![
-        scenario("one manual deletion", |s| wave(s, 1, 10)),
-        scenario("three deleted, below the threshold", |s| wave(s, 3, 10)),
-        scenario("held and never acknowledged", |s| wave(s, 3, 3)),
+        scenario("one manual deletion", |s| delete_snapshots(s, 1, Threshold(10))),
+        scenario("three deleted, below the threshold", |s| {
+            delete_snapshots(s, 3, Threshold(10))
+        }),
+        scenario("held and never acknowledged", |s| {
+            delete_snapshots(s, 3, Threshold(3))
+        }),
         with_steps(
             "held, then acknowledged",
-            |s| wave(s, 3, 2),
+            |s| delete_snapshots(s, 3, Threshold(2)),
             || vec![step(held(3), nas(), acknowledge(at(2)))],
         ),
         with_steps(
             "acknowledged before it was seen",
-            |s| wave(s, 3, 2),
+            |s| delete_snapshots(s, 3, Threshold(2)),
             || vec![step(|_| true, nas(), acknowledge(at(2)))],
         ),
         with_steps(
             "held, then partly acknowledged",
-            |s| wave(s, 3, 2),
+            |s| delete_snapshots(s, 3, Threshold(2)),
             || vec![step(held(3), nas(), acknowledge(at(0)))],
         ),
         with_steps("future acknowledgement, then another wave", future, || {
@@ -163,7 +175,7 @@ fn breaker() -> Vec<Scenario> {
         }),
         with_steps(
             "invalid acknowledgement, then a valid one",
-            |s| wave(s, 2, 2),
+            |s| delete_snapshots(s, 2, Threshold(2)),
             || {
                 vec![
                     step(held(2), nas(), acknowledge("yes please".into())),
@@ -180,7 +192,7 @@ fn breaker() -> Vec<Scenario> {
         ),
         with_steps(
             "latched, then two of four rescued",
-            |s| wave(s, 4, 3),
+            |s| delete_snapshots(s, 4, Threshold(3)),
             || {
                 vec![
                     step(held(4), snapshot_path("s0"), skip),
@@ -190,7 +202,7 @@ fn breaker() -> Vec<Scenario> {
         ),
         with_steps(
             "latched, then threshold 0",
-            |s| wave(s, 3, 3),
+            |s| delete_snapshots(s, 3, Threshold(3)),
             || {
                 vec![step(held(3), nas(), |r| {
                     r["spec"]["deletionProtection"]["threshold"] = json!(0)
@@ -199,23 +211,23 @@ fn breaker() -> Vec<Scenario> {
         ),
         with_steps(
             "latched, then threshold raised",
-            |s| wave(s, 3, 3),
+            |s| delete_snapshots(s, 3, Threshold(3)),
             || {
                 vec![step(held(3), nas(), |r| {
                     r["spec"]["deletionProtection"]["threshold"] = json!(50)
                 })]
             },
         ),
-        scenario("threshold 0", |s| wave(s, 3, 0)),
+        scenario("threshold 0", |s| delete_snapshots(s, 3, Threshold(0))),
         scenario("prunes only", |s| {
-            s.repository("nas", "id", 2);
+            s.repository("nas", "id", Threshold(2));
             s.kept();
             for n in 0..3 {
                 s.snapshot(&format!("s{n}"), |o| mark_pruned(o, n));
             }
         }),
         scenario("prune without kept snapshots", |s| {
-            s.repository("nas", "id", 2);
+            s.repository("nas", "id", Threshold(2));
             s.snapshot("s0", |o| {
                 mark_pruned(o, 0);
                 let annotations = o["metadata"]["annotations"].as_object_mut().unwrap();
@@ -234,7 +246,7 @@ fn breaker() -> Vec<Scenario> {
             },
         ),
         scenario("policy prunes while a wave is held", |s| {
-            wave(s, 3, 3);
+            delete_snapshots(s, 3, Threshold(3));
             s.policy(1);
             for n in 0..3 {
                 s.snapshot(&format!("old{n}"), |o| {
@@ -263,13 +275,13 @@ fn breaker() -> Vec<Scenario> {
             conflicts: 7,
             ..with_steps(
                 "repeated conflicts, held, then acknowledged",
-                |s| wave(s, 3, 2),
+                |s| delete_snapshots(s, 3, Threshold(2)),
                 || vec![step(held(3), nas(), acknowledge(at(2)))],
             )
         },
         with_steps(
             "compaction while the Job runs",
-            |s| wave(s, 2, 10),
+            |s| delete_snapshots(s, 2, Threshold(10)),
             || {
                 vec![ScenarioStep {
                     when: Box::new(running),
@@ -294,7 +306,7 @@ fn breaker() -> Vec<Scenario> {
 }
 
 fn future(setup: &mut Setup<'_>) {
-    setup.repository("nas", "id", 2);
+    setup.repository("nas", "id", Threshold(2));
     setup.deleted(2);
     for name in ["later0", "later1"] {
         setup.snapshot(name, |_| {});
@@ -302,7 +314,7 @@ fn future(setup: &mut Setup<'_>) {
 }
 
 fn held_and_pruned(setup: &mut Setup<'_>) {
-    wave(setup, 2, 2);
+    delete_snapshots(setup, 2, Threshold(2));
     setup.kept();
     for n in 0..2 {
         setup.snapshot(&format!("p{n}"), |o| mark_pruned(o, 3 + n));
@@ -310,8 +322,8 @@ fn held_and_pruned(setup: &mut Setup<'_>) {
 }
 
 fn two_objects(setup: &mut Setup<'_>) {
-    setup.repository("nas", "id", 9);
-    setup.repository("nas2", "id", 4);
+    setup.repository("nas", "id", Threshold(9));
+    setup.repository("nas2", "id", Threshold(4));
     for n in 0..2 {
         setup.snapshot(&format!("a{n}"), |o| delete(o, n));
         setup.snapshot(&format!("b{n}"), |o| {
@@ -322,7 +334,7 @@ fn two_objects(setup: &mut Setup<'_>) {
 }
 
 fn one_more(setup: &mut Setup<'_>) {
-    setup.repository("nas", "id", 3);
+    setup.repository("nas", "id", Threshold(3));
     setup.deleted(1);
     for name in ["late0", "late1", "late2"] {
         setup.snapshot(name, |_| {});

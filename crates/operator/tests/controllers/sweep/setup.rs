@@ -58,6 +58,10 @@ pub struct Setup<'a> {
     pub model: &'a mut Model,
 }
 
+/// The number of deletions at which a repository holds them.
+#[derive(Clone, Copy)]
+pub struct Threshold(pub u32);
+
 impl Setup<'_> {
     /// Creates the namespaces, the CRD and the objects that movers need.
     pub fn base_objects(&mut self) {
@@ -84,7 +88,7 @@ impl Setup<'_> {
         }
     }
 
-    pub fn repository(&mut self, name: &str, unique_id: &str, threshold: u32) {
+    pub fn repository(&mut self, name: &str, unique_id: &str, Threshold(threshold): Threshold) {
         self.objects.put(
             &repository_path(name),
             json!({
