@@ -25,6 +25,8 @@ pub mod publisher;
 pub mod settings;
 pub mod snapshot_quota;
 mod snapshots;
+#[cfg(test)]
+mod testing;
 pub mod watch;
 pub mod watch_health;
 pub mod work;

@@ -2,17 +2,12 @@
 
 use super::*;
 use crate::ledger::resync;
-use crate::settings::QuotaSettings;
+use crate::testing;
 use axum::body::{Body as ResponseBody, Bytes};
 use axum::http::{Request, Response};
 use holdfast_api::backups::{Backup, BackupJob};
-use holdfast_api::names;
 use holdfast_quota_core::Usage;
 use holdfast_quota_core::admission::LedgerState;
-use holdfast_runtime::clock::Clock;
-use holdfast_runtime::events::Events;
-use holdfast_runtime::leader::Leadership;
-use holdfast_runtime::metrics::Metrics;
 use kube::client::Body;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -31,7 +26,7 @@ enum Behavior {
     Hangs,
 }
 
-/// A fake API server with no objects and per-kind faults.
+/// A fake API server with no objects and per-kind faults. Unlike the fake cluster, it can break a watch that is open.
 #[derive(Clone, Default)]
 struct Server(Arc<Mutex<Vec<(&'static str, Behavior)>>>);
 
@@ -109,25 +104,7 @@ async fn setup() -> (Server, Arc<QuotaContext>) {
         tower::service_fn(move |request| serving.clone().respond(request)),
         "default",
     );
-    let settings = QuotaSettings {
-        namespace: names::OPERATOR_NAMESPACE.to_owned(),
-        pod_name: "test".to_owned(),
-        enforcement: true,
-        concurrency: 1,
-        streaming_lists: false,
-        strategy_groups: BTreeSet::new(),
-        debounce: Duration::from_secs(1),
-        import_threshold: crate::settings::IMPORT_THRESHOLD,
-        floor: jiff::SignedDuration::ZERO,
-    };
-    let ctx = QuotaContext::new(
-        client.clone(),
-        settings,
-        Clock::system(),
-        Leadership::always(),
-        Events::new(client, "test"),
-        Arc::new(Metrics::new()),
-    );
+    let ctx = testing::context(client);
     let kinds = [Kind::Artifact, Kind::Backup, Kind::Job];
     ctx.observe(Change::Installed(crate::crds::Installed {
         kinds: kinds.into(),

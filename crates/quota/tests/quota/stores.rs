@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 use std::path::PathBuf;
+use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -19,19 +20,23 @@ const MONGO: &str = "MongoDB";
 /// The bucket, its server, and the BackupStore that describes the tenant's part of it.
 struct TestStore<'a> {
     tenant: &'a Tenant,
-    directory: PathBuf,
+    directory: TempDir,
     server: JoinHandle<()>,
     api: Api<BackupStore>,
 }
 
 impl<'a> TestStore<'a> {
-    async fn open(tenant: &'a Tenant) -> Self {
-        let namespace = tenant.namespace();
-        let directory = std::env::temp_dir().join(format!("holdfast-{namespace}"));
-        std::fs::create_dir_all(directory.join("shared-archive")).expect("a bucket");
+    /// Serves a bucket that has objects with these names and sizes in bytes.
+    async fn open(tenant: &'a Tenant, objects: &[(&str, usize)]) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let prefix = Self::prefix(&directory, tenant);
+        std::fs::create_dir_all(&prefix).expect("a bucket");
+        for (name, bytes) in objects {
+            std::fs::write(prefix.join(name), vec![1_u8; *bytes]).expect("written");
+        }
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-        let served = directory.clone();
+        let served = directory.path().to_owned();
         let server = tokio::spawn(async move {
             let ended = holdfast_testkit::s3::serve(listener, &served, "id", "secret").await;
             panic!("the server ended: {ended:?}");
@@ -45,23 +50,17 @@ impl<'a> TestStore<'a> {
         }
     }
 
-    fn path(tenant: &Tenant, name: &str) -> PathBuf {
-        let directory = std::env::temp_dir().join(format!("holdfast-{}", tenant.namespace()));
+    fn prefix(directory: &TempDir, tenant: &Tenant) -> PathBuf {
         directory
+            .path()
             .join("shared-archive")
             .join(tenant.namespace())
             .join("control")
-            .join(name)
-    }
-
-    fn put(tenant: &Tenant, name: &str, bytes: usize) {
-        let path = Self::path(tenant, name);
-        std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
-        std::fs::write(path, vec![1_u8; bytes]).expect("written");
     }
 
     fn prune(&self, name: &str) {
-        std::fs::remove_file(Self::path(self.tenant, name)).expect("the object exists");
+        std::fs::remove_file(Self::prefix(&self.directory, self.tenant).join(name))
+            .expect("the object exists");
     }
 
     async fn status(&self) -> BackupStoreStatus {
@@ -114,7 +113,6 @@ impl<'a> TestStore<'a> {
             .await;
         gone.expect("deleted");
         self.server.abort();
-        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -153,15 +151,16 @@ fn is_ready(status: &BackupStoreStatus, expected: &str, reason: &str) -> bool {
 async fn listing_measures_backups_and_frees_deleted_data() {
     let tenant = Tenant::exclusive("stores").await;
     tenant.quota().await;
-    TestStore::put(&tenant, "one.db", 1 << 20);
-    TestStore::put(&tenant, "two.db", 3 << 20);
-    TestStore::put(&tenant, "left-behind", 1 << 20);
     for name in ["one", "two"] {
         tenant.backup(name, MONGO, Some(&tenant.uri(name)), None).await;
     }
     tenant.until_states(&[("Attributed ReferencedByBackup", 2)]).await;
     tenant.until_used("0", "2").await;
-    let archive = TestStore::open(&tenant).await;
+    let archive = TestStore::open(
+        &tenant,
+        &[("one.db", 1 << 20), ("two.db", 3 << 20), ("left-behind", 1 << 20)],
+    )
+    .await;
     tenant.until_used("5Mi", "2").await;
     let status = archive
         .until("the store to be listed", |status| {
@@ -197,11 +196,10 @@ async fn listing_measures_backups_and_frees_deleted_data() {
 async fn failed_listing_keeps_usage_and_reports_error() {
     let tenant = Tenant::exclusive("stores").await;
     tenant.quota().await;
-    TestStore::put(&tenant, "one.db", 1 << 20);
     tenant.backup("one", MONGO, Some(&tenant.uri("one")), None).await;
     tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     tenant.until_used("0", "1").await;
-    let archive = TestStore::open(&tenant).await;
+    let archive = TestStore::open(&tenant, &[("one.db", 1 << 20)]).await;
     tenant.until_used("1Mi", "1").await;
     let before = archive
         .until("the store to be listed", |status| {

@@ -16,7 +16,6 @@ use jiff::Timestamp;
 use scripted::{PAGE, Scripted};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 
@@ -25,27 +24,19 @@ const TENANT: &str = "tenant-a";
 
 /// An S3 server with one bucket in a temporary directory.
 struct Server {
-    directory: PathBuf,
+    directory: tempfile::TempDir,
     endpoint: String,
     _thread: tokio::task::JoinHandle<()>,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.directory);
-    }
 }
 
 impl Server {
     async fn start() -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        static NUMBER: AtomicUsize = AtomicUsize::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let directory = std::env::temp_dir().join(format!("holdfast-stores-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(directory.join(BUCKET)).expect("a directory");
+        let directory = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir_all(directory.path().join(BUCKET)).expect("a directory");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-        let served = directory.clone();
+        let served = directory.path().to_owned();
         let thread = tokio::spawn(async move {
             let ended = holdfast_testkit::s3::serve(listener, &served, "id", "secret").await;
             panic!("the server ended: {ended:?}");
@@ -58,13 +49,13 @@ impl Server {
     }
 
     fn put(&self, key: &str, bytes: usize) {
-        let path = self.directory.join(BUCKET).join(key);
+        let path = self.directory.path().join(BUCKET).join(key);
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
         std::fs::write(path, vec![7_u8; bytes]).expect("written");
     }
 
     fn prune(&self, key: &str) {
-        std::fs::remove_file(self.directory.join(BUCKET).join(key)).expect("the object exists");
+        std::fs::remove_file(self.directory.path().join(BUCKET).join(key)).expect("the object exists");
     }
 
     fn store(&self) -> BackupStore {
@@ -323,7 +314,7 @@ async fn transport_errors_name_their_cause() {
 #[tokio::test]
 async fn missing_bucket_is_an_error() {
     let server = Server::start().await;
-    std::fs::remove_dir_all(server.directory.join(BUCKET)).expect("removed");
+    std::fs::remove_dir_all(server.directory.path().join(BUCKET)).expect("removed");
     let mut walk = begin(&server, &Ledger::default(), 100);
     let error = walk
         .read_page(&server.bucket())

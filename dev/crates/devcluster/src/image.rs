@@ -397,14 +397,13 @@ mod tests {
 
     #[test]
     fn image_build_is_reproducible() {
-        let dir = std::env::temp_dir().join(format!("holdfast-image-{}", std::process::id()));
+        let dir = tempfile::tempdir().expect("a directory");
         let program = std::env::current_exe().expect("this test");
         let content = Content::program(&program).expect("libraries");
-        let first = build(&dir, "localhost/one", None, &content).expect("built");
+        let first = build(dir.path(), "localhost/one", None, &content).expect("built");
         let bytes = fs::read(&first.archive).expect("read");
-        let second = build(&dir, "localhost/one", None, &content).expect("built");
+        let second = build(dir.path(), "localhost/one", None, &content).expect("built");
         assert_eq!(first.reference, second.reference);
         assert_eq!(bytes, fs::read(&second.archive).expect("read"));
-        fs::remove_dir_all(dir).expect("removed");
     }
 }

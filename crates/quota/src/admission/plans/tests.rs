@@ -1,13 +1,10 @@
 //! Tests that a Plan gets a condition, and exactly one event per rejected scheduled backup.
 
 use super::*;
-use axum::body::Body;
-use axum::http::{Method, Request, Response};
+use axum::http::Method;
+use holdfast_fakecluster::api::Server;
 use holdfast_quota_core::admission::Request as QuotaRequest;
 use serde_json::Value;
-use std::convert::Infallible;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[test]
 fn scheduled_time_is_parsed_from_job_name() {
@@ -52,83 +49,34 @@ fn tick_is_recent_from_two_minutes_ahead_to_twenty_behind() {
     }
 }
 
-/// A fake API server that has the Plan `shop` and records created events.
-#[derive(Default)]
-struct Server {
-    events: Mutex<Vec<Value>>,
-    plan_requests: AtomicUsize,
-    status: Mutex<Value>,
+const PLAN: &str = "/apis/backups.cozystack.io/v1alpha1/namespaces/tenant-acme/plans/shop";
+
+fn server_with_plan() -> Server {
+    let server = crate::testing::api_server();
+    let plan = json!({
+        "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "Plan",
+        "metadata": { "name": "shop", "namespace": "tenant-acme", "uid": "plan-uid" },
+        "spec": {
+            "applicationRef": { "kind": "Etcd", "name": "control" },
+            "backupClassName": "any", "schedule": { "type": "cron", "cron": "0 3 * * *" },
+        },
+    });
+    server.put(PLAN, plan);
+    server
 }
 
-impl Server {
-    fn respond(&self, method: &Method, path: &str, body: &[u8]) -> (u16, Value) {
-        let rejected = |code: u16, reason: &str| {
-            (
-                code,
-                json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": reason }),
-            )
-        };
-        if path.contains("/plans/") {
-            self.plan_requests.fetch_add(1, Ordering::SeqCst);
-            let mut status = self.status.lock().expect("no panic");
-            if path.ends_with("/plans/shop/status") {
-                *status = serde_json::from_slice::<Value>(body).expect("JSON")["status"].take();
-            } else if !path.ends_with("/plans/shop") {
-                return rejected(404, "NotFound");
-            }
-            return (
-                200,
-                json!({
-                    "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "Plan",
-                    "metadata": { "name": "shop", "namespace": "tenant-acme", "uid": "plan-uid" },
-                    "status": *status,
-                    "spec": {
-                        "applicationRef": { "kind": "Etcd", "name": "control" },
-                        "backupClassName": "any", "schedule": { "type": "cron", "cron": "0 3 * * *" },
-                    },
-                }),
-            );
-        }
-        assert_eq!(
-            (method, path),
-            (
-                &Method::POST,
-                "/apis/events.k8s.io/v1/namespaces/tenant-acme/events"
-            )
-        );
-        let event: Value = serde_json::from_slice(body).expect("JSON");
-        let mut events = self.events.lock().expect("no panic");
-        if events
-            .iter()
-            .any(|known| known["metadata"]["name"] == event["metadata"]["name"])
-        {
-            return rejected(409, "AlreadyExists");
-        }
-        events.push(event.clone());
-        (201, event)
-    }
-
-    fn reported(&self) -> usize {
-        self.events.lock().expect("no panic").len()
-    }
+/// The submitted events by name. An API server stores one event for each name.
+fn events(server: &Server) -> BTreeMap<String, Value> {
+    let writes = server.writes(&Method::POST, "/namespaces/tenant-acme/events");
+    writes
+        .into_iter()
+        .map(|write| (write.body["metadata"]["name"].to_string(), write.body))
+        .collect()
 }
 
 /// The empty tracker of a new leader.
-fn tracker(server: &Arc<Server>) -> TickTracker {
-    let serving = Arc::clone(server);
-    let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-        let server = Arc::clone(&serving);
-        async move {
-            let (head, body) = request.into_parts();
-            let body = body.collect_bytes().await.unwrap_or_default();
-            let (code, reported) = server.respond(&head.method, head.uri.path(), &body);
-            let response = Response::builder()
-                .status(code)
-                .body(Body::from(reported.to_string()));
-            Ok::<_, Infallible>(response.expect("a response"))
-        }
-    });
-    let client = Client::new(service, "default");
+fn tracker(server: &Server) -> TickTracker {
+    let client = server.client();
     TickTracker {
         ticks: BTreeMap::new(),
         events: Events::new(client.clone(), "test"),
@@ -158,7 +106,7 @@ fn rejected(plan: &str, job: &str) -> RejectedJob {
 
 #[tokio::test]
 async fn one_event_per_tick_across_retries_and_leaders() {
-    let server = Arc::new(Server::default());
+    let server = server_with_plan();
     let now = Timestamp::now();
     let minutes = now.as_second() / 60;
     let run = format!("shop-{minutes}");
@@ -169,14 +117,13 @@ async fn one_event_per_tick_across_retries_and_leaders() {
         }
         assert_eq!(tracker.ticks.len(), 1);
     }
-    assert_eq!(server.reported(), 1);
+    assert_eq!(events(&server).len(), 1);
     let mut tracker = tracker(&server);
     tracker
         .on_rejection(rejected("shop", &format!("shop-{}", minutes - 1)), now)
         .await;
-    assert_eq!(server.reported(), 2);
-    let events = server.events.lock().expect("no panic");
-    let first = &events[0];
+    assert_eq!(events(&server).len(), 2);
+    let (_, first) = events(&server).pop_first().expect("an event");
     assert_eq!(first["regarding"]["uid"], "plan-uid");
     assert_eq!(
         (&first["type"], &first["reason"]),
@@ -186,7 +133,7 @@ async fn one_event_per_tick_across_retries_and_leaders() {
 
 #[tokio::test]
 async fn invented_job_names_cannot_flood_events_or_memory() {
-    let server = Arc::new(Server::default());
+    let server = server_with_plan();
     let mut tracker = tracker(&server);
     let now = Timestamp::now();
     let minutes = now.as_second() / 60;
@@ -199,11 +146,7 @@ async fn invented_job_names_cannot_flood_events_or_memory() {
             tracker.on_rejection(rejected("shop", &job), now).await;
         }
     }
-    assert_eq!(
-        server.plan_requests.load(Ordering::SeqCst),
-        0,
-        "no name matches a recent tick"
-    );
+    assert_eq!(server.request_count(), 0, "no name matches a recent tick");
     for n in 0..500 {
         let plan = format!("none-{n}");
         tracker
@@ -211,7 +154,7 @@ async fn invented_job_names_cannot_flood_events_or_memory() {
             .await;
     }
     assert_eq!(
-        (server.reported(), tracker.ticks.len()),
+        (events(&server).len(), tracker.ticks.len()),
         (0, 0),
         "there are no such Plans"
     );
@@ -221,7 +164,7 @@ async fn invented_job_names_cannot_flood_events_or_memory() {
             .await;
     }
     assert_eq!(
-        (server.reported(), tracker.ticks.len()),
+        (events(&server).len(), tracker.ticks.len()),
         (20, 20),
         "only the ticks of the last twenty minutes"
     );
@@ -229,11 +172,13 @@ async fn invented_job_names_cannot_flood_events_or_memory() {
 
 #[tokio::test]
 async fn plan_has_a_condition_from_a_rejected_run_until_an_admitted_one() {
-    let server = Arc::new(Server::default());
+    let server = server_with_plan();
     let now = Timestamp::now();
     let existing_condition = json!({ "type": "Error", "status": "False", "reason": "Valid", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" });
-    *server.status.lock().expect("no panic") = json!({ "conditions": [existing_condition] });
-    let conditions = || server.status.lock().expect("no panic")["conditions"].clone();
+    server.edit(PLAN, |plan| {
+        plan["status"] = json!({ "conditions": [existing_condition] })
+    });
+    let conditions = || server.get(PLAN).expect("the Plan")["status"]["conditions"].clone();
     let mut tracker = tracker(&server);
     let run = format!("shop-{}", now.as_second() / 60);
     for reason in [Reason::LeaderChanged, Reason::QuotaExceeded] {

@@ -6,109 +6,45 @@ use crate::cache::views::{BackupView, StrategyRef};
 use crate::cache::{Change, Observed};
 use crate::crds::Installed;
 use crate::ledger::{Item, backup_fact, reconcile, resync};
-use crate::settings::QuotaSettings;
-use axum::body::Body;
-use axum::http::{Method, Request, Response};
+use crate::testing;
+use axum::http::{Method, StatusCode};
 use holdfast_api::names;
+use holdfast_fakecluster::api::Handling;
 use holdfast_quota_core::transitions::backup_seen;
 use holdfast_quota_core::{Application, Reason, StrategyKind};
-use holdfast_runtime::clock::Clock;
-use holdfast_runtime::events::Events;
 use holdfast_runtime::leader::Leadership;
-use holdfast_runtime::metrics::Metrics;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const NAMESPACE: &str = "tenant-acme";
 const UID: &str = "job-uid";
 
-/// A fake API server that has at most one Backup and accepts all Artifact writes.
-#[derive(Default)]
-struct Server {
-    has_backup: AtomicBool,
-    /// The number of EtcdSnapshots or Jobs with the BackupJob's label; `None` if their CRD is missing.
-    driver_objects: Option<usize>,
-    written: Mutex<Vec<Value>>,
-}
-
-impl Server {
-    fn respond(&self, method: &Method, path: &str, body: &[u8]) -> (u16, Value) {
-        let missing = (
-            404,
-            json!({ "kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": "" }),
-        );
-        if path.ends_with("/backups/db") {
-            return match self.has_backup.load(Ordering::SeqCst) {
-                true => (
-                    200,
-                    json!({ "apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": {
-                        "name": "db", "namespace": NAMESPACE, "creationTimestamp": Timestamp::now().to_string() } }),
-                ),
-                false => missing,
-            };
+/// A client of a cluster with this many EtcdSnapshots and Jobs for the BackupJob. With `None`, their CRD is missing.
+fn with_driver_objects(count: Option<usize>) -> kube::Client {
+    let server = testing::api_server();
+    let etcd_snapshots = capability::known(&etcd().kind).expect("a driver").resource;
+    for (group, version, plural) in [etcd_snapshots, JOBS] {
+        for index in 0..count.unwrap_or(0) {
+            let name = format!("db-{index}");
+            server.put(
+                &format!("/apis/{group}/{version}/namespaces/{NAMESPACE}/{plural}/{name}"),
+                json!({ "metadata": { "name": name, "labels": { names::OWNED_BY_JOB: "db" } } }),
+            );
         }
-        if let Some(count) = self.driver_objects
-            && (path.ends_with("/tenant-acme/etcdsnapshots") || path.ends_with("/tenant-acme/jobs"))
-        {
-            let items = vec![json!({ "metadata": { "name": "db" } }); count];
-            return (200, json!({ "metadata": {}, "items": items }));
-        }
-        if !path.contains("/artifacts") || *method == Method::GET {
-            return missing;
-        }
-        let mut object: Value = serde_json::from_slice(body).unwrap_or_default();
-        object["metadata"]["uid"] = json!("record-uid");
-        object["metadata"]["resourceVersion"] = json!("7");
-        if object["spec"].is_null() {
-            let written = self.written.lock().expect("no panic");
-            object["spec"] = written
-                .last()
-                .map(|last| last["spec"].clone())
-                .unwrap_or_default();
-        }
-        self.written.lock().expect("no panic").push(object.clone());
-        (201, object)
     }
+    server.client_with(Arc::new(move |_, path, _| {
+        if count.is_none() && path.ends_with("/etcdsnapshots") {
+            Handling::Rejected(StatusCode::NOT_FOUND)
+        } else {
+            Handling::Normal
+        }
+    }))
 }
 
 /// A context that has synced with an empty cluster.
-fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
-    let serving = Arc::clone(server);
-    let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-        let server = Arc::clone(&serving);
-        async move {
-            let (head, body) = request.into_parts();
-            let body = body.collect_bytes().await.unwrap_or_default();
-            let (code, json) = server.respond(&head.method, head.uri.path(), &body);
-            let response = Response::builder()
-                .status(code)
-                .body(Body::from(json.to_string()));
-            Ok::<_, Infallible>(response.expect("a response"))
-        }
-    });
-    let client = kube::Client::new(service, "default");
-    let settings = QuotaSettings {
-        namespace: names::OPERATOR_NAMESPACE.to_owned(),
-        pod_name: "test".to_owned(),
-        enforcement: true,
-        concurrency: 1,
-        streaming_lists: false,
-        strategy_groups: BTreeSet::new(),
-        debounce: Duration::from_secs(1),
-        import_threshold: crate::settings::IMPORT_THRESHOLD,
-        floor: jiff::SignedDuration::ZERO,
-    };
-    let ctx = QuotaContext::new(
-        client.clone(),
-        settings,
-        Clock::system(),
-        Leadership::always(),
-        Events::new(client, "test"),
-        Arc::new(Metrics::new()),
-    );
+fn fixture(client: kube::Client) -> Arc<QuotaContext> {
+    let ctx = testing::context(client);
     let kinds = [Kind::Artifact, Kind::Backup, Kind::Job, Kind::Class];
     ctx.observe(Change::Installed(Installed {
         kinds: kinds.clone().into(),
@@ -176,10 +112,13 @@ fn class(strategy: &str) -> Change {
 
 #[tokio::test]
 async fn succeeded_job_stays_pending_until_its_backup_is_recorded() {
-    let server = Arc::new(Server::default());
-    server.has_backup.store(true, Ordering::SeqCst);
-    let ctx = fixture(&server);
+    let server = testing::api_server();
+    let ctx = fixture(server.client());
     ctx.observe(succeeded(SignedDuration::ZERO));
+    server.put(
+        "/apis/backups.cozystack.io/v1alpha1/namespaces/tenant-acme/backups/db",
+        json!({ "metadata": { "name": "db", "creationTimestamp": Timestamp::now().to_string() } }),
+    );
     assert_eq!(ctx.job(UID), JobSeen::Seen, "not reconciled yet");
     let item = Item::Job(UID.into());
     assert_eq!(
@@ -225,8 +164,8 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
         (SignedDuration::ZERO, true),
         (SignedDuration::from_mins(5), false),
     ] {
-        let server = Arc::new(Server::default());
-        let ctx = fixture(&server);
+        let server = testing::api_server();
+        let ctx = fixture(server.client());
         ctx.observe(class("Etcd"));
         // Ensure that a new job is created after the resync started.
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -238,7 +177,7 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
             .read(|ledger| ledger.records().map(|record| record.reason).collect());
         let wanted: &[Reason] = if written { &[Reason::NoBackupRecorded] } else { &[] };
         assert_eq!(reasons, wanted, "created {ago:?} ago");
-        assert_eq!(!server.written.lock().expect("no panic").is_empty(), written);
+        assert_eq!(!server.writes(&Method::POST, "/artifacts").is_empty(), written);
     }
 }
 
@@ -248,7 +187,7 @@ async fn child_tenant_without_backup_keys_shares_the_limit_of_its_parent() {
     use crate::cache::views::NamespaceView;
     use holdfast_quota_core::admission::{Decision, NameExists, Operation, Request};
     const CHILD: &str = "tenant-acme-dev";
-    let ctx = fixture(&Arc::default());
+    let ctx = fixture(testing::api_server().client());
     for (name, hard) in [
         (NAMESPACE, json!({ names::QUOTA_COUNT: "2" })),
         (CHILD, json!({ "pods": "10" })),
@@ -316,10 +255,7 @@ async fn failed_run_is_dropped_only_if_it_provably_created_no_driver_object() {
     for (driver_objects, charged) in [(Some(0), 0), (Some(1), 1), (None, 1)] {
         // The second job waits for a missing application until the driver's deadline.
         for (phase, ago) in [(Phase::Failed, 1), (Phase::Pending, 21)] {
-            let ctx = fixture(&Arc::new(Server {
-                driver_objects,
-                ..Server::default()
-            }));
+            let ctx = fixture(with_driver_objects(driver_objects));
             ctx.observe(class("Etcd"));
             for (phase, ago) in [(Phase::None, 0), (phase, ago)] {
                 ctx.observe(job_in(phase, SignedDuration::from_mins(ago)));
@@ -345,10 +281,7 @@ async fn deleted_job_stops_blocking_once_the_work_of_its_driver_is_gone() {
         ("Job", Some(1), 10, 1, 0),
         ("Etcd", None, 10, 1, 0),
     ] {
-        let ctx = fixture(&Arc::new(Server {
-            driver_objects,
-            ..Server::default()
-        }));
+        let ctx = fixture(with_driver_objects(driver_objects));
         ctx.observe(class(strategy));
         ctx.observe(job_in(Phase::Running, SignedDuration::from_mins(1)));
         reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
