@@ -48,7 +48,7 @@ pub enum ForeignSnapshots {
     Unknown,
 }
 
-/// Limits on discovered Snapshots. A PVC's newest backup by Holdfast is exempt.
+/// Limits on discovered Snapshots. A PVC's newest backup is exempt, and so are those with lost data.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -196,6 +196,8 @@ pub struct UnplacedPvc {
     pub start_time: Timestamp,
     /// Start of the backup before it.
     pub previous_start_time: Option<Timestamp>,
+    /// Start of the last backup whose data this one lacks, because the PVC was re-created or emptied.
+    pub earlier_data_time: Option<Timestamp>,
     /// Logical size in bytes.
     pub size_bytes: Option<i64>,
     /// The backup ran as root, or only root can restore it.

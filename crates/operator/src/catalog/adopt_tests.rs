@@ -628,6 +628,7 @@ fn adoption_replaces_discovered_snapshot_and_resumes_after_a_crash() {
 fn catalog_limits_do_not_apply_to_adoption() {
     let mut other = listed("other", 4);
     other.source.username = "q".into();
+    other.source.path = "/home".into();
     let listing = [listed("x", 3), other];
     let given = Given {
         adopters: vec![adopter(|_| {})],

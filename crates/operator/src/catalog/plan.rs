@@ -11,6 +11,7 @@ use super::{discovered, pin_sync};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_lost_at};
+use holdfast_api::reference::is_name;
 use holdfast_api::repository::CatalogRetain;
 use holdfast_api::shared::Origin;
 use holdfast_api::{DeletedSnapshot, names};
@@ -98,8 +99,15 @@ impl Limits {
 /// The IDs of a PVC's newest backup and of those with lost data. Health and recovery know a PVC only by its Snapshots, so
 /// the limits must not hide these.
 fn essential(of_source: &[&ListedSnapshot]) -> Vec<String> {
+    let history = history_of(of_source);
+    let kept = history.exemptions().backups.into_iter().chain(history.newest());
+    kept.map(|backup| backup.id.clone()).collect()
+}
+
+/// The history that the listed snapshots of one PVC show.
+pub(super) fn history_of(of_source: &[&ListedSnapshot]) -> History {
     let usable = of_source.iter().filter(|listed| {
-        listed.metadata.pvc.is_some() && !listed.metadata.safety && !listed.metadata.inconsistent
+        pvc_of(listed).is_some() && !listed.metadata.safety && !listed.metadata.inconsistent
     });
     let backups = usable.map(|listed| Backup {
         id: listed.snapshot_id.clone(),
@@ -109,9 +117,14 @@ fn essential(of_source: &[&ListedSnapshot]) -> Vec<String> {
         provenance: listed.metadata.provenance.as_deref().and_then(Provenance::parse),
         ..Backup::default()
     });
-    let history = History::of_listing(backups.collect());
-    let kept = history.exemptions().backups.into_iter().chain(history.newest());
-    kept.map(|backup| backup.id.clone()).collect()
+    History::of_listing(backups.collect())
+}
+
+/// The PVC of a snapshot. If another tool took it, the name comes from the recorded path.
+pub(super) fn pvc_of(listed: &ListedSnapshot) -> Option<&str> {
+    let from_path = || listed.source.path.strip_prefix("/pvc/")?.rsplit('/').next();
+    let name = listed.metadata.pvc.as_deref().or_else(from_path)?;
+    is_name(name).then_some(name)
 }
 
 /// The changes that a scan makes to Snapshot objects.

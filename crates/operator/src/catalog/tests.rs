@@ -437,6 +437,7 @@ fn limits_keep_the_newest_per_identity_and_count_the_rest() {
     let item = |id: &str, user: &str, start: i64| {
         let mut listed = listed(id, None);
         listed.source.username = user.into();
+        listed.source.path = "/home".into();
         listed.start_time = at(start);
         listed
     };
@@ -476,14 +477,14 @@ fn limits_keep_the_newest_per_identity_and_count_the_rest() {
 
     let mut of_pvc = listing.clone();
     for listed in &mut of_pvc[..3] {
-        listed.metadata.pvc = Some("data".into());
+        listed.source.path = "/pvc/data".into();
     }
     of_pvc[0].metadata.safety = true;
     let hidden = limits_of(Some(0), Some(1)).excluded(of_pvc.iter());
     assert_eq!(
         hidden,
         ["new", "older", "other"].into(),
-        "a PVC keeps its newest backup"
+        "a PVC keeps its newest backup, also if another tool took it"
     );
 
     // Discovered Snapshots outside the limits are deleted. Other Snapshots do not count against the limits.

@@ -1,10 +1,9 @@
 //! Reports the PVCs whose backups a scan cannot show as Snapshots, so that a recovery can create their namespaces or
 //! name the namespace that has the Snapshots (`docs/design/plugin.md#recovery`).
 
-use super::plan::Scan;
+use super::plan::{Scan, history_of, pvc_of};
 use holdfast_api::catalog::{CatalogStatus, UnplacedNamespace, UnplacedOmitted, UnplacedPvc};
 use holdfast_api::protection::RecordedProtection;
-use holdfast_api::reference::is_name;
 use holdfast_protocol::chunks::ListedSnapshot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -19,7 +18,7 @@ pub struct Unplaced<'a> {
     pub pvc: &'a str,
     /// The newest backup. It is a safety backup or an inconsistent one only if the PVC has no other.
     pub newest: &'a ListedSnapshot,
-    previous: Option<&'a ListedSnapshot>,
+    backups: Vec<&'a ListedSnapshot>,
     policy: Option<String>,
 }
 
@@ -51,14 +50,15 @@ pub fn find<'a>(
         };
         found
             .entry((namespace.clone(), pvc))
-            .and_modify(|entry| entry.previous = entry.previous.or(is_regular(listed).then_some(listed)))
             .or_insert(Unplaced {
                 namespace,
                 pvc,
                 newest: listed,
-                previous: None,
+                backups: Vec::new(),
                 policy,
-            });
+            })
+            .backups
+            .push(listed);
     }
     found.into_values().collect()
 }
@@ -108,21 +108,20 @@ fn describe(unplaced: &Unplaced<'_>) -> UnplacedPvc {
     let newest = unplaced.newest;
     let record = newest.metadata.protection.as_deref();
     let record = record.and_then(RecordedProtection::decode);
+    let history = history_of(&unplaced.backups);
     UnplacedPvc {
         namespace: unplaced.namespace.clone(),
         pvc: unplaced.pvc.to_owned(),
         policy: unplaced.policy.clone(),
         start_time: newest.start_time,
-        previous_start_time: unplaced.previous.map(|listed| listed.start_time),
+        previous_start_time: history
+            .backups()
+            .iter()
+            .nth_back(1)
+            .map(|backup| backup.started_at),
+        earlier_data_time: history.losses().last().map(|loss| loss.backup.started_at),
         size_bytes: newest.size_bytes.and_then(|bytes| bytes.try_into().ok()),
         needs_root: newest.metadata.restore_needs_root || record.is_some_and(|record| record.needs_root()),
         volume: crate::jobs::volumes::recorded::listed(&newest.metadata),
     }
-}
-
-/// For a snapshot that another tool took, the name comes from the recorded path.
-fn pvc_of(listed: &ListedSnapshot) -> Option<&str> {
-    let from_path = || listed.source.path.strip_prefix("/pvc/")?.rsplit('/').next();
-    let name = listed.metadata.pvc.as_deref().or_else(from_path)?;
-    is_name(name).then_some(name)
 }

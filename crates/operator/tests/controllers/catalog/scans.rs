@@ -224,9 +224,10 @@ async fn catalog_limits_are_applied_and_omissions_counted() {
         r["spec"]["catalog"] = json!({ "retain": { "maxAgeDays": 30 } });
     });
     scan(&fixture, &listing(5)).await;
-    assert!(
-        fixture.server.under(SNAPSHOTS).is_empty(),
-        "all snapshots date from 1970"
+    assert_eq!(
+        fixture.server.under(SNAPSHOTS).len(),
+        1,
+        "all snapshots date from 1970, but the PVC keeps its newest"
     );
 }
 
