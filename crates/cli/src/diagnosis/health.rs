@@ -194,23 +194,6 @@ pub fn volumes<'a>(index: &Index<'a>, now: Timestamp) -> Vec<Volume<'a>> {
     if inventory.has_all_pvcs {
         volumes.extend(unpublished(index, &volumes, now));
     }
-    // A renamed repository object takes over the backups as soon as it has connected.
-    for volume in &mut volumes {
-        let repository = volume.repository.as_ref().and_then(|name| index.get(name));
-        if index.unreachable.contains_key(&volume.pvc())
-            && volume.is_being_listed(index, repository)
-            && repository.is_some_and(|repository| {
-                repository
-                    .repository_status()
-                    .is_none_or(|status| status.unique_id.is_none())
-            })
-        {
-            volume
-                .health
-                .problems
-                .retain(|problem| problem.reason != Reason::NoBackup);
-        }
-    }
     volumes.sort_by_cached_key(Volume::pvc);
     volumes
 }

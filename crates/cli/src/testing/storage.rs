@@ -316,5 +316,6 @@ async fn doctor_reconnects_the_repository_that_a_policy_names() {
     env.set_fault(Op::Connect, Fault::Stall);
     env.put(NAS, original);
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-    assert!(!env.run("status").await.text.contains("NoBackup"));
+    let health = env.get("snapshotpolicies/wiki")["status"]["health"].to_string();
+    assert!(!health.contains("NoBackup"), "{health}");
 }

@@ -10,8 +10,9 @@ use crate::context::{Context, Error};
 use crate::repository_state::scan;
 use crate::targets::{self, Target};
 use holdfast_api::health::{PolicyHealth, PvcHealth};
+use holdfast_api::listing::Listing;
 use holdfast_api::{SnapshotPolicy, diff};
-use holdfast_core::health::{Backup, Health, evaluate};
+use holdfast_core::health::{Backup, Health, Kind, evaluate};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
@@ -175,6 +176,15 @@ fn of_target(
     facts.protection = Some(protection);
 
     let mut health = evaluate(&facts, now);
+    // A renamed repository object takes over the unreachable backups once it has connected.
+    if pvc.snapshots.iter().any(|view| view.is_unreachable())
+        && repository
+            .as_ref()
+            .is_some_and(|view| Listing::of(&view.status, &key.namespace) == Listing::Pending)
+    {
+        health.problems.retain(|problem| problem.kind != Kind::NoBackup);
+        health.recheck_by(Some(now + SCAN_POLL_INTERVAL));
+    }
     let mut entry = PvcHealth::new(&key.namespace, &pvc.key.name, repository_key.name(), &health);
     // Deleting a schedule removes its Snapshots, until a scan brings them back.
     if let Some(previous) = previous
