@@ -234,3 +234,13 @@ async fn deleted_password_is_reported_before_a_restore_needs_it() {
     output.assert_has("kubectl create secret generic nas-password -n shop --from-file=KOPIA_PASSWORD=FILE");
     assert_eq!(output.code, 6);
 }
+
+#[tokio::test(start_paused = true)]
+async fn time_without_a_backup_leaves_no_error_behind() {
+    let env = TestEnv::protected().await;
+    for flags in ["--to copy", "--path v1 --yes"] {
+        let output = env.run(&format!("restore wiki --at 2016-01-01 {flags}")).await;
+        assert_eq!(output.code, 1, "{output}");
+    }
+    assert_eq!(env.findings("").await, [""; 0]);
+}

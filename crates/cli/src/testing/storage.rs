@@ -137,6 +137,22 @@ async fn recycle_bin_follows_a_renamed_repository() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deleted_backup_is_restored_through_any_object_that_reaches_it() {
+    let env = TestEnv::protected().await;
+    let first = env.names("snapshots").remove(0);
+    keep_only_latest(&env).await;
+    back_up(&env, "v2").await;
+    connect(&env, NEW, json!({ "mode": "ReadOnly" })).await;
+    delete(&env, NAS).await;
+    env.ok(&format!("restore snapshot/{first} --to copy")).await;
+    assert!(env.files("copy").contains_key("v1"));
+    delete(&env, NEW).await;
+    env.run(&format!("restore snapshot/{first} --to other"))
+        .await
+        .assert_has("--existing");
+}
+
+#[tokio::test(start_paused = true)]
 async fn replica_and_read_only_object_restore_but_never_delete() {
     for patch in [bucket("backups-replica"), json!({ "mode": "ReadOnly" })] {
         let env = TestEnv::protected().await;

@@ -8,7 +8,6 @@ use crate::context::{Context, Error};
 use crate::repository_state::storage::Address;
 use crate::repository_state::{scan, snapshot_status, status};
 use holdfast_api::conditions::{self, HasConditions as _, UNREACHABLE};
-use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 
@@ -42,7 +41,7 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
             );
             Some((Reason::AsExpected, message))
         }
-        None => Some(explain(&address, owner.as_deref())),
+        None => Some(address.explain_unreachable(&ctx.cache)),
     };
     let published = conditions::get(view.conditions(), UNREACHABLE).map(|condition| &condition.message);
     let is_published = published == condition.as_ref().map(|(_, message)| message);
@@ -77,34 +76,5 @@ async fn request_scan(ctx: &Context, repository: Option<&RepositoryView>) -> Res
     match repository {
         Some(repository) => scan::request(ctx, repository, ctx.clock.now()).await,
         None => Ok(()),
-    }
-}
-
-/// Why no object can read the backup, and how to reconnect.
-fn explain(address: &Address<'_>, owner: Option<&RepositoryView>) -> (Reason, String) {
-    let key = &address.repository;
-    match owner {
-        Some(owner) if owner.has_lost_storage() => (
-            Reason::RepositoryReplaced,
-            format!(
-                "{key} no longer finds the repository in its storage. Point its spec.backend at the original repository."
-            ),
-        ),
-        Some(_) => (
-            Reason::NamespaceNotAllowed,
-            format!(
-                "This namespace may no longer use {key}. Add the namespace to its spec.allowedNamespaces."
-            ),
-        ),
-        None => {
-            let init = Command::new("init URL --name NAME --existing --password-file FILE");
-            let init = match key.namespace() {
-                Some(namespace) => init.namespace(namespace),
-                None => init.flag("--cluster"),
-            };
-            let message =
-                format!("{key} was deleted. To connect to its storage again, under any name, run `{init}`.");
-            (Reason::RepositoryNotFound, message)
-        }
     }
 }

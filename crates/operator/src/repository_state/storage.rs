@@ -9,7 +9,9 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::identity::owning_namespace;
 use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::Identity;
+use holdfast_core::command::Command;
 use holdfast_core::identity::SourceIdentity;
+use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
 /// What a Snapshot, a bin entry or a Restore records about where a backup is.
@@ -71,6 +73,37 @@ impl<'a> Address<'a> {
         owner
             .filter(|view| !view.has_lost_storage() && !cache.excludes(&view.key, self.namespace))
             .or_else(|| self.alternatives(cache).min_by_key(|view| !self.is_at(view)))
+    }
+
+    /// Says why the backup has no [reader](Self::reader), and how to reconnect its storage.
+    #[must_use]
+    pub fn explain_unreachable(&self, cache: &Cache) -> (Reason, String) {
+        let key = &self.repository;
+        match self.owner(cache) {
+            Some(owner) if owner.has_lost_storage() => (
+                Reason::RepositoryReplaced,
+                format!(
+                    "{key} no longer finds the repository in its storage. Point its spec.backend at the original repository."
+                ),
+            ),
+            Some(_) => (
+                Reason::NamespaceNotAllowed,
+                format!(
+                    "This namespace may no longer use {key}. Add the namespace to its spec.allowedNamespaces."
+                ),
+            ),
+            None => {
+                let init = Command::new("init URL --name NAME --existing --password-file FILE");
+                let init = match key.namespace() {
+                    Some(namespace) => init.namespace(namespace),
+                    None => init.flag("--cluster"),
+                };
+                let message = format!(
+                    "{key} was deleted. To connect to its storage again, under any name, run `{init}`."
+                );
+                (Reason::RepositoryNotFound, message)
+            }
+        }
     }
 
     fn is_at(&self, view: &RepositoryView) -> bool {

@@ -252,7 +252,7 @@ async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<
     })
 }
 
-/// Deletes a Restore that the operator refused, so that it cannot start later and the command can be repeated.
+/// Deletes a Restore that the operator refused, so that it neither starts later nor remains as an error.
 async fn fail_if_refused(
     connection: &Connection,
     restore: &Restore,
@@ -261,7 +261,8 @@ async fn fail_if_refused(
 ) -> Result<()> {
     let is_unchanged = !restore_check::may_have_written(restore);
     let is_unusable = runs::has_reason(restore, &[Reason::TargetNotUsable]);
-    let is_refused = is_unchanged && (is_unusable || restore_check::needs_user(restore));
+    let has_no_backup = restore.outcome().is_some() && runs::has_reason(restore, &[Reason::SnapshotNotFound]);
+    let is_refused = is_unchanged && (is_unusable || has_no_backup || restore_check::needs_user(restore));
     if !is_refused {
         return Ok(());
     }

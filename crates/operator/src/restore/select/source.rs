@@ -8,6 +8,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::repository_state::binned;
+use crate::repository_state::storage::Address;
 use crate::restore::destination::Target;
 use crate::restore::facts::{Query, RestoreFacts, SourceLookup};
 use crate::targets;
@@ -182,7 +183,25 @@ fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> So
         as_of,
         ..newest(username, hostname, source_path)
     };
-    authorize(ctx, facts, named_repository(facts), wanted, None)
+    let mut repository = named_repository(facts);
+    // A bin entry keeps the name of a deleted repository object until a writable one replaces that object.
+    let entries = ctx.cache.bin_entries_in(facts.namespace());
+    let address = entries
+        .iter()
+        .filter(|entry| wanted.snapshot_id.as_ref() == Some(&entry.spec.snapshot.id))
+        .filter_map(|entry| Address::of_entry(entry))
+        .find(|address| {
+            address.namespace == facts.namespace() && repository.as_ref() == Some(&address.repository)
+        });
+    if let Some(address) = address {
+        let Some(reader) = address.reader(&ctx.cache) else {
+            let (_, cause) = address.explain_unreachable(&ctx.cache);
+            let message = format!("The deleted backup is unreachable. {cause}");
+            return SourceLookup::Rejected(RestoreReason::SnapshotMissing, message);
+        };
+        repository = Some(reader.key.clone());
+    }
+    authorize(ctx, facts, repository, wanted, None)
 }
 
 fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> SourceLookup {
