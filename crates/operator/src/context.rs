@@ -72,6 +72,8 @@ pub struct Context {
     pub health: Mutex<HashMap<RepositoryKey, Arc<tokio::sync::Mutex<crate::health::Tracker>>>>,
     /// The backup hooks that this process is running.
     pub hooks: crate::backup::exec::HookRunner,
+    /// The Restores that can be deleted without leaving their PVC half restored.
+    pub unstarted_restores: crate::restore::cancel::UnstartedRestores,
     /// Notified whenever a backup uses a VolumeSnapshot, which shows that the optional CRD is installed.
     pub volume_snapshot_used: tokio::sync::Notify,
 }
@@ -110,6 +112,7 @@ impl Context {
             bin_reviews: Mutex::default(),
             health: Mutex::default(),
             hooks: Default::default(),
+            unstarted_restores: Default::default(),
             volume_snapshot_used: Default::default(),
             client,
             settings,

@@ -212,11 +212,11 @@ pub async fn reconcile_restore(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     let _slot = limits::ReleaseOnDrop(ctx, Dirty::Restore(key.clone()));
     let object = ctx.cache.restore(key);
     ctx.metrics.restore_phase(key, object.as_deref());
-    let Some(object) = object else {
-        return Ok(Next::AwaitChange);
-    };
     // Garbage collection cancels a deleted Restore, by deleting its Jobs and its unfinished PVCs.
-    if object.metadata.deletion_timestamp.is_some() || !ctx.cache.is_synced() {
+    let Some(object) = object.filter(|object| object.metadata.deletion_timestamp.is_none()) else {
+        return Box::pin(restore::cancel::reconcile_deleted(ctx, key)).await;
+    };
+    if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
     }
     let object = restore::record_uid(ctx, object).await?;

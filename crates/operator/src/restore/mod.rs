@@ -14,6 +14,7 @@
 
 mod abandoned_check;
 mod act;
+pub(crate) mod cancel;
 mod cleanup;
 mod decide;
 mod destination;
@@ -63,6 +64,7 @@ pub(crate) async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Ne
         return Ok(Next::AwaitChange);
     }
     let facts = Box::pin(observe(ctx, restore)).await?;
+    cancel::remember(ctx, &facts, now);
     let step = decide(&facts, now);
     let next = Box::pin(apply(ctx, &facts, step, now)).await?;
     Ok(expiry.map_or(next, |time| next.sooner(time.duration_since(now).into())))

@@ -220,8 +220,8 @@ async fn restore_whose_pod_cannot_start_passes_its_slot_on_and_keeps_its_volume(
 }
 
 #[tokio::test]
-async fn requeued_restore_marks_its_pvc_only_if_a_pod_has_run() {
-    for failed_pods in [0, 1] {
+async fn requeued_or_deleted_restore_marks_its_pvc_only_if_a_pod_has_run() {
+    for (failed_pods, is_deleted) in [(0, false), (1, false), (0, true), (1, true)] {
         let fixture = one_slot();
         let is_marked = || {
             let pvc = fixture
@@ -238,6 +238,13 @@ async fn requeued_restore_marks_its_pvc_only_if_a_pod_has_run() {
         fixture
             .server
             .edit(&job, |job| job["status"]["failed"] = json!(failed_pods));
+        if is_deleted {
+            fixture.reconcile_restore().await;
+            fixture.server.remove(&restore_path());
+            fixture.reconcile_restore().await;
+            assert_eq!(is_marked(), failed_pods > 0);
+            continue;
+        }
         request(&fixture, "backup", "next", json!({})).await;
         fixture.reconcile_restore().await;
         let status = fixture.server.get(&restore_path()).unwrap()["status"].take();
