@@ -12,6 +12,7 @@ use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::client::text::printable;
 
 /// The Snapshots that may be chosen without being named: no safety backups and no inconsistent ones. They must be of
 /// one namespace.
@@ -77,12 +78,13 @@ pub async fn listing_in(connection: &Connection, repository: &RepositoryRef) -> 
     Some(usable.into_iter().find(|usable| usable.name == *name)?.listing)
 }
 
-/// Whether the Snapshot's repository is known to have an incomplete list of the namespace's backups.
-pub async fn awaits_scan(connection: &Connection, snapshot: &Snapshot) -> bool {
-    let Some(repository) = snapshots::repository_ref(snapshot) else {
-        return false;
-    };
-    listing_in(connection, repository)
-        .await
-        .is_some_and(|listing| !listing.is_complete())
+/// A sentence that says why the Snapshot's repository has not listed all backups of the namespace, if that is known.
+pub async fn explain_incomplete_list(connection: &Connection, snapshot: &Snapshot) -> Option<String> {
+    let repository = snapshots::repository_ref(snapshot)?;
+    let listing = listing_in(connection, repository).await?;
+    Some(printable(&format!(
+        "Repository {} has not listed all backups, so there may be a newer one, or one with lost data. {}",
+        repository.name,
+        listing.cause()?
+    )))
 }

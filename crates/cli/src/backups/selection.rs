@@ -515,7 +515,7 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
 
 /// Replaces a source that the repository would be searched for by the Snapshot that the search would find, if this
 /// cluster took that backup. The operator then needs no Job to look it up.
-pub async fn prefer_snapshot(connection: &Connection, source: &mut SelectedBackup) {
+pub fn prefer_snapshot(source: &mut SelectedBackup) {
     let (Some(from), Some(snapshot)) = (&source.spec.source.from_policy, &source.proposed) else {
         return;
     };
@@ -523,9 +523,6 @@ pub async fn prefer_snapshot(connection: &Connection, source: &mut SelectedBacku
     // A run can start before the time, and this PVC's backup after it.
     let is_in_time = from.as_of.is_none_or(|at| choice::started(snapshot) <= at);
     if !is_in_time || !matches!(origin, Some(Origin::Scheduled | Origin::Manual)) {
-        return;
-    }
-    if policy_runs::awaits_scan(connection, snapshot).await {
         return;
     }
     source.spec.source = RestoreSource {

@@ -47,6 +47,9 @@ pub struct Args {
     /// Also accept every later drop in the PVC's size. Re-creating the PVC is still an error.
     #[arg(long)]
     always: bool,
+    /// Has no effect, because the command asks no question.
+    #[arg(short = 'y', long = "yes")]
+    _yes: bool,
 }
 
 /// Accepts the loss that `doctor` reports, and waits until the operator has ended it. Can be repeated.

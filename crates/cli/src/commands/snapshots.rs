@@ -1,17 +1,21 @@
 //! `kubectl holdfast snapshots`: lists Snapshot objects by the time of their backup.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use holdfast_api::snapshot::DisplayValues;
 use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
+use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
+use crate::backups::history::PvcHistory;
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
     is_incomplete, is_inconsistent, is_safety_backup, policy, pvc, repository, started,
 };
 use crate::client::connect::Connection;
-use crate::client::objects::Scope;
+use crate::client::objects::{self, Scope};
 use crate::terminal::output::{self, Output, cell, fitted_table};
 use crate::terminal::style::bytes;
 
@@ -47,10 +51,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         Some(name) => Some(BackupFilter::new(connection, name, all.iter().filter_map(policy)).await?),
         None => None,
     };
+    all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
+    let lost = with_lost_data(connection, &all).await;
     if let Some(wanted) = &wanted {
         all.retain(|snapshot| wanted.matches(policy(snapshot), pvc(snapshot)));
     }
-    all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
     if args.output.is_structured() {
         return args.output.serialize(&output::list(&all));
     }
@@ -86,10 +91,36 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         ("DESCRIPTION", wide),
     ];
     let optional = ["ID", "DURATION", "POLICY", "SIZE"];
-    Ok(fitted_table(columns, &optional, wide, all.iter().map(row)))
+    Ok(fitted_table(
+        columns,
+        &optional,
+        wide,
+        all.iter()
+            .map(|snapshot| row(snapshot, lost.contains(&ObjectKey::of(snapshot)))),
+    ))
 }
 
-fn row(snapshot: &Snapshot) -> [String; 12] {
+/// The last backups of the data that PVCs have lost. `all` is sorted by namespace.
+async fn with_lost_data(connection: &Connection, all: &[Snapshot]) -> BTreeSet<ObjectKey> {
+    let mut lost = BTreeSet::new();
+    for backups in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
+        let namespace = backups[0].metadata.namespace.as_deref();
+        // Without these objects, the backups alone still show a loss.
+        let pvcs = objects::list(connection, namespace, None)
+            .await
+            .unwrap_or_default();
+        let policies = objects::list(connection, namespace, None)
+            .await
+            .unwrap_or_default();
+        for name in backups.iter().filter_map(pvc).collect::<BTreeSet<_>>() {
+            let losses = PvcHistory::new(name, backups, &pvcs, &policies).losses();
+            lost.extend(losses.iter().map(|loss| ObjectKey::of(loss.snapshot)));
+        }
+    }
+    lost
+}
+
+fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 12] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
@@ -110,6 +141,9 @@ fn row(snapshot: &Snapshot) -> [String; 12] {
         if conditions::is_true(&status.conditions, condition) {
             state = format!("{state},{flag}");
         }
+    }
+    if has_lost_data {
+        state.push_str(",EarlierData");
     }
     if is_safety_backup(snapshot) {
         state.push_str(",SafetyBackup");

@@ -6,13 +6,12 @@ use anyhow::Result;
 use holdfast_api::Snapshot;
 use holdfast_api::listing::Listing;
 use holdfast_core::command::Command;
-use holdfast_core::history::Choice;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
 
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
-use crate::backups::policy_runs::{awaits_scan, listing_in};
+use crate::backups::policy_runs::{explain_incomplete_list, listing_in};
 use crate::backups::selection::SelectedBackup;
 use crate::backups::snapshots::{self, argument, describe};
 use crate::client::connect::Connection;
@@ -21,7 +20,7 @@ use crate::client::objects;
 use crate::terminal::prompt;
 use crate::terminal::transcript::{self, tell};
 
-/// How long a command waits for a scan. It then chooses among the backups that are listed.
+/// How long a command waits for a scan. It then offers the newest backup that is listed.
 const MAX_WAIT: Duration = Duration::from_mins(5);
 
 /// Waits for a scan that may reveal a loss, unless the user has named all `sources`. Returns whether it has waited, in
@@ -85,6 +84,11 @@ pub async fn review(
     if sources.iter().all(|source| source.proposed.is_none()) {
         return Ok(());
     }
+    // Before the Snapshots are read, because a scan can end at any time.
+    let mut gap = None;
+    for snapshot in sources.iter().flat_map(|source| &source.proposed) {
+        gap = gap.or(explain_incomplete_list(connection, snapshot).await);
+    }
     let namespace = Some(connection.namespace.as_str());
     let all = objects::list::<Snapshot>(connection, namespace, None).await?;
     // Without these objects, the backups alone still show a loss.
@@ -104,12 +108,6 @@ pub async fn review(
         .filter_map(|newest| Some((snapshots::pvc(newest)?, &**newest)))
     {
         let history = PvcHistory::new(pvc, &all, &pvcs, &policies);
-        let is_listed = !awaits_scan(connection, newest).await;
-        if let Choice::ListIncomplete(_) = history.history.choose(at, is_listed) {
-            transcript::warn(&format!(
-                "the repository has not listed all backups yet, so PVC {pvc} may have a newer one, or one with lost data."
-            ));
-        }
         let replacement = history.replacement(newest, at);
         if let Some(earlier) = replacement {
             tell!(
@@ -125,7 +123,15 @@ pub async fn review(
         .iter()
         .map(|(history, backup)| (history, *backup))
         .collect();
+    if let Some(gap) = &gap {
+        transcript::warn(gap);
+    }
     match (access, Candidates::find(&proposed)) {
+        (Access::Write { yes, command }, None) if gap.is_some() => {
+            chosen.extend(proposed.iter().map(|(history, backup)| (history.pvc, *backup)));
+            let backups: Vec<_> = chosen.values().copied().collect();
+            confirm_newest_listed(&backups, yes, command(&backups))?;
+        }
         (_, None) => {}
         (Access::Read, Some(_)) => {
             for note in proposed
@@ -157,6 +163,19 @@ pub async fn review(
         }
     }
     Ok(())
+}
+
+/// An incomplete list can hide a loss, so the user chooses these `backups` by an answer, or by the `command` that names them.
+fn confirm_newest_listed(backups: &[&Snapshot], yes: bool, command: Command) -> Result<()> {
+    let description = format!("the newest listed backup, {}", summary(backups));
+    if !yes && prompt::is_possible() && prompt::ask(&format!("Use {description}?"))? {
+        return Ok(());
+    }
+    let message = format!(
+        "nothing was changed, because the list of backups is incomplete. To restore now, name the backup:\n    {}",
+        command.comment(description)
+    );
+    Err(failure(Code::NotConfirmed, message))
 }
 
 /// Shows the candidates, and returns the one that the user chooses, if any. Fails if the input ends.

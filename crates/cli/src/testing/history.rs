@@ -143,6 +143,12 @@ async fn command_that_only_reads_names_the_earlier_backup() {
     for line in ["ls wiki --timeout 5s", "restore wiki --to copy --dry-run"] {
         env.run(line).await.assert_has(&earlier);
     }
+    let list = env.ok("snapshots").await;
+    let marked = offered(&list, "EarlierData");
+    assert!(
+        marked.len() == 1 && marked[0].starts_with(&env.names("snapshots")[0]),
+        "{list}"
+    );
 }
 
 /// A cluster whose namespace was re-created and backed up, and whose scans stall.
@@ -174,9 +180,11 @@ async fn command_that_writes_waits_for_the_scan_that_reveals_a_loss() {
 #[tokio::test(start_paused = true)]
 async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
     let env = redeployed_before_the_scan().await;
-    env.run("rollback pvc/data")
-        .await
-        .assert_has("has not listed all backups");
+    for line in ["rollback pvc/data --yes", "restore wiki --to copy"] {
+        let output = env.run(line).await;
+        assert_eq!(output.assert_has("has not listed all backups").code, 4);
+        env.ok(offered(&output, "# the newest listed backup")[0]).await;
+    }
     env.delete("namespaces/shop");
     env.clear_faults();
     env.advance("2m").await;
@@ -273,7 +281,7 @@ async fn recovery_overwrites_exactly_the_named_pvc() {
     env.run(&refused.command("restore --all")).await;
     assert_eq!(pvcs.map(|pvc| files(&env, pvc)), ["v1", "fresh"]);
 
-    env.ok("accept pvc/db").await;
+    env.ok("accept pvc/db --yes").await;
     env.ok("backup wiki").await;
     let line = format!("{RECOVER} --overwrite-pvc db");
     env.ok(&line).await;

@@ -54,22 +54,15 @@ async fn second_recovery_waits_for_the_restores_of_the_first() {
 async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
     let env = TestEnv::protected().await;
     env.stop_operator().await;
-    let due = json!({ "shop": { "time": env.now() } });
-    for (flags, origin, scan_due, field) in [
-        ("--to copy", "manual", None, "snapshotRef"),
-        ("--to copy", "adopted", None, "fromPolicy"),
-        ("--to copy --at 2025-01-01", "manual", None, "fromPolicy"),
-        ("--path a", "manual", None, "snapshotRef"),
-        // Until the scan, a retained backup may lack its Snapshot.
-        ("--to copy", "manual", Some(due), "fromPolicy"),
+    for (flags, origin, field) in [
+        ("--to copy", "manual", "snapshotRef"),
+        ("--to copy", "adopted", "fromPolicy"),
+        ("--to copy --at 2025-01-01", "manual", "fromPolicy"),
+        ("--path a", "manual", "snapshotRef"),
     ] {
         env.put(
             &format!("snapshots/{}", env.names("snapshots")[0]),
             json!({ "status": { "origin": origin } }),
-        );
-        env.put(
-            "repositories/nas",
-            json!({ "status": { "catalog": { "incompleteNamespaces": scan_due } } }),
         );
         env.run(&format!("restore wiki {flags} --name r --timeout 1s --yes"))
             .await;

@@ -19,13 +19,14 @@ use crate::backups::restore_user::RestoreUser;
 use crate::backups::selection::{SelectedBackup, Selection, prefer_policy, prefer_snapshot};
 use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
+use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::recovery::protection::Setting;
 use crate::recovery::storage::StorageFlags;
 use crate::terminal::choose::{self, Access};
 use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::submit::{self, Deleted, Flags};
-use crate::terminal::{interrupt, restore_check};
+use crate::terminal::{interrupt, output, restore_check};
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast restore --all                         # every missing PVC, such as after `init --existing`
@@ -181,9 +182,20 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         restore = wait(connection, args, restore).await?;
         fail_if_refused(connection, &restore, target, existing.as_ref()).await?;
     }
+    let earlier = restore
+        .status
+        .as_ref()
+        .and_then(|status| status.resolved.as_ref()?.earlier_data_time);
     let text = report(args, restore, target)?;
     if let Some(existing) = existing {
         existing.warn_about_sub_paths().await;
+    }
+    // No backup had a Snapshot, so only the Restore's own lookup could find the loss.
+    if let (Some(earlier), None, None) = (earlier, &source.proposed, &source.id) {
+        output::print(&text)?;
+        let message =
+            format!("the restored backup lacks earlier data. To restore that data, use --at {earlier:.0}");
+        return Err(failure(Code::Partial, message));
     }
     Ok(text)
 }
@@ -220,7 +232,7 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
     if needs_policy {
         prefer_policy(connection, &mut source).await?;
     } else if args.flags.dry_run.is_none() {
-        prefer_snapshot(connection, &mut source).await;
+        prefer_snapshot(&mut source);
     }
     Ok(source)
 }

@@ -130,7 +130,7 @@ async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<S
         return of_one_run(connection, &policy, selection).await;
     }
     let mut source = selection.resolve(connection).await?;
-    prefer_snapshot(connection, &mut source).await;
+    prefer_snapshot(&mut source);
     with_other_safety_backups(connection, source).await
 }
 
