@@ -214,6 +214,13 @@ fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
                 "saves the current files, then restores the last good backup",
             )
         }
+        None if kind == Kind::HalfRestored => Step::new(
+            Command::new("restore snapshot/NAME")
+                .option("--to", &volume.health.pvc)
+                .flag("--delete-extra")
+                .namespace(namespace),
+            "repeats the restore; this PVC has no backup of its own",
+        ),
         Some(_) | None => restore_all(Some(namespace)),
     }
 }

@@ -24,7 +24,7 @@ use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule, manifests, recorded, root};
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::client::connect::Connection;
-use crate::client::failure::{Code, failure};
+use crate::client::failure::{Code, code_of, failure};
 use crate::client::objects;
 use crate::diagnosis::inventory;
 use crate::terminal::output::print;
@@ -74,12 +74,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             Box::pin(apply(connection, &mut plans, &with_root, flags)).await?;
         }
     }
-    let resumed = Box::pin(resume_stopped(connection, args, &mut plans)).await;
+    let (resumed, declined) = Box::pin(resume_stopped(connection, args, &mut plans)).await;
+    let failed = problems.len() + plans.iter().map(|plan| plan.problems.len()).sum::<usize>();
     let planned = plans.iter().map(|plan| (plan.namespace(), &plan.problems));
     let problems = by_message(planned.chain(problems.iter().map(|(name, all)| (name.as_str(), all))));
     match (resumed + count(&plans), problems.is_empty()) {
         (0, true) => flags.say("There is nothing more to protect.").map(|()| output),
         (_, true) => Ok(output),
+        (_, false) if failed == declined => Err(failure(Code::NotConfirmed, problems)),
         (0, false) => bail!("no PVC was protected.\n{problems}"),
         (_, false) => {
             print(&output)?;
@@ -89,9 +91,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
 }
 
-/// Brings back the recorded settings of the stopped PVCs and starts their backups. Returns the number of their policies.
-async fn resume_stopped(connection: &Connection, args: &Args, plans: &mut [NamespacePlan]) -> usize {
-    let mut count = 0;
+/// Brings back the recorded settings of the stopped PVCs and starts their backups. Returns how many policies were
+/// resumed, and how many the user did not confirm.
+async fn resume_stopped(connection: &Connection, args: &Args, plans: &mut [NamespacePlan]) -> (usize, usize) {
+    let (mut count, mut declined) = (0, 0);
     for plan in plans.iter_mut().filter(|plan| plan.has_stopped) {
         let connection = &connection.in_namespace(plan.namespace());
         for lost in recorded::find(&plan.state, args, |_| true) {
@@ -107,11 +110,14 @@ async fn resume_stopped(connection: &Connection, args: &Args, plans: &mut [Names
             };
             match result.await {
                 Ok(()) => count += 1,
-                Err(error) => plan.problems.push(format!("{error:#}")),
+                Err(error) => {
+                    declined += usize::from(code_of(&error) == Code::NotConfirmed.number());
+                    plan.problems.push(format!("{error:#}"));
+                }
             }
         }
     }
-    count
+    (count, declined)
 }
 
 /// The number of planned policies.
