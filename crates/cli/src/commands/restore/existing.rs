@@ -9,7 +9,7 @@ use holdfast_api::workload::{is_block, volumes_of};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
-use super::Args;
+use super::args::Args;
 use crate::backups::selection::SelectedBackup;
 use crate::client::connect::Connection;
 use crate::client::text::printable;

@@ -11,7 +11,7 @@ use super::read::{Backups, PARALLEL_NAMESPACES};
 use super::tally::{Subject, Tally};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::commands::restore::Args;
+use crate::commands::restore::args::Args;
 use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::protection::Setting;
 use crate::recovery::storage::Storage;

@@ -29,7 +29,7 @@ use self::context::{Consent, Recovery};
 use self::describe::Layout;
 use self::read::Backups;
 use self::tally::Tally;
-use super::Args;
+use super::args::Args;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, code_of, failure};

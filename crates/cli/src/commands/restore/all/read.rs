@@ -23,7 +23,7 @@ use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::failure::{Code, failure};
 use crate::client::text::{printable, some_of};
 use crate::client::{clock, objects};
-use crate::commands::restore::Args;
+use crate::commands::restore::args::Args;
 use crate::recovery::elsewhere;
 use crate::terminal::scan;
 use crate::terminal::transcript::tell;

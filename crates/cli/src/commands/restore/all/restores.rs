@@ -13,7 +13,7 @@ use crate::backups::selection::SelectedBackup;
 use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::commands::restore::Args;
+use crate::commands::restore::args::Args;
 use crate::recovery::plan::{Action, Plan};
 use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
