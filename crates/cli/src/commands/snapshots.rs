@@ -197,7 +197,7 @@ mod tests {
             snapshot("unpinned", |_| {}),
         ];
         assert_eq!(
-            all.map(|snapshot| row(&snapshot)[4].ends_with(",Pinned")),
+            all.map(|snapshot| row(&snapshot, false)[4].ends_with(",Pinned")),
             [true, true, false]
         );
     }

@@ -83,7 +83,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     let now = ctx.clock.now();
     let last = ctx.unstarted_restores.0.lock().remove(key);
     let Some(mut last) = last.filter(|last| now.duration_since(last.time) <= MAX_AGE) else {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     };
     let selector = format!(
         "{}={},{}={}",
@@ -98,7 +98,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     )
     .await?;
     if pods.iter().any(has_started) {
-        return Ok(Next::Settled);
+        return Ok(Next::AwaitChange);
     }
     if !pods.is_empty() {
         last.time = now;
@@ -124,7 +124,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
         let patch = json!({ "metadata": { "annotations": { names::RESTORE_UNFINISHED: null } } });
         ctx.writer.update(&pvc, patch).await?;
     }
-    Ok(Next::Settled)
+    Ok(Next::AwaitChange)
 }
 
 /// The kubelet also reports a deleted pod as failed if it never ran, but its containers then have no ID.

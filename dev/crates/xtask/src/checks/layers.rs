@@ -89,6 +89,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "jobs::driver::last_success::LastSuccess"),
     ("context", "jobs::volumes::persistent_cache::SkippedCaches"),
     ("context", "recycle_bin::Review"),
+    ("context", "restore::cancel::UnstartedRestores"),
     ("context", "health::Tracker"),
     // The bin and the delete Jobs are stages of one reconcile, whose state is in `deletion`.
     ("deletion", "purge"),
