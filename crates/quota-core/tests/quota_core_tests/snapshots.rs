@@ -680,20 +680,26 @@ fn safety_backups_start_at_the_limit_until_they_fill_the_allowance() {
     let mut world = World::with_snapshots(LIMIT);
     assert!(!world.start(None));
     world.safety_until = Some(world.now + 1_000);
-    for _ in 0..LIMIT {
-        assert!(world.start(None));
+    // The second round starts at twice the limit, as after an administrator has halved it.
+    for _ in 0..2 {
+        for _ in 0..LIMIT {
+            assert!(world.start(None));
+        }
+        assert!(!world.start(None), "running safety backups count");
+        for _ in 0..LIMIT {
+            world.finish(0, Some(100), 100);
+        }
+        world.sync();
+        assert!(!world.start(None));
+        for pinned in &mut world.objects {
+            pinned.safety_until = None;
+        }
+        world.sync();
     }
-    assert!(!world.start(None), "running safety backups count");
-    for _ in 0..LIMIT {
-        world.finish(0, Some(100), 100);
-    }
-    world.sync();
-    assert!(!world.start(None));
-    for pinned in &mut world.objects {
-        pinned.safety_until = None;
-    }
-    world.sync();
-    assert!(!world.start(None), "a pin does not renew the allowance");
+    assert!(
+        !world.start(None),
+        "pins do not renew the allowance without bound"
+    );
 }
 
 #[test]

@@ -559,25 +559,43 @@ async fn deletion_does_not_wait_for_the_ledger_and_a_scan_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restore_starts_above_the_limit() {
-    let cluster = Cluster::new(1, json!({ QUOTA_COUNT: "0" })).await;
-    assert_eq!(cluster.request("a").await, "QuotaExceeded");
-    let (Fixture { server, ctx }, path) = (
-        &cluster.fixture,
-        snapshot_path("back").replace("/snapshots/", "/restores/"),
-    );
-    server.put(&path, json!({
+async fn restore_starts_above_the_limit_unless_it_checks_safety_backups_that_do_not_fit() {
+    // The one stored backup has 100 bytes.
+    for (hard, safety_backups, starts) in [
+        (json!({ QUOTA_COUNT: "0" }), None, true),
+        (json!({ QUOTA_COUNT: "1" }), Some("p"), true),
+        (json!({ QUOTA_COUNT: "1" }), Some("p,p"), false),
+        (json!({ QUOTA_SIZE: "10" }), Some("p"), true),
+        (json!({ QUOTA_SIZE: "10" }), Some("p,p"), false),
+    ] {
+        let cluster = Cluster::new(1, hard.clone()).await;
+        let Fixture { server, ctx } = &cluster.fixture;
+        cluster.fixture.run("a");
+        let path = snapshot_path("back").replace("/snapshots/", "/restores/");
+        let mut restore = json!({
             "apiVersion": names::API_VERSION, "kind": "Restore",
             "metadata": { "name": "back", "namespace": "backup", "generation": 1 },
             "spec": { "source": { "fromPolicy": { "name": "p" } }, "target": { "pvcRef": { "name": "data" } } },
-        }));
-    settle(&cluster.fixture, async || {
-        reconcile_restore(ctx, &ObjectKey::new("backup", "back"))
-            .await
-            .unwrap()
-    })
-    .await;
-    assert_eq!(server.under(JOBS).len(), 1, "{:?}", server.get(&path));
+        });
+        if let Some(policies) = safety_backups {
+            restore["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: policies });
+            restore["spec"]["dryRun"] = json!(true);
+        }
+        server.put(&path, restore);
+        settle(&cluster.fixture, async || {
+            reconcile_restore(ctx, &ObjectKey::new("backup", "back"))
+                .await
+                .unwrap()
+        })
+        .await;
+        let restore = server.get(&path).unwrap().to_string();
+        assert_eq!(server.under(JOBS).len(), usize::from(starts), "{hard} {restore}");
+        assert_eq!(
+            restore.contains("--no-safety-backup"),
+            !starts,
+            "{hard} {restore}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
