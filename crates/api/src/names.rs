@@ -206,7 +206,7 @@ pub const ALLOW_EMPTY_RESTORE: &str = "kopiur.home-operations.com/allow-empty-re
 /// Snapshot annotation that marks the backup taken before a rollback. It runs no hooks, displaces no other backup, is
 /// restored only by name, and is kept for at least a week. On a Restore with `spec.dryRun`, it adds the check that such a
 /// backup of the target can be taken. On a rollback's Snapshot, the value is the ID of the snapshot that the rollback
-/// restores. Otherwise the value is ignored.
+/// restores. On a dry run, it lists the policy of each safety backup that must fit the quota, comma-separated.
 pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped: what is needed to start it
 /// again and to undo the rollback, JSON. Also a label on a rollback's Snapshots and Restores: the ID of its run.

@@ -38,4 +38,7 @@ pub trait SnapshotQuota: Send + Sync {
 
     /// Decides whether a backup fits, and reserves quota if so.
     fn admit(&self, namespace: &str, run: Run) -> Decision;
+
+    /// What [`Self::admit`] would decide for `run` if the `others`, which do not exist yet, were running. Reserves nothing.
+    fn predict(&self, namespace: &str, run: Run, others: &[SnapshotFact]) -> Decision;
 }

@@ -266,43 +266,57 @@ impl SnapshotQuota for QuotaContext {
 
     fn admit(&self, namespace: &str, run: Run) -> Decision {
         let started = Instant::now();
-        let shared = self.cache.tenants().shared_limits(namespace);
-        // One lock covers all namespaces, so that tenants that share a limit cannot take the same room.
-        let mut all = self.snapshots.lock();
-        let mut pending = all.remove(namespace).unwrap_or_default();
-        let only = pending.names_to_check();
-        let facts = self.snapshots.facts(namespace, only.as_ref());
-        let tenant = Tenant {
-            namespace,
-            limited: true,
-            snapshots: facts.as_deref().unwrap_or_default(),
-            only: only.as_ref(),
-        };
-        let decision = self.ledger.read(|ledger| {
-            let state = |holder| {
-                let mut state = self.shared_state(ledger, holder, &Reservations::default(), &all);
-                if facts.is_none() {
-                    state.ledger_state = LedgerState::LedgerNotSynced;
-                }
-                state
-            };
-            let states = std::iter::once(namespace).chain(shared).map(state).collect();
-            pending.runs.admit(
-                ledger,
-                tenant,
-                (DIMENSIONS, states),
-                self.settings.floor,
-                run,
-                self.clock.now(),
-            )
-        });
-        all.insert(namespace.to_owned(), pending);
-        drop(all);
+        let decision = decide(self, namespace, run, None);
         self.metrics
             .quota
             .record_decision(decision.reason(), started.elapsed());
         decision
     }
+
+    fn predict(&self, namespace: &str, run: Run, others: &[SnapshotFact]) -> Decision {
+        decide(self, namespace, run, Some(others))
+    }
+}
+
+/// Decides whether `run` may start. With `assumed` Snapshots, the decision is a prediction and reserves nothing.
+fn decide(ctx: &QuotaContext, namespace: &str, run: Run, assumed: Option<&[SnapshotFact]>) -> Decision {
+    let shared = ctx.cache.tenants().shared_limits(namespace);
+    // One lock covers all namespaces, so that tenants that share a limit cannot take the same room.
+    let mut all = ctx.snapshots.lock();
+    let mut pending = all.remove(namespace).unwrap_or_default();
+    let only = pending.names_to_check();
+    let facts = ctx.snapshots.facts(namespace, only.as_ref());
+    let is_synced = facts.is_some();
+    let mut facts = facts.unwrap_or_default();
+    facts.extend_from_slice(assumed.unwrap_or_default());
+    let tenant = Tenant {
+        namespace,
+        limited: true,
+        snapshots: &facts,
+        only: only.as_ref(),
+    };
+    let mut copy = assumed.is_some().then(|| pending.runs.clone());
+    let runs = copy.as_mut().unwrap_or(&mut pending.runs);
+    let decision = ctx.ledger.read(|ledger| {
+        let state = |holder| {
+            let mut state = ctx.shared_state(ledger, holder, &Reservations::default(), &all);
+            if !is_synced {
+                state.ledger_state = LedgerState::LedgerNotSynced;
+            }
+            state
+        };
+        let states = std::iter::once(namespace).chain(shared).map(state).collect();
+        runs.admit(
+            ledger,
+            tenant,
+            (DIMENSIONS, states),
+            ctx.settings.floor,
+            run,
+            ctx.clock.now(),
+        )
+    });
+    all.insert(namespace.to_owned(), pending);
+    decision
 }
 
 #[cfg(test)]

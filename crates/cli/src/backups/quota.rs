@@ -28,9 +28,6 @@ pub struct Limit {
     /// The part of `used` that is in the recycle bin.
     pub binned: i64,
     pub hard: i64,
-    /// False if the operator reports that it only counts the usage.
-    #[serde(skip)]
-    pub is_enforced: bool,
 }
 
 impl Limit {
@@ -54,7 +51,6 @@ impl Limit {
                 used: used.and_then(|used| amount::units(&used.0).ok()),
                 binned: breakdown[binned].as_i64().unwrap_or(0).max(0),
                 hard: amount::limit(&hard.0).ok()?,
-                is_enforced: breakdown["enforced"] != false,
             })
         };
         [(names::QUOTA_SIZE, "binned"), (names::QUOTA_COUNT, "binnedCount")]
@@ -67,20 +63,6 @@ impl Limit {
     pub fn is_reached(&self) -> bool {
         self.used
             .is_some_and(|used| used - self.binned.min(self.hard) >= self.hard)
-    }
-
-    /// Whether a safety backup can start while `others` backups run, whose sizes are not known yet
-    /// (`docs/design/quota.md#snapshot-admission`).
-    pub fn admits_safety_backup(&self, others: usize) -> bool {
-        let reserved = if self.resource == names::QUOTA_COUNT {
-            i64::try_from(others).unwrap_or(i64::MAX)
-        } else {
-            0
-        };
-        !self.is_enforced
-            || self
-                .used
-                .is_none_or(|used| used.saturating_add(reserved) < self.hard.saturating_mul(2))
     }
 
     /// Whether the backups outside the recycle bin can exceed the limit once backups of these logical sizes leave it.

@@ -162,7 +162,6 @@ mod tests {
                     used: Some(outside_bin + 30),
                     binned: 30,
                     hard: 100,
-                    is_enforced: true,
                 })
             };
             assert_eq!(warning(largest_quiet_usage), None);

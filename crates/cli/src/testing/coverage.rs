@@ -144,14 +144,18 @@ async fn policy_and_its_test_follow_the_workload_after_a_confirmation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rollback_at_the_backup_quota_takes_its_safety_backup() {
-    let env = TestEnv::protected().await;
-    let full = json!({ names::QUOTA_COUNT: "1" });
-    env.put(
-        "resourcequotas/backups",
-        json!({ "spec": { "hard": full }, "status": { "used": full } }),
-    );
+async fn rollback_has_the_operator_check_the_quota_for_all_its_safety_backups() {
+    let env = protected(&["cache", "data"]).await;
     env.ok("rollback wiki --yes").await.assert_has("safety backup");
+    let writes = env.server.writes(&Method::POST, "");
+    let check = writes
+        .iter()
+        .find(|write| write.body["spec"]["dryRun"] == true)
+        .unwrap();
+    assert_eq!(
+        check.body["metadata"]["annotations"][names::SAFETY_BACKUP],
+        "wiki,wiki"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,7 +16,8 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::{MeasureBy, SourceId};
 use holdfast_quota::snapshot_quota::SnapshotQuota;
-use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, entry, location};
+use holdfast_quota_core::admission::{Decision, RejectReason};
+use holdfast_quota_core::snapshots::{Listed, Listing, Run, SnapshotFact, Stage, Stored, entry, location};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use std::sync::Arc;
@@ -76,6 +77,44 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
             None if exceeded_message(view).is_some() => Stage::Waiting,
             None => Stage::NoData,
         },
+    }
+}
+
+/// Why the quota has no room for simultaneous safety backups, one for each of the comma-separated `policies`. `None` if they
+/// fit, or if they would only have to wait for a moment.
+#[must_use]
+pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> Option<String> {
+    // A tenant writes the list.
+    const MAX_BACKUPS: usize = 1_000;
+    let quota = ctx.quota.get()?;
+    if !ctx.settings.quota.enforcement || !quota.is_limited(namespace)? {
+        return None;
+    }
+    let assumed = |(index, policy): (usize, &str)| SnapshotFact {
+        uid: index.to_string(),
+        name: String::new(),
+        version: String::new(),
+        created_at: Some(ctx.clock.now()),
+        policy: policy.to_owned(),
+        stage: Stage::Running,
+        safety_until: Some(Timestamp::MAX),
+    };
+    let mut backups: Vec<_> = policies
+        .split(',')
+        .take(MAX_BACKUPS)
+        .enumerate()
+        .map(assumed)
+        .collect();
+    let last = Run::new(backups.pop()?);
+    match quota.predict(namespace, last, &backups) {
+        Decision::Reject {
+            reason: RejectReason::ExceededQuota | RejectReason::RecycleBinFull | RejectReason::LimitUnreadable,
+            message,
+            ..
+        } => Some(format!(
+            "The safety backup does not fit: {message}. To roll back without it, add --no-safety-backup."
+        )),
+        Decision::Reject { .. } | Decision::Admit(_) | Decision::AlreadyExists => None,
     }
 }
 

@@ -57,6 +57,9 @@ fn precondition(facts: &RestoreFacts, target: Target<'_>) -> Option<RestoreStep>
     if facts.is_outdated() {
         return Some(RestoreStep::Restart);
     }
+    if let Some(message) = &facts.quota_refusal {
+        return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message.clone()));
+    }
     if let Some(step) = target.choose_pvc(facts) {
         return Some(step);
     }

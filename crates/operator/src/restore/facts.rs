@@ -31,6 +31,8 @@ pub struct RestoreFacts {
     pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
     /// Which projected credentials the next Job gets, if any.
     pub project_credentials: Option<ProjectionScope>,
+    /// Why the backup quota would refuse the safety backups that a dry run checks.
+    pub quota_refusal: Option<String>,
     /// The namespace that owns the selected snapshot.
     pub owning_namespace: Option<String>,
     /// The operator's namespace, if the Jobs and the prime PVC are there.
@@ -94,6 +96,7 @@ impl RestoreFacts {
             source: None,
             repository: None,
             project_credentials: None,
+            quota_refusal: None,
             owning_namespace: None,
             central: None,
             named_pvc: None,

@@ -17,6 +17,7 @@ use crate::repository_state::{self, storage::Address};
 use holdfast_api::{Restore, names};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
+use kube::ResourceExt as _;
 use std::sync::Arc;
 
 /// Reads the facts from the cache and the API server. Changes nothing.
@@ -58,6 +59,12 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
     let writes = facts.stage().snapshot_to_write().is_some();
     if facts.job.is_none() && (writes || matches!(facts.source, Some(SourceLookup::Query(_)))) {
         observe_repository(ctx, facts).await?;
+        if facts.restore.spec.dry_run
+            && let Some(policies) = facts.restore.annotations().get(names::SAFETY_BACKUP)
+        {
+            facts.quota_refusal =
+                repository_state::usage::safety_backup_refusal(ctx, facts.namespace(), policies);
+        }
     }
     facts.central = central_namespace(ctx, facts);
     if let Some(prime) = facts.recorded_prime() {

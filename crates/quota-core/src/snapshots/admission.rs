@@ -59,11 +59,7 @@ impl Runs {
                     .as_ref()
                     .is_some_and(|run| run.snapshot.version == fact.version)
             {
-                let run = known.unwrap_or_else(|| Run {
-                    snapshot: fact.clone(),
-                    replaces: BTreeSet::new(),
-                    previous: None,
-                });
+                let run = known.unwrap_or_else(|| Run::new(fact.clone()));
                 self.running.insert(fact.uid.clone(), run);
             }
         }
@@ -87,8 +83,8 @@ impl Runs {
     ///
     /// 1. Snapshots that are not recorded yet are added to the usage in `states`.
     /// 2. The recycle bin, recent safety backups and the snapshots that the run replaces are subtracted, up to the limit,
-    ///    and [`decide_all`] decides. A safety backup can also use what is left of that allowance. A backup that is
-    ///    admitted here therefore starts below twice the size limit.
+    ///    and [`decide_all`] decides. A backup that is admitted here therefore starts below twice the size limit. For a
+    ///    safety backup, the other backups are subtracted instead, up to twice the limit and the largest of them.
     /// 3. A backup that fits only without the whole bin starts once the namespace has had no backup for `floor`, oldest
     ///    Snapshot first. A zero `floor` disables this step.
     ///
@@ -152,15 +148,32 @@ impl Runs {
         });
         let freed_bytes = freed_bytes(&replaced, previous);
         let freed_count = i64::try_from(replaced.len()).unwrap_or(0);
+        let known = || {
+            let all = ledger.of_namespace(tenant.namespace).chain(records.values());
+            all.filter(|record| record.is_snapshot())
+        };
+        let is_safety_backup = run.snapshot.is_recent_safety_backup(now);
+        // Sizes are not known in advance, so one backup can exceed the limit by any amount.
+        let overshoot = if is_safety_backup {
+            let regular = known().filter(|record| is_regular(record));
+            regular.filter_map(|record| record.size.bytes).fold(0, i64::max)
+        } else {
+            0
+        };
         // Leaves out the recycle bin with the `deleted` bytes and count added to it: with `up_to_limit` at most one
         // limit's worth (step 2), and otherwise all of it (step 3).
         let decide = |up_to_limit: bool, deleted: (i64, i64)| {
             let mut states = states.clone();
             for state in &mut states {
-                let allowance = |dimension, binned: i64, safety: i64| {
+                let allowance = |dimension, used: i64, binned: i64, safety: i64, overshoot: i64| {
                     let limit = lowest_limit(dimensions, state.quotas.iter(), dimension).unwrap_or(i64::MAX);
-                    match (up_to_limit, run.snapshot.is_recent_safety_backup(now)) {
-                        (true, true) => limit,
+                    match (up_to_limit, is_safety_backup) {
+                        (true, true) => {
+                            let others = used.saturating_sub(binned).saturating_sub(safety);
+                            // Without a ceiling, pinning each safety backup would renew the allowance forever.
+                            let ceiling = limit.saturating_mul(2).saturating_add(overshoot);
+                            others.min(ceiling).max(limit)
+                        }
                         (true, false) => binned.saturating_add(safety).min(limit),
                         (false, _) => binned.saturating_add(safety.min(limit)),
                     }
@@ -173,17 +186,12 @@ impl Runs {
                         .saturating_add(deleted.0);
                     let count = usage.binned_count().saturating_add(deleted.1);
                     let (safety_bytes, safety_count) = usage.safety_backups();
-                    usage.discount(
-                        allowance(Dimension::Size, bytes, safety_bytes),
-                        allowance(Dimension::Count, count, safety_count).saturating_add(freed_count),
-                    );
+                    let bytes = allowance(Dimension::Size, usage.used_size(), bytes, safety_bytes, overshoot);
+                    let count = allowance(Dimension::Count, usage.used_count(), count, safety_count, 0);
+                    usage.discount(bytes, count.saturating_add(freed_count));
                 }
             }
             decide_all(dimensions, &request, &states)
-        };
-        let known = || {
-            let all = ledger.of_namespace(tenant.namespace).chain(records.values());
-            all.filter(|record| record.is_snapshot())
         };
         let mut decision = decide(true, (0, 0));
         if !decision.reserves(&request) && decide(false, (0, 0)).reserves(&request) {
@@ -213,10 +221,7 @@ impl Runs {
         } = &mut decision
         {
             let latest: BTreeMap<_, _> = known().map(|record| (&record.name, record)).collect();
-            let owned =
-                Usage::count_all(latest.into_values().filter(|record| {
-                    record.state == State::Attributed && record.reason != Reason::SafetyBackup
-                }));
+            let owned = Usage::count_all(latest.into_values().filter(|record| is_regular(record)));
             message.push_str(
                 if !is_exceeded(&decide(true, (owned.used_size(), owned.used_count()))) {
                     DELETE
@@ -252,6 +257,11 @@ impl Runs {
     }
 }
 
+/// Whether a Snapshot owns the data, and is not a recent safety backup.
+fn is_regular(record: &Record) -> bool {
+    record.state == State::Attributed && record.reason != Reason::SafetyBackup
+}
+
 fn is_exceeded(decision: &Decision) -> bool {
     matches!(
         decision,
@@ -275,6 +285,16 @@ fn freed_bytes(replaced: &[&Record], previous: Option<&Record>) -> i64 {
 }
 
 impl Run {
+    /// A backup that replaces no other.
+    #[must_use]
+    pub fn new(snapshot: SnapshotFact) -> Self {
+        Self {
+            snapshot,
+            replaces: BTreeSet::new(),
+            previous: None,
+        }
+    }
+
     fn in_flight(&self, ledger: &Ledger, namespace: &str) -> InFlight {
         let application = application(&self.snapshot.policy);
         InFlight {

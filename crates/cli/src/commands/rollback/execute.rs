@@ -192,7 +192,7 @@ impl<'a> Rollback<'a> {
         let exclusive = self.plans.iter().filter(|plan| plan.volume.is_exclusive);
         let requests = exclusive
             .clone()
-            .map(|plan| plan.dry_run(self.connection))
+            .map(|plan| plan.dry_run(self.connection, self.plans))
             .collect();
         let checks = restore_check::run(self.connection, requests, self.deadline).await?;
         let mut checks = checks.iter().zip(exclusive);

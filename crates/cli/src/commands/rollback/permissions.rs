@@ -1,15 +1,12 @@
-//! Checks that RBAC, admission and quota allow every request that a rollback sends once the workloads are stopped.
+//! Checks that RBAC and admission allow every request that a rollback sends once the workloads are stopped.
 
-use anyhow::{Result, ensure};
-use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Snapshot, names};
-use holdfast_core::command::Command;
+use anyhow::Result;
+use holdfast_api::names;
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 
 use super::plan::VolumePlan;
-use crate::backups::{quota, runs};
+use crate::backups::runs;
 use crate::client::connect::Connection;
-use crate::client::objects;
 use crate::rollbacks::rollback_state::RollbackState;
 use crate::rollbacks::workload::Workload;
 
@@ -49,10 +46,6 @@ pub async fn check_admission(
     workloads: &[Workload],
     plans: &[VolumePlan],
 ) -> Result<()> {
-    let safety_backups = plans.iter().flat_map(|plan| &plan.safety_backup).count();
-    if safety_backups > 0 {
-        check_quota(connection, safety_backups).await?;
-    }
     for plan in plans {
         if let Some(snapshot) = &plan.safety_backup {
             runs::create(connection, snapshot, true).await?;
@@ -61,31 +54,6 @@ pub async fn check_admission(
     }
     for workload in workloads {
         workload.stop(connection, &RollbackState::default(), true).await?;
-    }
-    Ok(())
-}
-
-async fn check_quota(connection: &Connection, safety_backups: usize) -> Result<()> {
-    let namespace = Some(connection.namespace.as_str());
-    let limits = quota::limits(connection, namespace).await?;
-    if limits.is_empty() {
-        return Ok(());
-    }
-    let snapshots: Vec<Snapshot> = objects::list(connection, namespace, None).await?;
-    let phases = snapshots
-        .iter()
-        .filter_map(|snapshot| snapshot.status.as_ref()?.phase);
-    let running = phases.filter(|phase| *phase == SnapshotPhase::Running).count();
-    for limit in limits {
-        ensure!(
-            limit.admits_safety_backup(running + safety_backups - 1),
-            "ResourceQuota {} has no room for the safety backup: {} is at {}, and safety backups can take it only \
-             to twice the limit. Nothing was changed: see `{}`, or add --no-safety-backup",
-            limit.name,
-            limit.resource,
-            limit.usage(),
-            Command::new("quota").namespace(&connection.namespace)
-        );
     }
     Ok(())
 }

@@ -74,7 +74,10 @@ pub async fn volumes(
             },
         });
     }
-    let requests = plans.iter().map(|plan| plan.dry_run(connection)).collect();
+    let requests = plans
+        .iter()
+        .map(|plan| plan.dry_run(connection, &plans))
+        .collect();
     let checks = restore_check::run(connection, requests, options.deadline).await?;
     for (plan, check) in plans.iter_mut().zip(checks) {
         plan.accept(connection, check).await?;
@@ -83,13 +86,28 @@ pub async fn volumes(
 }
 
 impl VolumePlan {
-    /// The dry run that predicts whether the safety backup and the Restore work.
-    pub fn dry_run(&self, connection: &Connection) -> Restore {
+    /// The dry run that predicts whether the safety backup and the Restore work. The safety backups of `all` plans of the
+    /// rollback share the quota.
+    pub fn dry_run(&self, connection: &Connection, all: &[Self]) -> Restore {
         let mut check = restore_check::dry_run_of(connection, &self.restore);
         if self.safety_backup.is_some() {
+            let policies: Vec<_> = all
+                .iter()
+                .filter_map(|plan| {
+                    Some(
+                        plan.safety_backup
+                            .as_ref()?
+                            .spec
+                            .policy_ref
+                            .as_ref()?
+                            .name
+                            .as_str(),
+                    )
+                })
+                .collect();
             check
                 .annotations_mut()
-                .insert(names::SAFETY_BACKUP.to_owned(), "true".to_owned());
+                .insert(names::SAFETY_BACKUP.to_owned(), policies.join(","));
         }
         check
     }

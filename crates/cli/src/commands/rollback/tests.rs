@@ -200,7 +200,6 @@ async fn nothing_is_stopped_if_a_check_fails() {
         "selector": {}, "template": other_pod(&env), "volumeClaimTemplates": [{ "metadata": { "name": "v" } }],
         "persistentVolumeClaimRetentionPolicy": { "whenScaled": "Delete" },
     } });
-    let quota = json!({ "spec": { "hard": { names::QUOTA_COUNT: "3" } }, "status": { "used": { names::QUOTA_COUNT: "6" } } });
     // This Restore would start as soon as the workload stops.
     let waiting = json!({ "spec": { "source": { "fromPolicy": { "name": "wiki" } }, "target": { "pvcRef": { "name": "data" } } } });
     let keda = json!({
@@ -210,7 +209,6 @@ async fn nothing_is_stopped_if_a_check_fails() {
     for (key, object, text, steps) in [
         ("pods/debug", other_pod(&env), "kubectl delete pod/debug", ""),
         ("statefulsets/db", set, "would delete its PVCs", ""),
-        ("resourcequotas/q", quota, "--no-safety-backup", "check"),
         ("restores/old", waiting, "kubectl delete kopiarestore/old", ""),
         (
             "horizontalpodautoscalers/x",
