@@ -3,10 +3,12 @@
 
 use crate::{Restore, names};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaimTemplate, PodSpec};
 use kube::ResourceExt as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
+use std::collections::BTreeMap;
 
 /// Results of a restore test.
 #[skip_serializing_none]
@@ -53,4 +55,15 @@ impl Restore {
         let test = self.status.as_ref().and_then(|status| status.test.as_deref());
         test.cloned().unwrap_or_default()
     }
+}
+
+/// The templates of the restored copies in a test's pod, by the name of the application's PVC.
+#[must_use]
+pub fn copies(pod: &PodSpec) -> BTreeMap<&str, &PersistentVolumeClaimTemplate> {
+    let copies = pod.volumes.iter().flatten().filter_map(|volume| {
+        let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
+        let annotations = template.metadata.as_ref()?.annotations.as_ref()?;
+        Some((annotations.get(crate::names::SOURCE_PVC)?.as_str(), template))
+    });
+    copies.collect()
 }

@@ -10,6 +10,7 @@ use k8s_openapi::api::batch::v1::CronJob;
 use serde::Deserialize;
 
 use crate::workloads::namespaces::is_system;
+use crate::workloads::pods::pod_of_cron_job;
 
 /// The values, which the chart passes as JSON in the flag `--unattended`.
 #[derive(Debug, Clone, Deserialize)]
@@ -37,15 +38,7 @@ impl FromStr for AutoProtect {
 impl AutoProtect {
     /// The values in the CronJob's command line. `None` if they are invalid, which also fails its Jobs.
     pub fn of(cron_job: &CronJob) -> Option<Self> {
-        let pod = cron_job
-            .spec
-            .as_ref()?
-            .job_template
-            .spec
-            .as_ref()?
-            .template
-            .spec
-            .as_ref()?;
+        let pod = pod_of_cron_job(cron_job)?;
         let mut words = pod.containers.first()?.command.iter().flatten();
         words
             .find_map(|word| word.strip_prefix("--unattended="))?

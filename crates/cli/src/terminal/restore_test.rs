@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::restore_test::{TestResult, TestStatus};
-use holdfast_api::{Restore, names};
+use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::Timestamp;
@@ -52,7 +52,10 @@ pub async fn run_tests(
 ) -> Result<String> {
     let namespace = connection.namespace.as_str();
     let restores = objects::list(connection, Some(namespace), Some(names::RESTORE_TEST_LABEL)).await?;
-    let tests = restore_test::find(connection, Some(namespace), restores, &mut Budget::default()).await?;
+    let mut tests = restore_test::find(connection, Some(namespace), restores, &mut Budget::default()).await?;
+    if let Some(policy) = objects::find::<SnapshotPolicy>(connection, policy).await? {
+        tests.retain(|test| !test.is_retired(&policy));
+    }
     let mut report = String::new();
     for test in tests.iter().filter(|test| test.policy() == policy) {
         let copies = test.copies();

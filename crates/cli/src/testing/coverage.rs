@@ -64,6 +64,7 @@ async fn labelled_namespace_is_not_protected_and_can_be_deleted() {
 #[tokio::test(start_paused = true)]
 async fn retired_pvc_is_skipped_and_stays_restorable() {
     let env = protected(&["cache", "data"]).await;
+    env.ok("protect deployment/wiki --test true").await;
     let cached = env.files("cache");
     redeploy(&env, &["data"]).await;
     retire(&env, "cache").await;
@@ -74,7 +75,9 @@ async fn retired_pvc_is_skipped_and_stays_restorable() {
     for snapshot in env.list("snapshots") {
         assert_eq!(snapshot["status"]["phase"], "Succeeded", "{snapshot}");
     }
-    env.ok("verify wiki").await;
+    env.take_steps();
+    env.ok("verify wiki").await.assert_has("Restore test");
+    assert_eq!(env.take_steps().matches("restore").count(), 1);
     env.set_files("data", &[("broken", 1 << 30)]);
     env.ok("rollback wiki --yes").await;
     assert_eq!(env.files("data"), files);
@@ -89,8 +92,14 @@ async fn retired_pvc_is_skipped_and_stays_restorable() {
 #[tokio::test(start_paused = true)]
 async fn policy_whose_only_pvc_is_retired_is_idle_until_the_pvc_returns() {
     let env = protected(&["data"]).await;
+    env.ok("protect deployment/wiki --test true").await;
     env.delete("deployments/wiki");
     retire(&env, "data").await;
+    env.take_steps();
+    let run = env.get("cronjobs/wiki-restore-test")["spec"]["jobTemplate"].take();
+    env.put("jobs/weekly-test", run);
+    env.settle().await;
+    assert!(env.get("jobs/weekly-test").is_null() && !env.take_steps().contains("restore"));
     env.advance("3h").await;
     assert_eq!(env.names("snapshots").len(), 1);
     assert_no_findings(&env).await;

@@ -4,13 +4,19 @@ use anyhow::{Context as _, Result};
 use futures::{AsyncBufReadExt as _, TryStreamExt as _};
 use holdfast_api::names;
 use holdfast_api::workload::uses_pvc;
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt as _;
 use kube::api::LogParams;
 
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
+
+/// The pod that each Job of the CronJob runs.
+pub fn pod_of_cron_job(cron_job: &CronJob) -> Option<&PodSpec> {
+    let job = cron_job.spec.as_ref()?.job_template.spec.as_ref()?;
+    job.template.spec.as_ref()
+}
 
 /// The newest pod of the newest Job that ran for an object with one of these UIDs.
 pub async fn newest_pod(

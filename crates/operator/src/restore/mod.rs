@@ -37,7 +37,7 @@ mod write;
 pub(crate) use act::apply;
 pub(crate) use cleanup::release_job;
 pub(crate) use decide::decide;
-pub(crate) use facts::{Query, RestoreFacts};
+pub(crate) use facts::{Query, RestoreFacts, SourceLookup};
 pub(crate) use job::mover;
 pub(crate) use observe::observe;
 pub(crate) use pvcs::Pvc;

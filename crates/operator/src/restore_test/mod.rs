@@ -7,11 +7,12 @@ mod verdict;
 use crate::cache::Dirty;
 use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
-use crate::restore::{self, Pvc, RestoreFacts, RestoreStep};
+use crate::restore::{self, Pvc, RestoreFacts, RestoreStep, SourceLookup};
 use holdfast_api::Restore;
-use holdfast_api::restore_test::{TestResult, TestStatus};
+use holdfast_api::restore::{Resolution, ResolvedRestore};
+use holdfast_api::restore_test::TestStatus;
 use holdfast_runtime::queue::Next;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt as _;
 use kube::api::PropagationPolicy;
@@ -41,7 +42,11 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
     if let Some(result) = &before.last_run
         && let Some(ended) = job.take_if(|job| job.metadata.uid.as_ref() == Some(&result.job_uid))
     {
-        next = delete_job(ctx, &ended, result, now).await?;
+        if result.failure.is_none() && now.duration_since(result.end_time) < PASSED_JOB_TTL {
+            next = PASSED_JOB_TTL.into();
+        } else {
+            delete_job(ctx, &ended).await?;
+        }
     }
     let mut after = TestStatus {
         waiting_since: None,
@@ -54,7 +59,20 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
         let is_slow = before
             .waiting_since
             .is_some_and(|since| now.duration_since(since) > USUAL_STARTUP);
-        let run = observe::run(ctx, job, is_slow).await?;
+        let run = observe::run(ctx, &facts, job, is_slow).await?;
+        if run.skips_all_pvcs() {
+            delete_job(ctx, &run.job).await?;
+            return Ok(Next::Settled);
+        }
+        if run.skips_current_pvc(&facts)
+            && let Some(source) = &mut facts.source
+        {
+            *source = SourceLookup::Known(Box::new(ResolvedRestore {
+                resolution: Resolution::NoSnapshot,
+                pinned_at: now,
+                ..ResolvedRestore::default()
+            }));
+        }
         ignore_other_pvcs(&mut facts, &run);
         after = verdict::next_status(&facts, &run, now);
         step = restore::decide(&facts, now);
@@ -83,20 +101,12 @@ fn ignore_other_pvcs(facts: &mut RestoreFacts, run: &Run) {
     facts.claims.retain(is_own);
 }
 
-/// Deletes a Job whose result is recorded. Garbage collection then deletes its pod and PVCs.
-async fn delete_job(ctx: &Context, job: &Job, result: &TestResult, now: Timestamp) -> Result<Next, Error> {
-    if result.failure.is_none() && now.duration_since(result.end_time) < PASSED_JOB_TTL {
-        return Ok(PASSED_JOB_TTL.into());
-    }
+/// Deletes the Job of a run. Garbage collection then deletes its pod and PVCs.
+async fn delete_job(ctx: &Context, job: &Job) -> Result<(), Error> {
     let api = ctx.api::<Job>(&job.namespace().unwrap_or_default());
+    let uid = job.uid().unwrap_or_default();
     ctx.writer
-        .delete(
-            &api,
-            &job.name_any(),
-            &result.job_uid,
-            None,
-            PropagationPolicy::Background,
-        )
+        .delete(&api, &job.name_any(), &uid, None, PropagationPolicy::Background)
         .await?;
-    Ok(Next::AwaitChange)
+    Ok(())
 }

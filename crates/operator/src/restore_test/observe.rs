@@ -2,8 +2,10 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
+use crate::restore::RestoreFacts;
+use crate::targets;
 use futures::StreamExt as _;
-use holdfast_api::{Restore, names};
+use holdfast_api::{Restore, names, restore_test};
 use holdfast_runtime::read;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -20,6 +22,22 @@ pub struct Run {
     pub pod: Option<Pod>,
     /// The newest warning event of each reason for the pod, or for the Job if it has no pod.
     pub warnings: Vec<String>,
+    /// Whether each PVC that the Job copies is retired, by its name.
+    retired: BTreeMap<String, bool>,
+}
+
+impl Run {
+    /// Whether the copy that is being populated is of a retired PVC. The pod still needs a volume, which stays empty.
+    pub fn skips_current_pvc(&self, facts: &RestoreFacts) -> bool {
+        facts
+            .source_pvc()
+            .is_some_and(|pvc| self.retired.get(pvc) == Some(&true))
+    }
+
+    /// Whether the run has nothing to test.
+    pub fn skips_all_pvcs(&self) -> bool {
+        !self.retired.is_empty() && self.retired.values().all(|is_retired| *is_retired)
+    }
 }
 
 /// Requeues the Restore of a restore test whenever one of the test's Jobs changes. Never returns.
@@ -44,7 +62,7 @@ pub async fn oldest_job(ctx: &Context, restore: &Restore) -> Result<Option<Job>,
 }
 
 /// Reads the Job's pod and, if `with_warnings` is set, the events that explain why it has not started.
-pub async fn run(ctx: &Context, job: Job, with_warnings: bool) -> Result<Run, Error> {
+pub async fn run(ctx: &Context, facts: &RestoreFacts, job: Job, with_warnings: bool) -> Result<Run, Error> {
     let namespace = job.namespace().unwrap_or_default();
     let job_uid = job.uid().unwrap_or_default();
     let params = ListParams::default().labels(&format!("batch.kubernetes.io/controller-uid={job_uid}"));
@@ -70,5 +88,25 @@ pub async fn run(ctx: &Context, job: Job, with_warnings: bool) -> Result<Run, Er
         .map(|event| (event.reason, event.message))
         .collect();
     let warnings = newest.into_values().flatten().collect();
-    Ok(Run { job, pod, warnings })
+    let retired = retired_pvcs(ctx, facts, &job).unwrap_or_default();
+    Ok(Run {
+        job,
+        pod,
+        warnings,
+        retired,
+    })
+}
+
+fn retired_pvcs(ctx: &Context, facts: &RestoreFacts, job: &Job) -> Option<BTreeMap<String, bool>> {
+    let name = &facts.restore.spec.source.from_policy.as_ref()?.name;
+    let policy = ctx
+        .cache
+        .policy(&ObjectKey::new(facts.source_namespace(), name))?;
+    let pvcs = restore_test::copies(job.spec.as_ref()?.template.spec.as_ref()?).into_keys();
+    let is_retired = |pvc: &str| {
+        targets::of_pvc(&policy, pvc)
+            .iter()
+            .any(|target| target.is_retired(&ctx.cache))
+    };
+    Some(pvcs.map(|pvc| (pvc.to_owned(), is_retired(pvc))).collect())
 }

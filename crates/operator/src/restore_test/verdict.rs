@@ -73,7 +73,7 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
         let message = "The test's pod was evicted.";
         return stopped(run).unwrap_or_else(|| RunOutcome::Waiting(message.into(), STARTUP_LIMIT));
     }
-    if let Some(cause) = restore_failure(facts) {
+    if let Some(cause) = restore_failure(facts, run) {
         return RunOutcome::Failed(cause);
     }
     if let Some(pod) = &run.pod
@@ -177,7 +177,7 @@ fn bound_pvcs(facts: &RestoreFacts) -> impl Iterator<Item = &Pvc> {
 
 /// Explains why one of the run's volumes does not get its backup. The first failure ends the run, so every PVC that
 /// the populator finished earlier has its data.
-fn restore_failure(facts: &RestoreFacts) -> Option<String> {
+fn restore_failure(facts: &RestoreFacts, run: &Run) -> Option<String> {
     let status = facts.status();
     let describe = |pvc: &Pvc, cause: &str| {
         Some(format!(
@@ -195,6 +195,7 @@ fn restore_failure(facts: &RestoreFacts) -> Option<String> {
         if facts
             .resolved()
             .is_some_and(|resolved| resolved.resolution != Resolution::Snapshot)
+            && !run.skips_current_pvc(facts)
         {
             return describe(pvc, "No backup was found.");
         }

@@ -26,6 +26,7 @@ pub fn findings(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     inventory
         .restore_tests
         .iter()
+        .filter(|test| !policies.iter().any(|policy| test.is_retired(policy)))
         .flat_map(|test| of_test(inventory, test, now))
         .chain(
             policies
@@ -110,7 +111,16 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
     let namespace = test.restore.metadata.namespace.as_deref();
     let policy = ObjectName::new::<SnapshotPolicy>(namespace, test.policy());
     let cron_job = ObjectName::new::<CronJob>(namespace, &name);
-    let pvc = test.copies().into_keys().next().unwrap_or("PVC");
+    // `protect` accepts only a PVC that exists.
+    let is_missing = |name: &str| {
+        let mut pvcs = inventory.pvcs.iter();
+        !pvcs.any(|pvc| pvc.metadata.namespace.as_deref() == namespace && pvc.name_any() == name)
+    };
+    let pvc = test
+        .copies()
+        .into_keys()
+        .min_by_key(|name| is_missing(name))
+        .unwrap_or("PVC");
     let finding = |severity, reason: Reason, text: &str| {
         Finding::new(severity, &policy, reason, &format!("Restore test {name} {text}"))
     };

@@ -22,6 +22,7 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 use crate::client::pages::Pages;
 use crate::client::patch::MergePatch;
+use crate::workloads::pods::pod_of_cron_job;
 
 /// The restore test of one pod of an application.
 #[derive(Debug)]
@@ -74,16 +75,7 @@ impl RestoreTest {
     }
 
     fn pod(&self) -> Option<&PodSpec> {
-        self.cron_job
-            .as_ref()?
-            .spec
-            .as_ref()?
-            .job_template
-            .spec
-            .as_ref()?
-            .template
-            .spec
-            .as_ref()
+        pod_of_cron_job(self.cron_job.as_ref()?)
     }
 
     /// The container that runs the test's command.
@@ -93,21 +85,18 @@ impl RestoreTest {
 
     /// The templates of the restored copies, by the name of the application's PVC.
     pub fn copies(&self) -> BTreeMap<&str, &PersistentVolumeClaimTemplate> {
-        let volumes = self
-            .pod()
-            .into_iter()
-            .flat_map(|pod| pod.volumes.iter().flatten());
-        let copies = volumes.filter_map(|volume| {
-            let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
-            let source = template
-                .metadata
-                .as_ref()?
-                .annotations
-                .as_ref()?
-                .get(names::SOURCE_PVC)?;
-            Some((source.as_str(), template))
-        });
-        copies.collect()
+        self.pod()
+            .map(holdfast_api::restore_test::copies)
+            .unwrap_or_default()
+    }
+
+    /// Whether the test belongs to `policy` and has only retired PVCs. The operator then skips its runs.
+    pub fn is_retired(&self, policy: &SnapshotPolicy) -> bool {
+        let copies = self.copies();
+        policy.metadata.namespace == self.restore.metadata.namespace
+            && policy.name_any() == self.policy()
+            && !copies.is_empty()
+            && copies.keys().all(|pvc| policy.is_retired(pvc))
     }
 }
 
