@@ -649,6 +649,26 @@ async fn overview_shows_when_the_restore_test_passed_and_how_long_it_took() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_pvc_joins_the_policy_of_its_workload() {
+    let env = TestEnv::protected().await;
+    env.delete("deployments/wiki");
+    env.add_application("shop", "wiki", &["data", "pages"]).await;
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+    assert!(
+        browser
+            .get("?ns=shop")
+            .await
+            .contains("Adds the PVC to policy wiki")
+    );
+    browser.post("protect?ns=shop&source=pages&policy=wiki", "").await;
+    assert_eq!(
+        browser.env.get("snapshotpolicies/wiki")["spec"]["sources"][1]["pvc"]["name"],
+        "pages"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn tenant_of_central_movers_is_offered_only_a_restore_into_a_new_pvc() {
     let env = TestEnv::new().await;
     env.init_shared().await;

@@ -1,6 +1,7 @@
 //! Tests the command of the chart's CronJob `holdfast-auto-protect`, and the errors for what it leaves undone.
 
 use holdfast_api::names;
+use http::StatusCode;
 use serde_json::json;
 
 use super::{Fault, Op, Output, TestEnv};
@@ -113,8 +114,42 @@ async fn pvc_that_needs_root_is_one_error_after_a_day() {
 #[tokio::test(start_paused = true)]
 async fn failing_cron_job_is_an_error() {
     let env = enabled().await;
+    env.server.on_write(|write, _| {
+        write
+            .path
+            .contains("/snapshotpolicies")
+            .then_some(StatusCode::FORBIDDEN)
+    });
+    assert_ne!(run_after(&env, "1h").await.code, 0);
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "allowedNamespaces": { "all": null, "list": ["other"] } } }),
+    );
+    assert_ne!(
+        run_after(&env, "5m").await.assert_has("allowedNamespaces").code,
+        0
+    );
     env.delete("clusterrepositories/nas");
     run_after(&env, "20m").await.assert_has("autoProtect.repository");
     assert_eq!(env.run("doctor -A").await.assert_has("has not succeeded").code, 6);
     env.ok("doctor").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_pvc_of_a_protected_workload_gets_its_schedule_and_retention() {
+    let env = enabled().await;
+    env.ok("protect data --schedule @hourly --keep latest=9").await;
+    let before = env.get("snapshotpolicies/data")["spec"].take();
+    env.delete("deployments/wiki");
+    env.add_application("shop", "wiki", &["data", "pages"]).await;
+    run_after(&env, "1h").await;
+    assert_eq!(env.get("snapshotpolicies/data")["spec"], before);
+    assert_eq!(
+        env.get("snapshotpolicies/wiki")["spec"]["retention"],
+        before["retention"]
+    );
+    assert_eq!(
+        env.get("snapshotschedules/wiki")["spec"]["schedule"]["cron"],
+        "@hourly"
+    );
 }

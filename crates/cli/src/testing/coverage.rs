@@ -238,4 +238,56 @@ async fn tenant_protects_its_first_pvc_in_a_shared_repository_without_flags() {
     let report = env.run("doctor").await;
     assert!(!report.text.contains("holdfast init"), "{report}");
     env.ok(&report.command("protect")).await.assert_has("succeeded");
+
+    // The tenant can neither allow root, nor has to know that the storage has snapshots.
+    env.put(
+        "volumesnapshotclasses/fast",
+        json!({ "driver": "csi.example.com" }),
+    );
+    for (name, target) in [("db", "deployment/db"), ("mail", "--all")] {
+        env.add_application("shop", name, &[name]).await;
+        env.put(
+            &format!("pods/{name}-0"),
+            json!({ "spec": { "securityContext": { "runAsUser": 0 } } }),
+        );
+        env.put(
+            &format!("persistentvolumeclaims/{name}"),
+            json!({ "metadata": { "annotations": { names::STORAGE_PROVISIONER: "csi.example.com" } } }),
+        );
+        env.ok(&format!("protect {target} --wait=false"))
+            .await
+            .assert_has("administrator");
+        let spec = env.get(&format!("snapshotpolicies/{name}"))["spec"].take();
+        assert_eq!(spec["copyMethod"], "Snapshot");
+        assert_ne!(spec["mover"]["privilegedMode"], true);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn protecting_everything_keeps_the_settings_of_a_workload() {
+    let env = protected(&["data"]).await;
+    let assert_settings = |name: &str| {
+        let policy = env.get(&format!("snapshotpolicies/{name}"));
+        assert_eq!(policy["spec"]["retention"], json!({ "keepLatest": 9 }));
+        let schedule = env.get(&format!("snapshotschedules/{name}"));
+        assert_eq!(schedule["spec"]["schedule"]["cron"], "@hourly");
+    };
+    redeploy(&env, &["data", "pages"]).await;
+    assert_eq!(env.run("protect --all").await.code, 4);
+    env.ok("protect --all --yes --keep daily=1").await;
+    assert_eq!(sources(&env), ["data", "pages"]);
+    assert_settings("wiki");
+
+    env.delete("snapshotschedules/wiki");
+    env.delete("snapshotpolicies/wiki");
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    env.ok("protect --all --yes").await;
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+    assert_settings("wiki");
+
+    let flux = json!({ "kustomize.toolkit.fluxcd.io/name": "apps" });
+    env.put("snapshotpolicies/wiki", json!({ "metadata": { "labels": flux } }));
+    redeploy(&env, &["data", "media", "pages"]).await;
+    env.ok("protect --all --yes").await;
+    assert_settings("wiki-2");
 }

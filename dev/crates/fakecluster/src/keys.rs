@@ -33,6 +33,7 @@ const CLUSTER_SCOPED: &[(&str, &str)] = &[
     (API_VERSION, "ClusterRepository"),
     ("v1", "Namespace Node PersistentVolume"),
     ("storage.k8s.io/v1", "StorageClass CSIDriver"),
+    ("snapshot.storage.k8s.io/v1", "VolumeSnapshotClass"),
     ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
 ];
 

@@ -24,7 +24,9 @@ pub struct Restrictions {
 impl Restrictions {
     fn allow(&self, verb: &str, plural: &str, namespace: Option<&str>) -> bool {
         !self.forbidden.contains(&(verb.to_owned(), plural.to_owned()))
-            && (self.namespace.is_none() || self.namespace.as_deref() == namespace)
+            && (self.namespace.is_none()
+                // The chart grants this to every user.
+                || (verb, plural) == ("list", "volumesnapshotclasses") || self.namespace.as_deref() == namespace)
     }
 }
 
