@@ -63,7 +63,7 @@ pub fn copies(pod: &PodSpec) -> BTreeMap<&str, &PersistentVolumeClaimTemplate> {
     let copies = pod.volumes.iter().flatten().filter_map(|volume| {
         let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
         let annotations = template.metadata.as_ref()?.annotations.as_ref()?;
-        Some((annotations.get(crate::names::SOURCE_PVC)?.as_str(), template))
+        Some((annotations.get(names::SOURCE_PVC)?.as_str(), template))
     });
     copies.collect()
 }

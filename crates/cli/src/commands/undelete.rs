@@ -512,7 +512,6 @@ mod tests {
                 entries: vec![crate::fixtures::entry("one", 1, |_| {})],
             };
             let mut limit = Limit {
-                is_enforced: true,
                 namespace: "a".to_owned(),
                 name: "cap".to_owned(),
                 resource: names::QUOTA_COUNT,

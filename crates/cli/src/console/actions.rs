@@ -85,7 +85,8 @@ pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
         words.push(params.object("source")?.to_owned());
     }
     match params.page.as_str() {
-        "backup" | "protect" | "undelete" => {}
+        "backup" | "undelete" => {}
+        "protect" => words.extend(params.get("policy").map(|policy| format!("--name={policy}"))),
         "rollback" => {
             params.confirmed()?;
             words.push("--yes".to_owned());

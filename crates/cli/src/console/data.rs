@@ -43,6 +43,8 @@ pub struct Data {
     pub locations: BTreeMap<String, String>,
     /// The requested size of each PVC, by `namespace/name`.
     pub capacities: BTreeMap<String, String>,
+    /// The policy that an unprotected PVC can join, by `namespace/name`.
+    pub policies_to_join: BTreeMap<String, String>,
     /// The names of the ClusterRepositories that have central movers.
     central: BTreeSet<String>,
     /// Whether the user can find the browse sessions of central movers.
@@ -116,6 +118,12 @@ impl Data {
             );
             Some((key, url))
         });
+        let policies_to_join = inventory.unprotected_pvcs().into_iter().filter_map(|pvc| {
+            let (namespace, name) = (pvc.namespace()?, pvc.name_any());
+            let workload = inventory.workload_of(&namespace, &name)?;
+            let policy = inventory.policy_to_extend(&namespace, &workload.name)?;
+            Some((format!("{namespace}/{name}"), policy.name_any()))
+        });
         let locations = locations.collect();
         let capacities = capacities.collect();
         let policies = inventory.typed();
@@ -129,6 +137,7 @@ impl Data {
             namespace: namespace.map(str::to_owned),
             listing,
             capacities,
+            policies_to_join: policies_to_join.collect(),
             central: inventory.central_repositories(),
             can_reach_central_movers: false,
             policies,

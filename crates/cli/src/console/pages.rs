@@ -160,6 +160,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         "last": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
         "next": row.and_then(|row| row.next), "test": row.and_then(|row| row.test.as_ref()),
         "capacity": data.capacities.get(&format!("{namespace}/{pvc}")),
+        "joins": data.policies_to_join.get(&format!("{namespace}/{pvc}")),
         "days": plot::timeline(good, failed, data.read_at),
         "problems": findings_of(data, namespace, policy, Some(pvc)).len(),
     })

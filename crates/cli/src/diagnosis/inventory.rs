@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
 use holdfast_api::listing::{Listing, UsableRepository};
+use holdfast_api::protection::Manager;
 use holdfast_api::shared::RepositoryKind;
 use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
@@ -30,6 +31,7 @@ use crate::client::objects::{self, Object, Scope};
 use crate::client::pages::Pages;
 use crate::client::text::{printable, word};
 use crate::protection::restore_test::{self, RestoreTest};
+use crate::protection::schedule::schedules;
 use crate::rollbacks::rollback_state::Unfinished;
 use crate::workloads::application::Application;
 use crate::workloads::namespaces;
@@ -499,6 +501,43 @@ impl Inventory {
         self.iter::<SnapshotPolicy>().find(|policy| {
             policy.metadata.namespace.as_deref() == Some(namespace) && policy.reported_pvcs().contains(&pvc)
         })
+    }
+
+    /// The Deployment or StatefulSet that has the PVC, unless several do.
+    pub fn workload_of(&self, namespace: &str, pvc: &str) -> Option<&Application> {
+        let mut users = self.applications.iter().filter(|workload| {
+            workload.namespace.as_deref() == Some(namespace) && workload.pod_with(pvc).is_some()
+        });
+        let first = users.next();
+        if users.next().is_some() { None } else { first }
+    }
+
+    /// The policy that has the workload's name, or else one that backs up a PVC of this workload alone.
+    pub fn policy_of_workload(&self, namespace: &str, workload: &str) -> Option<&SnapshotPolicy> {
+        let mut policies: Vec<&SnapshotPolicy> = self.iter().collect();
+        policies.retain(|policy| {
+            policy.metadata.namespace.as_deref() == Some(namespace)
+                && policy.metadata.deletion_timestamp.is_none()
+        });
+        let belongs = |pvc: &str| {
+            self.workload_of(namespace, pvc)
+                .is_some_and(|user| user.name == workload)
+        };
+        let named = policies.iter().find(|policy| policy.name_any() == workload);
+        named
+            .or_else(|| {
+                policies
+                    .iter()
+                    .find(|policy| policy.reported_pvcs().into_iter().any(belongs))
+            })
+            .copied()
+    }
+
+    /// The [`Self::policy_of_workload`], if it would back up a new PVC on a schedule and no deployment tool manages it.
+    pub fn policy_to_extend(&self, namespace: &str, workload: &str) -> Option<&SnapshotPolicy> {
+        let policy = self.policy_of_workload(namespace, workload)?;
+        let is_scheduled = self.iter().any(|schedule| schedules(schedule, policy));
+        (is_scheduled && !policy.spec.suspend && Manager::of(&policy.metadata).is_none()).then_some(policy)
     }
 
     /// Whether the PVCs of this namespace that have no policy are selected.

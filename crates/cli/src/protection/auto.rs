@@ -22,7 +22,7 @@ pub struct AutoProtect {
     /// A cron expression.
     pub schedule: Option<String>,
     #[serde(default)]
-    retention: Retention,
+    pub retention: Retention,
     /// The age at which a PVC is protected.
     pub grace_period: SignedDuration,
 }
@@ -56,19 +56,5 @@ impl AutoProtect {
     /// The value of `protect --repository`.
     pub fn repository_argument(&self) -> String {
         format!("clusterrepository/{}", self.repository)
-    }
-
-    /// The values of `protect --keep`, such as `daily=7`.
-    pub fn keep_arguments(&self) -> Vec<String> {
-        let counts = self.retention.counts().into_iter();
-        counts
-            .filter_map(|(field, count)| {
-                Some(format!(
-                    "{}={}",
-                    field.trim_start_matches("keep").to_lowercase(),
-                    count?
-                ))
-            })
-            .collect()
     }
 }

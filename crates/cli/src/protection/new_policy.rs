@@ -1,7 +1,7 @@
 //! The parts of a new SnapshotPolicy that `protect` and `restore --all` choose in the same way.
 
 use anyhow::Result;
-use holdfast_api::policy::{PolicySource, PvcSelector};
+use holdfast_api::policy::{PolicySource, PvcSelector, Retention};
 use holdfast_api::restore::{FromPolicy, Populator};
 use holdfast_api::shared::{LabelSelector, LocalRef, PeriodicSchedule};
 use holdfast_api::source_options::{Compression, Files};
@@ -41,6 +41,15 @@ pub fn fixed_settings() -> SnapshotPolicySpec {
         }),
         ..SnapshotPolicySpec::default()
     }
+}
+
+/// The values of `protect --keep` for these rules, such as `daily=7`.
+pub fn keep_arguments(retention: &Retention) -> Vec<String> {
+    let rules = retention.counts().into_iter().filter_map(|(field, count)| {
+        let period = field.trim_start_matches("keep").to_lowercase();
+        Some(format!("{period}={}", count?))
+    });
+    rules.collect()
 }
 
 /// The sources for `pvcs`. Uses the selector, so that later replicas are backed up too, unless it also matches another

@@ -123,7 +123,9 @@ fn user(state: &NamespaceState, args: &Args, pvcs: &[String], is_central: bool) 
     // Root can read the files of any application that is deployed later, but that alone is no reason to ask for it.
     let prefers_root = may_need_root || (is_unknown && state.allows_root);
     // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
-    let requests_root = args.privileged.unwrap_or(prefers_root && !is_central);
+    let requests_root = args
+        .privileged
+        .unwrap_or(prefers_root && !is_central && !state.avoids_root);
     let description = if requests_root {
         "root"
     } else if may_need_root {

@@ -186,16 +186,18 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         quota::warn_before_backups(connection, &planned).await;
     }
     if flags.dry_run.is_none() {
-        if plans.iter().any(|plan| !plan.sources.added.is_empty()) {
+        // `protect PVC --name POLICY` states the whole change itself.
+        if groups.iter().any(|group| group.is_workload)
+            && plans.iter().any(|plan| !plan.sources.added.is_empty())
+        {
             prompt::confirm("Change the policy's PVCs, and keep its other settings?", args.yes)?;
         }
         confirm_shared_schedules(&plans, &groups, args)?;
         confirm_pruning(&state, &plans, args)?;
     }
-    if root::obtain_consent(connection, &state, &plans, args).await? == root::Consent::Declined {
-        let mut without_root = args.clone();
-        without_root.privileged = Some(false);
-        plans = plan::for_groups(&state, &without_root, &groups)?.0;
+    if root::settle(connection, &state, &plans, args).await? == root::Consent::Declined {
+        state.avoids_root = true;
+        plans = plan::for_groups(&state, args, &groups)?.0;
     }
     if flags.dry_run.is_some() {
         return manifests::preview(connection, &state, &plans, &tests, flags).await;

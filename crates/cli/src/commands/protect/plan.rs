@@ -106,7 +106,7 @@ impl PolicyPlan {
     }
 }
 
-/// Adds the unprotected PVCs of each group to the policy that has the group's name, or else plans a new policy for them.
+/// Adds the unprotected PVCs of each group to the policy of `--name` or of its workload, or else plans a new policy for them.
 /// If a group has none, plans an update of its policies. Also returns a note for each PVC that gets no new policy.
 pub fn for_groups(
     state: &NamespaceState,
@@ -219,7 +219,9 @@ fn policies_to_update<'a>(
 ) -> Result<BTreeMap<String, &'a SnapshotPolicy>> {
     let wanted = args.flags.name.as_ref();
     if has_new_pvcs {
-        let wanted = wanted.or(group.is_workload.then_some(&group.name));
+        let extended = state.inventory.policy_to_extend(&state.namespace, &group.name);
+        let of_workload = extended.map_or_else(|| group.name.clone(), |policy| policy.name_any());
+        let wanted = wanted.or(group.is_workload.then_some(&of_workload));
         let policies = state
             .inventory
             .iter::<SnapshotPolicy>()

@@ -32,7 +32,7 @@ const LISTING_POLLS: u32 = 40;
 const LISTING_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Updates `state` until a pending scan has ended, for at most two minutes. The settings of a policy that was just deleted
-/// are unknown before that scan.
+/// are unknown before that scan. Fails if the scan takes longer and `--yes` would skip the question about earlier backups.
 pub async fn wait_for_records(
     connection: &Connection,
     state: &mut NamespaceState,
@@ -46,7 +46,7 @@ pub async fn wait_for_records(
                 .is_none_or(|status| status.unique_id.is_none())
     });
     if is_connecting
-        || args.has_settings()
+        || (args.has_settings() && !args.all)
         || args.flags.dry_run.is_some()
         || !state.inventory.is_being_listed()
     {
@@ -57,8 +57,13 @@ pub async fn wait_for_records(
         tokio::time::sleep(LISTING_POLL_INTERVAL).await;
         *state = NamespaceState::read(connection).await?;
         if !state.inventory.is_being_listed() {
-            break;
+            return Ok(());
         }
+    }
+    if args.yes {
+        bail!(
+            "the earlier backups are still being listed, and new settings could prune them. Repeat the command later"
+        );
     }
     Ok(())
 }

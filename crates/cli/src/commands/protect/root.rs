@@ -11,6 +11,7 @@ use super::{Args, update};
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
+use crate::client::failure;
 use crate::diagnosis::{self, Step};
 use crate::terminal::namespaces::ROOT_CONSEQUENCES;
 use crate::terminal::prompt;
@@ -20,14 +21,25 @@ use crate::terminal::prompt;
 pub enum Consent {
     /// The plans need no further consent.
     Sufficient,
-    /// The user chose backups without root.
+    /// The user chose backups without root, or has no other choice.
     Declined,
+}
+
+/// Explains the backups of a user for whom [`is_forbidden`] holds.
+pub const TRYING_WITHOUT_ROOT: &str = "The application may run as root, but only an administrator can allow backups as \
+    root. The backups run without it, and fail if they cannot read a file.";
+
+/// Whether the user may not allow root in the connection's namespace.
+pub async fn is_forbidden(connection: &Connection) -> bool {
+    allow_root(connection, true)
+        .await
+        .is_err_and(|error| failure::is_forbidden(&error))
 }
 
 /// If a plan requests root and the namespace does not allow it, asks the user and annotates the namespace.
 ///
 /// # Errors
-/// With the remedies, if there is no terminal, the user may not annotate the namespace, or the user declines despite
+/// With the remedies, if there is no terminal for the question, or if root stays forbidden despite
 /// `--privileged`. A dry run asks nothing, and fails unless `--privileged` makes the choice.
 pub async fn obtain_consent(
     connection: &Connection,
@@ -68,7 +80,12 @@ pub async fn obtain_consent(
         allow_root(connection, false).await?;
         return Ok(Consent::Sufficient);
     }
-    if prompt::is_possible() && !args.yes && allow_root(connection, true).await.is_ok() {
+    if is_forbidden(connection).await {
+        if !is_explicit {
+            args.flags.say(TRYING_WITHOUT_ROOT)?;
+            return Ok(Consent::Declined);
+        }
+    } else if prompt::is_possible() && !args.yes {
         args.flags.say(&format!("The {problem}. {ROOT_CONSEQUENCES}"))?;
         if prompt::ask(&format!("Allow root in namespace {namespace}?"))? {
             allow_root(connection, false).await?;
@@ -126,7 +143,7 @@ pub fn restore_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> O
     });
     (needs_root && !state.allows_root).then(|| {
         format!(
-            "Warning: only root can restore these files with their owners. To allow that:\n    {}",
+            "Warning: only root can restore these files with their owners. An administrator can allow that:\n    {}",
             allow_root_command(&state.namespace)
         )
     })

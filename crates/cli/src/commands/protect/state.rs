@@ -32,6 +32,8 @@ pub struct NamespaceState {
     /// The VolumeSnapshotClasses; `None` if the user may not list them.
     pub classes: Option<Vec<DynamicObject>>,
     pub allows_root: bool,
+    /// Whether the user has declined to allow root, or may not allow it.
+    pub avoids_root: bool,
 }
 
 impl NamespaceState {
@@ -54,6 +56,7 @@ impl NamespaceState {
             pods: objects::list(connection, Some(namespace), Some(&applications)).await?,
             classes,
             allows_root: allows_root(connection).await,
+            avoids_root: false,
         })
     }
 

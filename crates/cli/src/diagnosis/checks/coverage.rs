@@ -16,6 +16,7 @@ use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::{Finding, Step};
+use crate::protection::new_policy::keep_arguments;
 use crate::protection::schedule;
 
 /// Maximum PVCs that a message names.
@@ -74,22 +75,19 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
     )])
 }
 
-/// A finding for one PVC, if automatic protection has left it out or if its workload has a policy, beside which
-/// `protect --all` would create a second one.
+/// A finding for one PVC, if automatic protection has left it out or if its workload has a policy that it can join.
 fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Finding> {
-    let (object, namespace) = (ObjectName::of(pvc), &pvc.metadata.namespace);
-    let mut workloads = inventory.applications.iter();
-    let workload = workloads
-        .find(|workload| workload.namespace == *namespace && workload.pod_with(&object.name).is_some());
-    let has_policy = workload.is_some_and(|workload| {
-        let mut policies = inventory.iter::<SnapshotPolicy>();
-        policies.any(|policy| policy.metadata.namespace == *namespace && policy.name_any() == workload.name)
-    });
-    let target = workload.map_or_else(
-        || object.name.clone(),
-        |workload| format!("{}/{}", workload.kind, workload.name),
-    );
-    let protect = Command::new("protect").arg(target).namespace(namespace.as_ref()?);
+    let (object, namespace) = (ObjectName::of(pvc), pvc.metadata.namespace.as_ref()?);
+    let workload = inventory.workload_of(namespace, &object.name);
+    let has_policy =
+        workload.is_some_and(|workload| inventory.policy_to_extend(namespace, &workload.name).is_some());
+    let target = match workload {
+        Some(workload) if has_policy || inventory.policy_of_workload(namespace, &workload.name).is_none() => {
+            format!("{}/{}", workload.kind, workload.name)
+        }
+        Some(_) | None => object.name.clone(),
+    };
+    let protect = Command::new("protect").arg(target).namespace(namespace);
     let overdue = auto_protect::overdue(inventory, pvc, now);
     let step = if has_policy {
         Step::new(protect, "adds it to the workload's policy")
@@ -98,7 +96,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
         protect
             .option("--repository", settings.repository_argument())
             .options("--schedule", &settings.schedule)
-            .options("--keep", settings.keep_arguments())
+            .options("--keep", keep_arguments(&settings.retention))
             .into()
     };
     let severity = if overdue.is_some() { Error } else { Warning };

@@ -170,6 +170,10 @@ fn compare(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Vec<Ste
         return Vec::new();
     };
     let earlier = ObjectName::new::<Snapshot>(Some(&volume.health.namespace), &good.snapshot);
+    // A tenant cannot browse these backups, and the restore that follows overwrites nothing.
+    if has_central_movers(index, volume) {
+        return Vec::new();
+    }
     // `diff` compares the backups of one policy.
     if volume.policy.is_none() || index.get(&earlier).and_then(AnyObject::policy_name).is_none() {
         return vec![Step::new(
@@ -189,18 +193,21 @@ fn compare(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Vec<Ste
     ]
 }
 
+fn has_central_movers(index: &Index<'_>, volume: &Volume<'_>) -> bool {
+    let central = index.inventory.central_repositories();
+    volume
+        .repository
+        .iter()
+        .any(|repository| repository.namespace.is_none() && central.contains(&repository.name))
+}
+
 /// The command that gives the PVC its data back. A rollback can be undone, because it takes a safety backup.
 fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
     let namespace = &volume.health.namespace;
     match &volume.health.last_good_backup {
         Some(backup) if kind != Kind::Missing => {
             let backup = ObjectName::new::<Snapshot>(Some(namespace), &backup.snapshot);
-            let central = index.inventory.central_repositories();
-            if volume
-                .repository
-                .iter()
-                .any(|repository| repository.namespace.is_none() && central.contains(&repository.name))
-            {
+            if has_central_movers(index, volume) {
                 let restore = Command::new("restore")
                     .object(&backup)
                     .option("--to", format!("{}-restored", volume.health.pvc));

@@ -35,7 +35,7 @@ pub fn back_up_as_root(namespace: &str, policy: &str, pvc: &str) -> [Step; 2] {
 fn allow_root(namespace: &str) -> Step {
     Step::new(
         allow_root_command(namespace),
-        "lets the namespace's Jobs run as root",
+        "needs an administrator; lets Jobs run as root",
     )
     .widens_access()
 }

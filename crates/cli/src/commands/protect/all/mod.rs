@@ -209,11 +209,26 @@ async fn read_cluster(
 
 /// Completes the plan with the backups that a scan is about to list, and leaves out what admission would reject.
 async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -> Result<()> {
+    if !plan.policies.is_empty() && plan.state.inventory.is_being_listed() {
+        // The scan may have ended while the command waited for another namespace.
+        plan.state = NamespaceState::read(connection).await?;
+        recorded::wait_for_records(connection, &mut plan.state, args).await?;
+        plan.plan(args);
+    }
     if super::wait_for_earlier_backups(connection, &plan.state, &plan.policies, args).await? {
         plan.state = NamespaceState::read(connection).await?;
         plan.plan(args);
     }
-    if args.flags.dry_run == Some(DryRun::Client) {
+    if plan.needs_root()
+        && args.privileged.is_none()
+        && args.flags.dry_run.is_none()
+        && root::is_forbidden(connection).await
+    {
+        plan.state.avoids_root = true;
+        plan.plan(args);
+        plan.notes.push(root::TRYING_WITHOUT_ROOT.to_owned());
+    }
+    if args.flags.dry_run.as_deref() == Some("client") {
         return Ok(());
     }
     let mut admitted = Vec::new();
@@ -248,11 +263,10 @@ fn decide_root_access(args: &Args, plans: &mut [NamespacePlan]) -> Result<BTreeS
         }
         return Ok(BTreeSet::new());
     }
-    let mut without_root = args.clone();
-    without_root.privileged.get_or_insert(false);
     for plan in plans.iter_mut() {
         if consent.declined.contains(plan.namespace()) {
-            plan.plan(&without_root);
+            plan.state.avoids_root = true;
+            plan.plan(args);
         }
     }
     let is_open = |plan: &NamespacePlan| plan.needs_root() && !consent.allowed.contains(plan.namespace());
@@ -272,11 +286,12 @@ fn decide_root_access(args: &Args, plans: &mut [NamespacePlan]) -> Result<BTreeS
     Ok(consent.allowed)
 }
 
-/// Asks before changing several namespaces, and before existing backups come under new retention rules.
+/// Asks before changing several namespaces or an existing policy, and before existing backups come under new retention rules.
 fn confirm(args: &Args, plans: &[NamespacePlan]) -> Result<()> {
     let mut policies = plans.iter().flat_map(|plan| &plan.policies);
+    let extends = policies.clone().any(|policy| !policy.sources.is_empty());
     let may_prune = policies.any(|policy| policy.pruning_warning.is_some());
-    if args.yes || !(may_prune || args.namespaces.all_namespaces) {
+    if args.yes || !(may_prune || extends || args.namespaces.all_namespaces) {
         return Ok(());
     }
     let problems = by_message(plans.iter().map(|plan| (plan.namespace(), &plan.problems)));

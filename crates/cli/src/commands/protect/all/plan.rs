@@ -1,4 +1,4 @@
-//! Decides which policies `protect --all` creates in a namespace, and describes them. Performs no I/O.
+//! Decides which policies `protect --all` creates or extends in a namespace, and describes them. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,7 @@ use crate::commands::protect::plan::{self, PlannedObject, PolicyPlan};
 use crate::commands::protect::sources::SourceChanges;
 use crate::commands::protect::state::NamespaceState;
 use crate::commands::protect::{Args, create, recorded, update};
+use crate::protection::new_policy::keep_arguments;
 use crate::protection::persistent_cache;
 use crate::protection::schedule;
 use crate::recovery::protection::LostPolicy;
@@ -70,9 +71,12 @@ impl NamespacePlan {
             }
             return;
         }
+        let mut taken: BTreeSet<_> = lost.iter().map(|lost| lost.record.policy.clone()).collect();
         for group in groups {
-            let planned =
-                check_repository(state, args).and_then(|()| plan::for_groups(state, args, &[group]));
+            let planned = match extend(state, args, &group, &mut taken) {
+                Some(planned) => Ok(planned),
+                None => new_policy(state, args, group, &mut taken),
+            };
             match planned {
                 Ok((policies, notes)) => {
                     self.policies.extend(policies);
@@ -87,6 +91,9 @@ impl NamespacePlan {
             .filter(|policy| lacks_first_backup(state, policy))
         {
             let name = policy.name_any();
+            if self.policies.iter().any(|planned| planned.name() == name) {
+                continue;
+            }
             let is_running =
                 |run: &Snapshot| snapshots::policy(run) == Some(name.as_str()) && run.outcome().is_none();
             if state.inventory.iter().any(is_running) {
@@ -139,8 +146,7 @@ fn check_repository(state: &NamespaceState, args: &Args) -> Result<()> {
     }
 }
 
-/// The unprotected PVCs: a group for each workload, and one for each PVC that no workload or several workloads use. Each
-/// group has a name that no policy or schedule has.
+/// The unprotected PVCs: a group for each workload, and one for each PVC that no workload or several workloads use.
 fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) -> Vec<Group> {
     let mut unprotected = state.unprotected();
     unprotected.retain(|name| lost.iter().all(|lost| !lost.backups.contains_key(name.as_str())));
@@ -168,19 +174,92 @@ fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) 
     }
     groups.retain(|group| !group.pvcs.is_empty());
     groups.extend(unprotected.iter().map(|pvc| Group::of_pvc(pvc)));
-    let mut names: BTreeSet<_> = lost.iter().map(|lost| lost.record.policy.clone()).collect();
-    for group in &mut groups {
-        let base = group.name.clone();
-        let mut number = 1;
-        while state.has::<SnapshotPolicy>(&group.name)
-            || state.has::<SnapshotSchedule>(&group.name)
-            || !names.insert(group.name.clone())
-        {
-            number += 1;
-            group.name = format!("{base}-{number}");
-        }
-    }
     groups
+}
+
+/// Adds the group's PVCs to the policy of their workload, as `protect PVC --name POLICY` does. `None` if that policy cannot
+/// take them, or is among those that the command already writes, which `taken` names.
+fn extend(
+    state: &NamespaceState,
+    args: &Args,
+    group: &Group,
+    taken: &mut BTreeSet<String>,
+) -> Option<(Vec<PolicyPlan>, Vec<String>)> {
+    if !group.is_workload || args.unattended.is_some() {
+        return None;
+    }
+    let name = state
+        .inventory
+        .policy_to_extend(&state.namespace, &group.name)?
+        .name_any();
+    // The flags describe only new policies.
+    let mut args = Args {
+        repository: None,
+        schedule: None,
+        timezone: None,
+        keep: Vec::new(),
+        copy_method: None,
+        privileged: None,
+        ..args.clone()
+    };
+    args.flags.name = Some(name.clone());
+    let pvcs = Group {
+        is_workload: false,
+        ..group.clone()
+    };
+    let planned = plan::for_groups(state, &args, &[pvcs]).ok()?;
+    taken.insert(name).then_some(planned)
+}
+
+/// Plans a policy under a name that is neither in use nor `taken`.
+fn new_policy(
+    state: &NamespaceState,
+    args: &Args,
+    group: Group,
+    taken: &mut BTreeSet<String>,
+) -> Result<(Vec<PolicyPlan>, Vec<String>)> {
+    let mut args = args.clone();
+    let mut remark = String::new();
+    if group.is_workload
+        && let Some(policy) = state.inventory.policy_of_workload(&state.namespace, &group.name)
+    {
+        inherit(state, policy, &mut args);
+        remark = format!(
+            "It copies the schedule and retention of policy {}, but no hooks.\n",
+            policy.name_any()
+        );
+    }
+    check_repository(state, &args)?;
+    let mut name = group.name.clone();
+    let mut number = 1;
+    while state.has::<SnapshotPolicy>(&name)
+        || state.has::<SnapshotSchedule>(&name)
+        || !taken.insert(name.clone())
+    {
+        number += 1;
+        name = format!("{}-{number}", group.name);
+    }
+    args.flags.name = Some(name);
+    let (mut policies, notes) = plan::for_groups(state, &args, &[group])?;
+    for policy in &mut policies {
+        policy.remarks.push_str(&remark);
+    }
+    Ok((policies, notes))
+}
+
+/// Gives a workload's second policy the schedule and retention of the first. If that works without root, so may the second.
+fn inherit(state: &NamespaceState, first: &SnapshotPolicy, args: &mut Args) {
+    let mut schedules = state.inventory.iter::<SnapshotSchedule>();
+    if let Some(found) = schedules.find(|schedule| schedule::schedules(schedule, first)) {
+        args.schedule = Some(found.spec.schedule.cron.clone());
+        args.timezone.clone_from(&found.spec.schedule.timezone);
+    }
+    if let Some(retention) = &first.spec.retention {
+        args.keep = keep_arguments(retention);
+    }
+    if !state.allows_root && state.has_backups(&first.name_any()) && !update::is_privileged(first) {
+        args.privileged.get_or_insert(false);
+    }
 }
 
 /// Whether the policy is in the state that an interrupted or failed `protect` leaves behind. If its PVCs have earlier
@@ -262,6 +341,7 @@ fn row(state: &NamespaceState, plan: &PolicyPlan) -> [String; 8] {
         .and_then(|mover| mover.own.cache.as_ref()?.mode);
     let action = match (&plan.policy.patch, &plan.schedule) {
         (None, _) => "create",
+        (Some(_), _) if !plan.sources.is_empty() => "add PVCs",
         (Some(_), Some(_)) => "schedule and back up",
         (Some(_), None) => "back up",
     };
@@ -272,7 +352,12 @@ fn row(state: &NamespaceState, plan: &PolicyPlan) -> [String; 8] {
         plan.pvcs.join(","),
         repositories.join(","),
         format!("{:?}", spec.copy_method),
-        if plan.requests_root { "root" } else { "not root" }.to_owned(),
+        if update::is_privileged(&plan.policy.object) {
+            "root"
+        } else {
+            "not root"
+        }
+        .to_owned(),
         cell((cache == Some(CacheMode::Persistent)).then(|| {
             format!(
                 "{} each",

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
-use crate::backups::snapshots;
+use crate::backups::{catalog, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
@@ -19,6 +19,7 @@ use crate::commands::protect::plan::PolicyPlan;
 use crate::commands::protect::state::NamespaceState;
 use crate::diagnosis::inventory;
 use crate::protection::auto::AutoProtect;
+use crate::protection::new_policy::keep_arguments;
 use crate::terminal::output::print;
 use crate::workloads::namespaces;
 use crate::workloads::pvc_group::backs_up;
@@ -26,39 +27,70 @@ use crate::workloads::pvc_group::backs_up;
 /// Keeps one namespace from using up the deadline of the chart's Job.
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// What a run has attempted in all namespaces.
+#[derive(Default)]
+struct Attempts {
+    any_succeeded: bool,
+    any_failed: bool,
+}
+
 /// Protects the selected namespaces one at a time, and prints what it creates and what it leaves out.
 ///
 /// # Errors
-/// If a value is invalid, the repository does not exist or the namespaces cannot be listed. The problem of a namespace is
-/// only printed, because a tenant can cause it, and `doctor` reports its PVCs after a day.
+/// If a value is invalid, the namespaces cannot be listed, the repository does not exist or allows none of them, or every
+/// attempt fails. Any other problem of a namespace is only printed, and `doctor` reports its PVCs after a day.
 pub async fn run(connection: &Connection, args: &Args, settings: &AutoProtect) -> Result<String> {
     let args = &Args {
         repository: Some(settings.repository_argument()),
         schedule: settings.schedule.clone(),
-        keep: settings.keep_arguments(),
+        keep: keep_arguments(&settings.retention),
         ..args.clone()
     };
     super::describe_settings(args).context("correct the Helm value autoProtect.schedule")?;
-    AnyObject::named(connection, &settings.repository_argument())
+    let repository = AnyObject::named(connection, &settings.repository_argument())
         .await
         .context("cannot read the repository in the Helm value autoProtect.repository")?;
-    for (name, labels) in namespaces::labels(connection).await? {
-        if !settings.selects(&name, &labels) || inventory::is_opted_out(&labels) {
-            continue;
-        }
+    let mut selected = namespaces::labels(connection).await?;
+    selected.retain(|name, labels| settings.selects(name, labels) && !inventory::is_opted_out(labels));
+    let is_allowed = selected.iter().any(|(name, labels)| {
+        repository
+            .get()
+            .is_some_and(|repository| catalog::may_use(repository, name, Some(labels)))
+    });
+    ensure!(
+        is_allowed || selected.is_empty(),
+        "repository {} allows none of the selected namespaces: correct its spec.allowedNamespaces, or the Helm value \
+         autoProtect.namespaceSelector",
+        settings.repository
+    );
+    let mut attempts = Attempts::default();
+    for name in selected.into_keys() {
         let connection = connection.in_namespace(&name);
-        let result =
-            tokio::time::timeout(NAMESPACE_TIMEOUT, Box::pin(protect(&connection, args, settings))).await;
+        let result = tokio::time::timeout(
+            NAMESPACE_TIMEOUT,
+            Box::pin(protect(&connection, args, settings, &mut attempts)),
+        )
+        .await;
         let result = result.context("the API server did not answer in time").flatten();
+        attempts.any_failed |= result.is_err();
         for line in result.unwrap_or_else(|error| vec![format!("{error:#}")]) {
             print(&format!("Namespace {name}: {}\n", printable(&line)))?;
         }
     }
+    ensure!(
+        attempts.any_succeeded || !attempts.any_failed,
+        "every attempt to protect a PVC failed, for the reasons above"
+    );
     Ok(String::new())
 }
 
 /// Protects one namespace, and returns the lines to print.
-async fn protect(connection: &Connection, args: &Args, settings: &AutoProtect) -> Result<Vec<String>> {
+async fn protect(
+    connection: &Connection,
+    args: &Args,
+    settings: &AutoProtect,
+    attempts: &mut Attempts,
+) -> Result<Vec<String>> {
     if !may_have_work(connection).await? {
         return Ok(Vec::new());
     }
@@ -76,16 +108,22 @@ async fn protect(connection: &Connection, args: &Args, settings: &AutoProtect) -
             .object
             .labels_mut()
             .insert(names::AUTO_PROTECTED_LABEL.to_owned(), "true".to_owned());
+        let pvcs = planned.pvcs.join(", ");
+        if let Err(reason) = check(&plan.state, &planned, settings, clock::now()) {
+            lines.push(format!("Skipped PVC {pvcs}: {reason:#}"));
+            continue;
+        }
         let created = async {
-            check(&plan.state, &planned, settings, clock::now())?;
             // A rejected schedule must not leave a policy that never runs.
             planned.write(connection, true).await?;
             planned.write(connection, false).await
-        };
-        let pvcs = planned.pvcs.join(", ");
-        lines.push(match created.await {
+        }
+        .await;
+        attempts.any_succeeded |= created.is_ok();
+        attempts.any_failed |= created.is_err();
+        lines.push(match created {
             Ok(_) => format!("Policy {} now backs up PVC {pvcs}.", planned.name()),
-            Err(error) => format!("Skipped PVC {pvcs}: {error:#}"),
+            Err(error) => format!("Cannot protect PVC {pvcs}: {error:#}"),
         });
     }
     Ok(lines)
