@@ -62,7 +62,7 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
         let run = observe::run(ctx, &facts, job, is_slow).await?;
         if run.skips_all_pvcs() {
             delete_job(ctx, &run.job).await?;
-            return Ok(Next::Settled);
+            return Ok(Next::AwaitChange);
         }
         if run.skips_current_pvc(&facts)
             && let Some(source) = &mut facts.source

@@ -195,7 +195,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         confirm_shared_schedules(&plans, &groups, args)?;
         confirm_pruning(&state, &plans, args)?;
     }
-    if root::settle(connection, &state, &plans, args).await? == root::Consent::Declined {
+    if root::obtain_consent(connection, &state, &plans, args).await? == root::Consent::Declined {
         state.avoids_root = true;
         plans = plan::for_groups(&state, args, &groups)?.0;
     }

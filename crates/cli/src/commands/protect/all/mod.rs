@@ -228,7 +228,7 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
         plan.plan(args);
         plan.notes.push(root::TRYING_WITHOUT_ROOT.to_owned());
     }
-    if args.flags.dry_run.as_deref() == Some("client") {
+    if args.flags.dry_run == Some(DryRun::Client) {
         return Ok(());
     }
     let mut admitted = Vec::new();
