@@ -72,6 +72,33 @@ async fn deleted_schedule_or_policy_is_one_error_whose_remedy_brings_back_the_se
 }
 
 #[tokio::test(start_paused = true)]
+async fn repository_that_is_deleted_with_its_policy_is_one_error_until_both_are_back() {
+    for (repository, flags) in [("repositories/nas", ""), ("clusterrepositories/nas", "--cluster")] {
+        let env = TestEnv::new().await;
+        env.init(flags).await;
+        env.add_application("shop", "wiki", &["data", "index"]).await;
+        env.ok(&format!("protect deployment/wiki --schedule '{CRON}'"))
+            .await;
+        env.settle().await;
+        env.stop_operator().await;
+        delete(&env, &[SCHEDULE, POLICY, repository]).await;
+        env.start_operator().await;
+        env.settle().await;
+        env.advance("16m").await;
+        let report = env.run("doctor").await;
+        assert_eq!(env.findings("").await, [ERROR], "{report}");
+        assert!(env.metrics().contains(r#"reason="BackupsStopped",level="error""#));
+        assert!(report.command("init").contains(&format!("--name nas {flags}")));
+        env.init(&format!("--existing {flags}")).await;
+        assert_eq!(env.findings("").await, [ERROR], "{repository}");
+        follow(&env, "protect", &["yes"]).await;
+        assert_eq!(env.findings("").await, [""; 0], "{repository}");
+        assert_eq!(crons(&env), [CRON]);
+        assert!(!env.metrics().contains("kopiur_pvc_problem{"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn protect_all_brings_back_a_schedule_that_never_ran() {
     for objects in [&[SCHEDULE][..], &[SCHEDULE, POLICY]] {
         let env = protected().await;

@@ -45,18 +45,37 @@ async fn time_that_the_api_server_rejects_hides_no_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_health_is_an_error_until_it_is_written() {
-    let env = shared(&["a"]).await;
-    reject(&env, "missingNamespaces");
-    env.delete("namespaces/a");
-    assert_eq!(env.findings("-A").await[0], "Error StatusRejected");
-    env.server.on_write(|_, _| None);
-    env.advance("10m").await;
-    assert_eq!(env.findings("-A").await, ["Error NamespaceMissing"]);
+async fn rejected_status_is_an_error_until_it_is_written() {
+    for field in ["missingNamespaces", "unplacedNamespaces"] {
+        let env = shared(&["a"]).await;
+        reject(&env, field);
+        env.delete("namespaces/a");
+        env.settle().await;
+        env.advance("2m").await;
+        assert!(
+            env.findings("-A")
+                .await
+                .contains(&"Error StatusRejected".to_owned()),
+            "{field}"
+        );
+        env.server.on_write(|_, _| None);
+        env.advance("10m").await;
+        assert_eq!(env.findings("-A").await, ["Error NamespaceMissing"], "{field}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn suspended_jobs_keep_no_other_namespace_waiting() {
+async fn suspended_or_terminating_jobs_keep_no_other_namespace_waiting() {
+    assert_slots_are_freed(|env, job| env.put(job, json!({ "spec": { "suspend": true } }))).await;
+    assert_slots_are_freed(|env, job| {
+        env.put(job, json!({ "metadata": { "finalizers": ["example.com/keep"] } }));
+        env.delete(job);
+    })
+    .await;
+}
+
+/// Fills a limit with the Jobs of two namespaces, calls `halt` with each Job, and expects a third namespace to be served.
+async fn assert_slots_are_freed(halt: fn(&TestEnv, &str)) {
     let env = shared(&["a", "b", "shop"]).await;
     env.put(
         "clusterrepositories/nas",
@@ -86,10 +105,7 @@ async fn suspended_jobs_keep_no_other_namespace_waiting() {
         .filter(|job| job["status"]["active"] == 1)
     {
         let [namespace, name] = ["namespace", "name"].map(|field| job["metadata"][field].as_str().unwrap());
-        env.put(
-            &format!("jobs/{namespace}/{name}"),
-            json!({ "spec": { "suspend": true } }),
-        );
+        halt(&env, &format!("jobs/{namespace}/{name}"));
     }
     env.advance("1m").await;
     assert_eq!(env.get("restores/queued")["status"]["phase"], "Completed");
@@ -140,6 +156,7 @@ async fn held_deletions_concern_only_their_namespace() {
     env.ok("undelete clusterrepository/nas -n shop")
         .await
         .assert_has("-A");
+    env.run("approve -n shop").await.assert_has("every namespace");
     assert_eq!(env.findings("-n a").await, ["Error MassDeletionHeld"]);
     env.ok(&env.run("doctor -A").await.command("undelete")).await;
     assert_eq!(env.findings("-A").await, [""; 0]);

@@ -225,6 +225,77 @@ fn tenant_cannot_displace_or_imitate_the_errors_of_others() {
     }
 }
 
+/// Runs the CronJob's checks for half an hour, and returns the titles of the errors that it sends as new.
+async fn sent(env: &TestEnv, state: &mut State) -> Vec<String> {
+    let connection = env.connection().in_namespace(names::OPERATOR_NAMESPACE);
+    let mut titles = Vec::new();
+    env.settle().await;
+    for _ in 0..3 {
+        // Omitting the confirming check also counts short-lived errors.
+        let changes = Changes::between(&state.errors, &Box::pin(Check::run(&connection)).await);
+        changes.apply(&mut state.errors);
+        titles.extend(changes.new.into_iter().map(|key| key.title));
+        env.advance("10m").await;
+    }
+    titles
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
+    const STOPPED: &str = "BackupsStopped: snapshotpolicy/wiki";
+    const PROTECT: &str = "protect deployment/wiki --yes";
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    env.add_application("shop", "wiki", &["data", "index"]).await;
+    for namespace in ["blog", "preview"] {
+        env.add_application(namespace, "web", &["cache", "files"]).await;
+    }
+    let label = json!({ "metadata": { "labels": { names::UNPROTECTED_LABEL: "true" } } });
+    env.put("namespaces/preview", label);
+    let mut state = State::default();
+    let mut mismatches = Vec::new();
+    for (step, expected) in [
+        ("protect --all -A --yes", None),
+        ("delete namespaces/preview", None),
+        (
+            "delete deployments/blog/web persistentvolumeclaims/blog/cache",
+            Some("PvcMissing: pvc/cache"),
+        ),
+        ("accept pvc/cache -n blog", None),
+        ("delete namespaces/blog", Some("NamespaceMissing: namespace/blog")),
+        ("accept namespace/blog", None),
+        ("delete snapshotschedules/wiki", Some(STOPPED)),
+        ("delete snapshotpolicies/wiki", None),
+        (PROTECT, None),
+        ("suspend schedule/wiki", None),
+        ("wait 7d", Some(STOPPED)),
+        ("accept policy/wiki", None),
+        ("resume schedule/wiki", None),
+        (
+            "delete snapshotschedules/wiki snapshotpolicies/wiki clusterrepositories/nas",
+            Some(STOPPED),
+        ),
+        ("init --cluster --existing", None),
+        (PROTECT, None),
+        ("delete snapshotpolicies/wiki", Some(STOPPED)),
+        ("accept pvc/data", None),
+        ("accept pvc/index", None),
+    ] {
+        match step.split_once(' ').unwrap() {
+            ("delete", objects) => objects.split(' ').for_each(|object| env.delete(object)),
+            ("wait", time) => env.advance(time).await,
+            ("init", flags) => _ = env.init(flags).await,
+            _ => _ = env.ok(step).await,
+        }
+        let titles = sent(&env, &mut state).await;
+        if titles != expected.as_slice() {
+            mismatches.push((step, titles));
+        }
+    }
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
+    assert!(state.errors.is_empty(), "{:?}", state.errors);
+}
+
 /// A cluster in which namespace `attacker` has two pages of failed Restores with `padding` bytes each, and namespace
 /// `shop` has one.
 fn flooded_cluster(padding: usize) -> TestEnv {

@@ -20,6 +20,16 @@ async fn run(s: &Scenario, command: &str) -> Result<String> {
     .await
 }
 
+/// Waits until admission keeps new pods off the PVC that Restore `back` writes.
+async fn wait_until_pods_are_rejected(s: &Scenario, pvc: &str) -> Result<()> {
+    eventually("new pods to be rejected", || async {
+        let result = format!("{:?}", s.lab.rejection(pod(s, pvc)).await);
+        ensure!(result.contains("while Restore back writes"), "{result}");
+        Ok(())
+    })
+    .await
+}
+
 /// The pod `app`. It prints the ID on its volume, and creates one if the volume is empty.
 fn pod(s: &Scenario, pvc: &str) -> Value {
     let script = "cd /volumes/* && { [ -s id ] || cat /proc/sys/kernel/random/uuid > id; } && cat id && exec sleep 3600";
@@ -172,12 +182,7 @@ async fn whole_volume_waits_for_its_pod_and_keeps_new_pods_out() -> Result<()> {
     // The quota keeps the restore from finishing.
     run(&s, "kubectl create quota no-jobs --hard=count/jobs.batch=0").await?;
     run(&s, "kubectl delete pod/app").await?;
-    eventually("new pods to be rejected", || async {
-        let result = format!("{:?}", lab.rejection(pod(&s, DATA_PVC)).await);
-        ensure!(result.contains("while Restore back writes"), "{result}");
-        Ok(())
-    })
-    .await?;
+    wait_until_pods_are_rejected(&s, DATA_PVC).await?;
     assert_eq!(lab.rejection(pod(&s, "other")).await?, None);
     run(&s, "kubectl delete quota/no-jobs").await?;
     completed(&lab, &s.namespace, "back").await?;
@@ -245,7 +250,12 @@ async fn tight_quota_is_freed_by_a_failed_restore_and_is_enough_without_root() -
     super::no_primes(&lab, &s.namespace).await?;
 
     run(&s, "kubectl create quota pvcs --hard=persistentvolumeclaims=3").await?;
-    lab.create(newest(&s, target)).await?;
+    // This quota keeps the restore from finishing. A named Snapshot needs no lookup Job.
+    run(&s, "kubectl create quota no-jobs --hard=count/jobs.batch=0").await?;
+    let source = json!({ "snapshotRef": { "name": "one" } });
+    lab.create(restore(&s.namespace, "back", source, target)).await?;
+    wait_until_pods_are_rejected(&s, "copy").await?;
+    run(&s, "kubectl delete quota/no-jobs").await?;
     completed(&lab, &s.namespace, "back").await?;
     let in_place = run(
         &s,
