@@ -77,10 +77,13 @@ pub(super) struct Slot {
 impl Slot {
     pub fn of_job(ctx: &Context, job: &JobView) -> Option<Self> {
         // A tenant can keep its Job suspended or, with a finalizer, terminating. Such a Job gets no further pod.
-        let is_halted = job.metadata.deletion_timestamp.is_some()
-            || (job.spec.suspend == Some(true) && !job.is_suspended_for_batch());
-        let has_pod = job.status.as_ref().is_some_and(|status| status.active > 0);
-        if job.is_terminal() || (is_halted && !has_pod) {
+        let is_deleted = job.metadata.deletion_timestamp.is_some();
+        let is_halted = is_deleted || (job.spec.suspend == Some(true) && !job.is_suspended_for_batch());
+        // Only a foreground deletion stops the pod of a terminating Job. Otherwise the pod can stay pending for good.
+        let mut finalizers = job.metadata.finalizers.iter().flatten();
+        let is_pod_stopping = job.status.as_ref().is_some_and(|status| status.active > 0)
+            && (!is_deleted || finalizers.any(|finalizer| finalizer == "foregroundDeletion"));
+        if job.is_terminal() || (is_halted && !is_pod_stopping) {
             return None;
         }
         let (class, unique_id) = job.annotation(names::CONCURRENCY_SLOT)?.split_once('/')?;
