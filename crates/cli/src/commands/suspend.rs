@@ -15,6 +15,7 @@ use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::MergePatch;
 use crate::terminal::output::{self, Output, print};
+use crate::terminal::prompt;
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast suspend photos                  # no backups and no pruning
@@ -52,11 +53,7 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
         let namespace = object.meta().namespace.as_deref();
         let patch = patch(kind, suspend)?;
         if !kind.namespaced {
-            crate::client::warn(&format!(
-                "this affects every namespace that uses {} {}.",
-                kind.name,
-                object.name_any()
-            ));
+            prompt::warn_of_shared_change(&object.name_any());
         }
         patched.push(
             kind.patch(connection, namespace, &object.name_any(), &patch)

@@ -12,6 +12,13 @@ use crate::client::failure::{Code, failure};
 #[cfg(test)]
 use crate::testing::terminal::stdin;
 
+/// Says that the change of a ClusterRepository is not limited by `-n`. Call this before the change.
+pub fn warn_of_shared_change(repository: &str) {
+    crate::client::warn(&format!(
+        "this affects every namespace that uses ClusterRepository {repository}."
+    ));
+}
+
 /// Succeeds if `yes` is set or the user types "yes"; otherwise fails with [`Code::NotConfirmed`].
 pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes {

@@ -76,6 +76,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         render(&review, key, &listing, Style::of(&std::io::stderr()))
     );
     let count = review.wave.len() + review.binned.len();
+    if key.namespace().is_none() {
+        prompt::warn_of_shared_change(key.name());
+    }
     prompt::confirm(
         &format!(
             "This permanently deletes {}.",

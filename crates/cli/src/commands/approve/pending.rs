@@ -43,6 +43,9 @@ pub async fn run(
     }) = &pending
     {
         eprintln!("{message}");
+        if !kind.namespaced {
+            prompt::warn_of_shared_change(name);
+        }
         prompt::confirm(&format!("Approving {}.", approval.effect()), yes)?;
         let patch = MergePatch::annotation(approval.annotation(), value);
         kind.patch(connection, object.namespace().as_deref(), name, &patch)
