@@ -99,7 +99,7 @@ types! {
     DELETION_JOBS_FAILING: "DeletionJobsFailing", REPOSITORIES, Some(true), Some(Severity::Error), "Delete Jobs cannot start or connect. They are retried, and the failures do not count against individual Snapshots.";
     JOURNAL_INCOMPLETE: "JournalIncomplete", REPOSITORIES, Some(true), None, "Adoption is paused because the record of retained backups is incomplete.";
     DAMAGE_FOUND: "DamageFound", REPOSITORIES, Some(true), Some(Severity::Warning), "A verification, restore or backup found missing or corrupt data, most recently at `lastTransitionTime`. Backups check the data that they reuse, until every policy of the repository has passed a later verification.";
-    STATUS_REJECTED: "StatusRejected", REPOSITORIES, Some(true), None, "`status.pvcHealth` is outdated, because the API server rejects its update.";
+    STATUS_REJECTED: "StatusRejected", REPOSITORIES, Some(true), None, "The status may be outdated, because the API server has rejected an update in the last 10 minutes.";
     STORAGE_AT_RISK: "StorageAtRisk", REPOSITORIES, Some(true), None, "Deleting the namespace would delete the volume that stores the backups.";
     SHARED_REPOSITORY: "SharedRepository", REPOSITORIES, Some(true), None, "Another object points to the same storage location, or to one that overlaps it.";
     KOPIA_RETENTION_ENABLED: "KopiaRetentionEnabled", REPOSITORIES, Some(true), None, "kopia's own retention policies apply to this cluster's backups.";

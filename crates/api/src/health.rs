@@ -197,6 +197,44 @@ impl UnfinishedRestore {
     }
 }
 
+/// The fact that a PVC has or had scheduled backups. Its JSON is the value of [`names::SCHEDULED_BACKUPS`].
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ScheduledBackups {
+    /// UID of the PVC. A copy of the annotation on another PVC is ignored.
+    pub pvc_uid: String,
+    /// Name of the last policy, if it is known.
+    pub policy: Option<String>,
+    /// A repository that has the backups.
+    pub repository: crate::shared::RepositoryRef,
+    /// Set while the lack of a schedule or policy is a problem.
+    pub stop: Option<RecordedStop>,
+}
+
+/// The state of a PVC's problem `BackupsStopped`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedStop {
+    /// When the operator first missed the schedule or policy.
+    pub since: Timestamp,
+    /// Error or Warning.
+    pub severity: ProblemSeverity,
+}
+
+impl ScheduledBackups {
+    /// Reads the record of this PVC. `None` if it is missing or malformed.
+    #[must_use]
+    pub fn of(pvc: &ObjectMeta) -> Option<Self> {
+        let record: Self =
+            serde_json::from_str(pvc.annotations.as_ref()?.get(names::SCHEDULED_BACKUPS)?).ok()?;
+        let has_valid_names = std::iter::once(&record.repository.name)
+            .chain(&record.repository.namespace)
+            .chain(&record.policy)
+            .all(|name| crate::reference::is_name(name));
+        (pvc.uid.as_ref() == Some(&record.pvc_uid) && has_valid_names).then_some(record)
+    }
+}
+
 impl Problem {
     /// Converts a problem of the PVC named `pvc`.
     #[must_use]

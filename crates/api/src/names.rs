@@ -178,6 +178,8 @@ pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
 pub const PROVENANCE: &str = "kopiur.home-operations.com/provenance";
 /// Annotation on a PVC: the JSON of its [`crate::health::UnfinishedRestore`], until a restore completes.
 pub const RESTORE_UNFINISHED: &str = "kopiur.home-operations.com/restore-unfinished";
+/// Annotation on a PVC: the JSON of its [`crate::health::ScheduledBackups`].
+pub const SCHEDULED_BACKUPS: &str = "kopiur.home-operations.com/scheduled-backups";
 /// Annotation on a PVC or one of its Snapshots: the user accepts that the PVC lacks the data of the backups that started
 /// before this time, RFC 3339 (`docs/design/health.md#acceptance`).
 pub const LOSS_ACCEPTED: &str = "kopiur.home-operations.com/loss-accepted";

@@ -7,7 +7,7 @@ use crate::history;
 use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::health::{PvcHealth, UnfinishedRestore, accepted_before};
+use holdfast_api::health::{PvcHealth, ScheduledBackups, UnfinishedRestore, accepted_before};
 use holdfast_api::{names, provenance};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
 use jiff::{SignedDuration, Timestamp};
@@ -32,6 +32,8 @@ pub struct PvcState {
     pub needs_no_backups: bool,
     /// The value of [`names::RESTORE_UNFINISHED`].
     pub unfinished_restore: Option<UnfinishedRestore>,
+    /// The value of [`names::SCHEDULED_BACKUPS`].
+    pub scheduled_backups: Option<ScheduledBackups>,
 }
 
 impl PvcState {
@@ -52,6 +54,7 @@ impl PvcState {
             accepted_before: accepted_before(&pvc.metadata),
             needs_no_backups: has_label(names::UNPROTECTED_LABEL),
             unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
+            scheduled_backups: ScheduledBackups::of(&pvc.metadata),
         }
     }
 

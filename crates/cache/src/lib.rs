@@ -42,6 +42,8 @@ pub enum Dirty {
     Health(RepositoryKey),
     /// The ConfigMap that names the ClusterRepositories of a namespace.
     Namespace(String),
+    /// The record of a PVC's scheduled backups.
+    Pvc(ObjectKey),
     Policy(ObjectKey),
     Schedule(ObjectKey),
     /// A Snapshot that is not being deleted.
@@ -158,7 +160,7 @@ impl Cache {
         matching.cloned().collect()
     }
 
-    /// The metadata of the object behind a key. `None` for a deletion queue and a namespace.
+    /// The metadata of the object behind a key. `None` for a deletion queue, a namespace and a PVC.
     #[must_use]
     pub fn metadata(&self, key: &Dirty) -> Option<kube::core::ObjectMeta> {
         let state = self.read();
@@ -170,7 +172,7 @@ impl Cache {
             Dirty::Restore(key) => &state.restores.get(key)?.metadata,
             Dirty::Maintenance(key) => &state.maintenances.get(key)?.metadata,
             Dirty::Replication(key) => &state.replications.get(key)?.metadata,
-            Dirty::DeletionQueue(_) | Dirty::Namespace(_) => return None,
+            Dirty::DeletionQueue(_) | Dirty::Namespace(_) | Dirty::Pvc(_) => return None,
         };
         Some(metadata.clone())
     }

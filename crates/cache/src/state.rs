@@ -743,6 +743,14 @@ impl State {
             link(&mut self.policies_by_repository, repository, key.clone());
         }
         dirty.insert(Dirty::Policy(key.clone()));
+        // Each PVC keeps a part of the policy's health.
+        for health in new.status.iter().flat_map(|status| &status.health) {
+            let pvcs = health
+                .pvcs
+                .iter()
+                .map(|entry| ObjectKey::new(&key.namespace, &entry.pvc));
+            dirty.extend(pvcs.map(Dirty::Pvc));
+        }
         // A schedule's `Ready` condition presents the health of its policies, and a run waits while all PVCs are retired.
         let summary = |p: &SnapshotPolicy| {
             let health = p.status.as_ref()?.health.as_ref()?;
@@ -1287,6 +1295,7 @@ impl State {
         dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
         dirty.extend(self.bin.unique_ids().map(|id| bin_queue(id)));
         dirty.extend(self.namespaces.keys().cloned().map(Dirty::Namespace));
+        dirty.extend(self.pvcs.keys().cloned().map(Dirty::Pvc));
         dirty.extend(self.policies.keys().cloned().map(Dirty::Policy));
         dirty.extend(self.schedules.keys().cloned().map(Dirty::Schedule));
         let live = self.snapshots.iter().filter(|(_, stored)| match stored {

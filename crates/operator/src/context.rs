@@ -178,6 +178,8 @@ pub struct Queues {
     pub health: Arc<Queue<RepositoryKey>>,
     /// Namespaces whose ConfigMap of ClusterRepositories may be outdated.
     pub namespaces: Arc<Queue<String>>,
+    /// PVCs whose record of scheduled backups may be outdated.
+    pub pvcs: Arc<Queue<ObjectKey>>,
     pub policies: Arc<Queue<ObjectKey>>,
     pub schedules: Arc<Queue<ObjectKey>>,
     /// Snapshots that are not being deleted.
@@ -199,6 +201,7 @@ impl Queues {
                 Dirty::Policy(key) => self.policies.add_after(key, Duration::from_secs(1)),
                 Dirty::Schedule(key) => self.schedules.add_after(key, Duration::from_millis(500)),
                 Dirty::Namespace(name) => self.namespaces.add(name),
+                Dirty::Pvc(key) => self.pvcs.add_after(key, Duration::from_millis(500)),
                 Dirty::Snapshot(key) => self.snapshots.add(key),
                 Dirty::Replication(key) => self.replications.add(key),
                 Dirty::Restore(key) => self.restores.add(key),

@@ -107,10 +107,10 @@ spec:
       expression: >-
         request.resource.resource == 'persistentvolumeclaims' && dyn(oldObject).status.phase == 'Pending'
         && 'kopiur.home-operations.com/created-by-restore' in dyn(oldObject).metadata.?annotations.orValue({})
-    # On any other PVC, the operator only records provenance, restores and accepted losses.
+    # On any other PVC, the operator only records provenance, restores, accepted losses and scheduled backups.
     - name: records
       expression: >-
-        ['provenance', 'restore-unfinished', 'loss-accepted'].map(name, 'kopiur.home-operations.com/' + name)
+        ['provenance', 'restore-unfinished', 'loss-accepted', 'scheduled-backups'].map(name, 'kopiur.home-operations.com/' + name)
     - name: onlyRecords
       expression: >-
         ['labels', 'finalizers', 'ownerReferences'].all(field,

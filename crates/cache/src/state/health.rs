@@ -18,13 +18,14 @@ impl State {
         })
     }
 
-    /// Requeues the PVC's present and former policies, and the repositories that its namespace can use.
+    /// Requeues the PVC, its present and former policies, and the repositories that its namespace can use.
     pub(super) fn pvc_health_changed(&mut self, pvc: &ObjectKey, dirty: &mut BTreeSet<Dirty>) {
         dirty.extend(self.policies_of_pvc(pvc).cloned().map(Dirty::Policy));
         // Everything is evaluated once the initial lists are complete.
         if self.synced.len() < Kind::ALL.len() {
             return;
         }
+        dirty.insert(Dirty::Pvc(pvc.clone()));
         let snapshots = self.snapshots.candidates(&Term::Pvc(&pvc.namespace, &pvc.name));
         dirty.extend(
             snapshots
@@ -53,6 +54,7 @@ impl State {
             if view.annotation(names::LOSS_ACCEPTED).is_some() {
                 self.pvc_health_changed(&pvc, dirty);
             }
+            dirty.insert(Dirty::Pvc(pvc.clone()));
             link(&mut self.changed_pvcs, repository.clone(), pvc);
             dirty.insert(Dirty::Health(repository));
         }

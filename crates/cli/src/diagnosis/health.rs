@@ -193,9 +193,45 @@ pub fn volumes<'a>(index: &Index<'a>, now: Timestamp) -> Vec<Volume<'a>> {
     }
     if inventory.has_all_pvcs {
         volumes.extend(unpublished(index, &volumes, now));
+        add_stops(index, &mut volumes, now);
     }
     volumes.sort_by_cached_key(Volume::pvc);
     volumes
+}
+
+/// Adds the problem `BackupsStopped` of each PVC without a policy, which the operator publishes on the PVC.
+fn add_stops<'a>(index: &Index<'a>, volumes: &mut Vec<Volume<'a>>, now: Timestamp) {
+    let positions: BTreeMap<_, _> = volumes.iter().map(Volume::pvc).zip(0_usize..).collect();
+    for pvc in index.inventory.pvcs_without_policy() {
+        let name = ObjectName::of(pvc);
+        let Some(record) = index.scheduled.get(&name) else {
+            continue;
+        };
+        if let Some(&position) = positions.get(&name) {
+            let health = &mut volumes[position].health;
+            let problem = stopped::problem(pvc, record, health);
+            health.problems.extend(problem);
+            continue;
+        }
+        let backups = index.backups_of(&name).iter().copied();
+        let mut health = snapshots::health(&ObjectKey::of(pvc), Some(pvc), backups, now);
+        // The operator, which knows more than this evaluation, has published no other problem.
+        health.problems.clear();
+        health.repository.clone_from(&record.repository.name);
+        if let Some(problem) = stopped::problem(pvc, record, &health) {
+            health.problems.push(problem);
+            volumes.push(Volume {
+                health,
+                policy: stopped::last_policy(index, &name)
+                    .and_then(|policy| index.get(&policy)?.get::<SnapshotPolicy>()),
+                repository: Some(ObjectName::repository(
+                    &record.repository,
+                    name.namespace.as_deref(),
+                )),
+                is_evaluated: true,
+            });
+        }
+    }
 }
 
 /// The deleted namespaces that are selected, each with a ClusterRepository that has its backups.
@@ -332,11 +368,6 @@ fn unpublished(index: &Index<'_>, published: &[Volume<'_>], now: Timestamp) -> V
         health
             .problems
             .retain(|problem| !problem.restore.as_ref().is_some_and(exists));
-        let backups = index.backups_of(&pvc).iter().copied();
-        let stop = existing
-            .get(&pvc)
-            .and_then(|pvc| stopped::unpublished(index.inventory, pvc, backups, &health, now));
-        health.problems.extend(stop);
         (!health.problems.is_empty()).then(|| without_policy(health, related.repository.clone()))
     });
     evaluated.collect()

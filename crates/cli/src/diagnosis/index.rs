@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_api::health::ScheduledBackups;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Resource as _;
@@ -18,6 +19,8 @@ pub struct Index<'a> {
     objects: BTreeMap<ObjectName, &'a AnyObject>,
     /// For each PVC that has an unreachable backup, how to reconnect.
     pub unreachable: BTreeMap<ObjectName, &'a str>,
+    /// The record of each PVC that has or had scheduled backups.
+    pub scheduled: BTreeMap<ObjectName, ScheduledBackups>,
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
 }
@@ -44,7 +47,12 @@ impl<'a> Index<'a> {
                 backups.entry(pvc).or_default().push(snapshot);
             }
         }
+        let scheduled = inventory
+            .pvcs
+            .iter()
+            .filter_map(|pvc| Some((ObjectName::of(pvc), ScheduledBackups::of(&pvc.metadata)?)));
         Self {
+            scheduled: scheduled.collect(),
             unreachable: unreachable.collect(),
             inventory,
             objects: objects.collect(),

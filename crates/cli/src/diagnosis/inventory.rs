@@ -11,7 +11,7 @@ use holdfast_api::protection::Manager;
 use holdfast_api::shared::RepositoryKind;
 use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, Secret};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use kube::api::ListParams;
 use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
@@ -63,8 +63,6 @@ pub struct Inventory {
     /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback or an
     /// unprotected PVC may concern.
     pub applications: Vec<Application>,
-    /// The application pods of the selected namespace. Read only if the plugin has to evaluate PVCs itself.
-    pub pods: Vec<PodSpec>,
     pub restore_tests: Vec<RestoreTest>,
     /// The workloads whose rollback is unfinished.
     pub rollbacks: Vec<Unfinished>,
@@ -240,15 +238,6 @@ impl Inventory {
                     .push("Not checked: restore tests, because you may not list cronjobs.".to_owned());
             }
             tests => self.restore_tests = tests?,
-        }
-        if self.lacks_cluster_repositories && !scope.all_namespaces {
-            let without_movers = format!("!{}", names::OP_LABEL);
-            let pods: Vec<Pod> =
-                match objects::list(connection, scope.namespace(connection), Some(&without_movers)).await {
-                    Err(error) if failure::is_forbidden(&error) => Vec::new(),
-                    listed => listed?,
-                };
-            self.pods = pods.into_iter().filter_map(|pod| pod.spec).collect();
         }
         self.read_applications::<Deployment>(connection, scope, |workload| workload.spec.as_ref()?.replicas)
             .await?;

@@ -1,19 +1,16 @@
-//! Reads what the Snapshots say about a PVC whose scheduled backups have stopped
-//! (`docs/design/health.md#stopped-backups`).
+//! Reads what a PVC and its Snapshots record about its scheduled backups (`docs/design/health.md#stopped-backups`).
 
-use holdfast_api::Snapshot;
-use holdfast_api::health::{Problem, PvcHealth};
+use holdfast_api::health::{Problem, PvcHealth, ScheduledBackups};
 use holdfast_api::protection::RecordedProtection;
-use holdfast_api::workload::uses_pvc;
+use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::stopped::{is_reportable, was_scheduled};
 use holdfast_core::health::stopped::{Cause, Stop};
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt as _;
 
-use super::inventory::Inventory;
+use super::index::Index;
 use crate::backups::snapshots;
+use crate::client::object_name::ObjectName;
 
 /// The PVC's newest backup from the time of a schedule.
 fn last_scheduled<'a>(backups: impl Iterator<Item = &'a Snapshot>) -> Option<&'a Snapshot> {
@@ -37,29 +34,23 @@ pub fn record<'a>(backups: &[&'a Snapshot]) -> Option<(&'a Snapshot, RecordedPro
     ))
 }
 
-/// The problem of a PVC without a policy, for a user who cannot read it in the repository's status.
-pub fn unpublished<'a>(
-    inventory: &Inventory,
+/// The last policy that backed up the PVC on a schedule. It may no longer exist.
+pub fn last_policy(index: &Index<'_>, pvc: &ObjectName) -> Option<ObjectName> {
+    let recorded = index.scheduled.get(pvc)?.policy.clone();
+    let name = recorded.or_else(|| Some(record(index.backups_of(pvc))?.1.policy))?;
+    Some(ObjectName::new::<SnapshotPolicy>(pvc.namespace.as_deref(), &name))
+}
+
+/// The problem that the operator has recorded on a PVC without a policy. `health` has the PVC's other problems.
+pub fn problem(
     pvc: &PersistentVolumeClaim,
-    backups: impl Iterator<Item = &'a Snapshot>,
+    record: &ScheduledBackups,
     health: &PvcHealth,
-    now: Timestamp,
 ) -> Option<Problem> {
-    let cause = Cause::NoPolicy;
-    if pvc.metadata.deletion_timestamp.is_some() || !is_reportable(cause, &PvcState::of(pvc), health) {
-        return None;
-    }
-    // A scan creates the Snapshot soon after the deletion of the policy.
-    let since = last_scheduled(backups)?
-        .creation_timestamp()?
-        .max(pvc.creation_timestamp()?)
-        .0;
-    let is_used = inventory.pods.iter().any(|pod| uses_pvc(pod, &health.pvc))
-        || inventory.applications.iter().any(|application| {
-            application.namespace == pvc.metadata.namespace && application.pod_with(&health.pvc).is_some()
-        });
-    Some(Problem::new(
-        &health.pvc,
-        &Stop { cause, since }.problem(is_used, now),
-    ))
+    let recorded = record.stop?;
+    let (cause, since) = (Cause::NoPolicy, recorded.since);
+    is_reportable(cause, &PvcState::of(pvc), health).then(|| Problem {
+        severity: recorded.severity,
+        ..Problem::new(&health.pvc, &Stop { cause, since }.problem(false, since))
+    })
 }

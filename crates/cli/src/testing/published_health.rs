@@ -36,6 +36,18 @@ async fn problems(env: &TestEnv) -> String {
                 .map(|problem| (entry.pvc.clone(), problem.reason, problem.severity)),
         );
     }
+    for mut pvc in env.list("persistentvolumeclaims") {
+        let metadata: kube::core::ObjectMeta = serde_json::from_value(pvc["metadata"].take()).unwrap();
+        if let Some(stop) =
+            holdfast_api::health::ScheduledBackups::of(&metadata).and_then(|record| record.stop)
+        {
+            let problem = (metadata.name.unwrap(), "BackupsStopped".to_owned(), stop.severity);
+            // A policy without a schedule publishes the same stop.
+            if !all.contains(&problem) {
+                all.push(problem);
+            }
+        }
+    }
     let namespaces = published::<MissingNamespace>(env, "missingNamespaces").into_iter();
     all.extend(namespaces.map(|entry| (entry.name, "NamespaceMissing".to_owned(), entry.severity)));
     all.sort();

@@ -2,15 +2,17 @@
 //! name the namespace that has the Snapshots (`docs/design/plugin.md#recovery`).
 
 use super::plan::{Scan, history_of, pvc_of};
+use crate::repository_state::status::size_of_json;
 use holdfast_api::catalog::{CatalogStatus, UnplacedNamespace, UnplacedOmitted, UnplacedPvc};
 use holdfast_api::protection::RecordedProtection;
 use holdfast_protocol::chunks::ListedSnapshot;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-// With the longest names, both lists together take about two thirds of the 1.5 MiB that etcd allows for an object.
+// With the longest names, both lists together take less than half of the 1.5 MiB that etcd allows for an object.
 const MAX_NAMESPACES: usize = 2_000;
 const MAX_PVCS: usize = 500;
+const MAX_PVC_BYTES: usize = 192 << 10;
 
 /// A PVC whose backups have no Snapshot objects for the scanned repository.
 pub struct Unplaced<'a> {
@@ -81,6 +83,7 @@ pub fn report(catalog: &mut CatalogStatus, all: &[Unplaced<'_>], is_allowed: imp
     });
     catalog.unplaced.clear();
     catalog.unplaced_namespaces.clear();
+    let mut free_bytes = MAX_PVC_BYTES;
     for (not_allowed, name, pvcs) in namespaces {
         let pvcs: Vec<_> = pvcs.iter().map(describe).collect();
         let sizes = pvcs.iter().filter_map(|pvc| pvc.size_bytes);
@@ -94,7 +97,11 @@ pub fn report(catalog: &mut CatalogStatus, all: &[Unplaced<'_>], is_allowed: imp
             needs_root: pvcs.iter().any(|pvc| pvc.needs_root),
             not_allowed,
         });
-        if !not_allowed && catalog.unplaced.len() + pvcs.len() <= MAX_PVCS {
+        if !not_allowed
+            && catalog.unplaced.len() + pvcs.len() <= MAX_PVCS
+            && let Some(rest) = free_bytes.checked_sub(size_of_json(&pvcs))
+        {
+            free_bytes = rest;
             catalog.unplaced.extend(pvcs);
         }
     }

@@ -53,6 +53,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
         spawn! {
             repositories: Repository, Repository => reconcile_repository;
             health: Health, Health => reconcile_health;
+            pvcs: Health, Pvc => health::reconcile_pvc;
             namespaces: Namespace, Namespace => catalog::config_map::reconcile;
             policies: SnapshotPolicy, Policy => reconcile_policy;
             schedules: SnapshotSchedule, Schedule => schedule::reconcile;

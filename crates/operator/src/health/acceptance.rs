@@ -36,13 +36,14 @@ pub fn of_namespace(repository: &RepositoryView, namespace: &str) -> Option<Time
 /// Adds to `status.pvcHealth.acceptedLosses`. If that is full, the namespace with the most entries loses its oldest.
 pub fn store(stored: &mut BTreeMap<String, Timestamp>, new: &BTreeMap<ObjectKey, Timestamp>) {
     stored.extend(new.iter().map(|(pvc, time)| (pvc.to_string(), *time)));
-    if stored.len() > MAX_STORED {
+    if !new.is_empty() {
         let mut all: Vec<_> = std::mem::take(stored).into_iter().collect();
         all.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
         let all = bounds::in_turns(all.into_iter(), |(key, _)| {
             key.split('/').next().unwrap_or_default()
         });
-        stored.extend(all.into_iter().take(MAX_STORED));
+        let limit = bounds::count_fitting(&all, MAX_STORED);
+        stored.extend(all.into_iter().take(limit));
     }
 }
 

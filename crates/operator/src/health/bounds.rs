@@ -1,5 +1,6 @@
 //! Shortens what a status reports about many PVCs.
 
+use crate::repository_state::status::size_of_json;
 use holdfast_api::health::{MissingNamespace, ProblemSeverity, PvcHealth};
 use holdfast_core::health::Kind;
 use holdfast_core::reasons::Reason;
@@ -9,11 +10,25 @@ use std::collections::HashMap;
 /// The most PVCs without a policy that one status lists.
 const MAX_PVCS: usize = 100;
 
-/// Keeps [`MAX_PVCS`] entries, errors first, and returns them with the number of the others.
+/// The most bytes of one list whose names tenants choose (`docs/design/health.md#where-health-is-published`).
+const MAX_BYTES: usize = 96 << 10;
+
+/// How many of the first `limit` items fit in [`MAX_BYTES`].
+pub fn count_fitting(items: &[impl serde::Serialize], limit: usize) -> usize {
+    let mut bytes = 0;
+    let fitting = items.iter().take(limit).take_while(|item| {
+        bytes += size_of_json(item);
+        bytes <= MAX_BYTES
+    });
+    fitting.count()
+}
+
+/// Keeps at most [`MAX_PVCS`] entries, errors first, and returns them with the number of the others.
 pub fn most_urgent<'a>(all: impl Iterator<Item = &'a PvcHealth>) -> (Vec<PvcHealth>, Option<u32>) {
     let mut all = in_turns(all, |entry| &entry.namespace);
     all.sort_by_key(|entry| Reverse(entry.problems.iter().map(|problem| problem.severity).max()));
-    let omitted = truncate(&mut all, MAX_PVCS);
+    let limit = count_fitting(&all, MAX_PVCS);
+    let omitted = truncate(&mut all, limit);
     (all.into_iter().cloned().collect(), omitted)
 }
 
@@ -73,5 +88,9 @@ mod tests {
         let (listed, omitted) = most_urgent(all.iter());
         assert!(listed.contains(&entry("small")));
         assert_eq!((listed.len(), omitted), (100, Some(900)));
+
+        let all = [vec![entry(&"long".repeat(999)); 99], vec![entry("small")]].concat();
+        let (listed, _) = most_urgent(all.iter());
+        assert!(listed.contains(&entry("small")) && size_of_json(&listed) <= MAX_BYTES + MAX_PVCS);
     }
 }

@@ -17,6 +17,12 @@ pub fn export_policy<'a>(ctx: &Context, key: &ObjectKey, pvcs: impl Iterator<Ite
         .pvc_problems(Dirty::Policy(key.clone()), series.collect());
 }
 
+pub fn export_pvc(ctx: &Context, key: &ObjectKey, entry: Option<&PvcHealth>) {
+    let series = entry.into_iter().flat_map(|entry| series(entry, ""));
+    ctx.metrics
+        .pvc_problems(Dirty::Pvc(key.clone()), series.collect());
+}
+
 pub fn export_repository(
     ctx: &Context,
     key: &RepositoryKey,

@@ -2,7 +2,7 @@
 //! (`docs/design/health.md`).
 //!
 //! A PVC is reported by the policies that back it up or still have Snapshots of it, and otherwise by the repositories
-//! that have its backups. A deleted namespace is reported by its ClusterRepository.
+//! that have its backups. A deleted namespace is reported by its ClusterRepository, and a lost policy by the PVC itself.
 
 mod acceptance;
 mod bounds;
@@ -11,9 +11,10 @@ pub mod namespaces;
 mod observe;
 mod policy;
 mod protection;
-mod rejection;
+mod pvc;
 mod repository;
 mod stopped;
 
 pub use policy::{Evaluated, of_targets, reconcile as reconcile_policy};
+pub use pvc::reconcile as reconcile_pvc;
 pub use repository::{Tracker, reconcile as reconcile_repository};

@@ -64,7 +64,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         .filter_map(|view| view.pvc())
         .collect::<BTreeSet<_>>()
     {
-        former.extend(of_former_pvc(ctx, policy, name, &mut stops, now).await?);
+        former.extend(of_former_pvc(ctx, policy, name, now).await?);
     }
     let all = current.iter().chain(&former);
     let entries = all.clone().map(|target| &target.entry);
@@ -233,7 +233,6 @@ async fn of_former_pvc(
     ctx: &Context,
     policy: &SnapshotPolicy,
     name: &str,
-    stops: &mut stopped::Checker<'_>,
     now: Timestamp,
 ) -> Result<Option<Evaluated>, Error> {
     let policy_key = ObjectKey::of(policy);
@@ -265,11 +264,8 @@ async fn of_former_pvc(
             .accept_scale_in(ctx, &pvc.key, &mut facts)
             .await?;
     }
-    let mut health = evaluate(&facts, now);
-    let mut entry = PvcHealth::new(&pvc.key.namespace, name, repository.name(), &health);
-    if stopped::had_schedule(policy) {
-        health.recheck_by(stops.without_policy(previous, &mut entry).await);
-    }
+    let health = evaluate(&facts, now);
+    let entry = PvcHealth::new(&pvc.key.namespace, name, repository.name(), &health);
     Ok((!entry.problems.is_empty()).then(|| Evaluated {
         health,
         entry,

@@ -3,11 +3,10 @@
 
 use super::acceptance::{self, StatefulSets};
 use super::observe::Pvc;
-use super::{bounds, metrics, namespaces, rejection, stopped};
+use super::{bounds, metrics, namespaces};
 use crate::cache::CachedNamespace;
 use crate::cache::health::accept_if_retired;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
-use crate::cache::stopped::was_scheduled;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::provenance;
@@ -16,7 +15,6 @@ use holdfast_api::catalog::ScanDue;
 use holdfast_api::health::{PvcHealth, namespace_key};
 use holdfast_api::{ClusterRepository, conditions, names};
 use holdfast_core::health::{Backup, evaluate, warning_at};
-use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use kube::api::{Api, Patch};
@@ -67,13 +65,12 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let mut tracker = tracker.lock().await;
     let now = ctx.clock.now();
     let mut sets = StatefulSets::default();
-    let mut stops = stopped::Checker::new(ctx, now);
     for pvc in tracker.due(ctx, &view, now) {
-        tracker.update(ctx, &view, pvc, &mut sets, &mut stops, now).await;
+        tracker.update(ctx, &view, pvc, &mut sets, now).await;
         // The first reconcile decodes every Snapshot of the repository.
         tokio::task::yield_now().await;
     }
-    let view = rejection::report(ctx, &view, tracker.publish(ctx, &view, now).await).await?;
+    let view = tracker.publish(ctx, &view, now).await?;
     tracker.end_namespace_acceptances(ctx, &view).await?;
     let namespaces = view
         .status
@@ -84,7 +81,10 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         .map(|entry| warning_at(entry.since))
         .filter(|at| *at > now);
     let due = tracker.rechecks.values();
-    let next = warnings.chain(due.copied()).min();
+    let next = warnings
+        .chain(due.copied())
+        .chain(status::rejection_expiry(&view.status))
+        .min();
     Ok(next.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
 }
 
@@ -123,7 +123,6 @@ impl Tracker {
         view: &RepositoryView,
         key: ObjectKey,
         sets: &mut StatefulSets,
-        stops: &mut stopped::Checker<'_>,
         now: Timestamp,
     ) {
         let is_protected = !ctx.cache.policies_of_pvc(&key).is_empty();
@@ -151,35 +150,14 @@ impl Tracker {
             Err(error) => Err(error),
         };
         let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last())).await;
-        let previous = self.problems.remove(&key);
+        self.problems.remove(&key);
         self.rechecks.remove(&key);
         if !is_protected && pvc.former_policy(&ctx.cache).is_none() {
             let mut health = evaluate(&facts, now);
             if self.unlisted.contains_key(&key) {
                 health.last_good = None;
             }
-            let mut entry = PvcHealth::new(&key.namespace, &key.name, view.key.name(), &health);
-            // Deleting the discovered Snapshots does not end the problem.
-            let is_known = self.unlisted.contains_key(&key)
-                && previous
-                    .iter()
-                    .any(|entry| entry.problem(Reason::BackupsStopped).is_some());
-            if is_known
-                || pvc
-                    .snapshots
-                    .iter()
-                    .any(|snapshot| is_here(snapshot) && was_scheduled(snapshot))
-            {
-                // After a restart, only the status knows when the backups stopped.
-                let mut published = view.status.pvc_health.iter().flat_map(|health| &health.pvcs);
-                let published =
-                    published.find(|entry| entry.namespace == key.namespace && entry.pvc == key.name);
-                health.recheck_by(
-                    stops
-                        .without_policy(previous.as_ref().or(published), &mut entry)
-                        .await,
-                );
-            }
+            let entry = PvcHealth::new(&key.namespace, &key.name, view.key.name(), &health);
             self.rechecks
                 .extend(health.recheck_at.map(|at| (key.clone(), at)));
             if !entry.problems.is_empty() {
@@ -242,9 +220,12 @@ impl Tracker {
             !self.has_published && view.allowed.is_some() && discovered.is_some_and(|count| count > 0);
         let needs_scan =
             may_have_missed_deletion || self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
+        let is_rejection_over = status::rejection_expiry(&view.status).is_some_and(|time| time <= now);
         let updated = status::update(ctx, view, |status| {
             status.pvc_health = Some(health);
-            conditions::clear(&mut status.conditions, conditions::STATUS_REJECTED);
+            if is_rejection_over {
+                conditions::clear(&mut status.conditions, conditions::STATUS_REJECTED);
+            }
             if is_list_outdated {
                 let at = now + RESCAN_DELAY;
                 let due = status

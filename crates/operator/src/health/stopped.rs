@@ -145,21 +145,8 @@ impl<'a> Checker<'a> {
         self.report(stop, entry).await
     }
 
-    /// Updates the entry of a PVC that had scheduled backups and has no policy. Returns when to check again.
-    pub async fn without_policy(
-        &mut self,
-        previous: Option<&PvcHealth>,
-        entry: &mut PvcHealth,
-    ) -> Option<Timestamp> {
-        let known = previous.and_then(|previous| previous.problem(Reason::BackupsStopped));
-        let stop = Stop {
-            cause: Cause::NoPolicy,
-            since: known.map_or(self.now, |problem| problem.since),
-        };
-        self.report(stop, entry).await
-    }
-
-    async fn report(&mut self, stop: Stop, entry: &mut PvcHealth) -> Option<Timestamp> {
+    /// Adds the stop to the entry, unless it is intended or the PVC lacks its data. Returns when to check again.
+    pub async fn report(&mut self, stop: Stop, entry: &mut PvcHealth) -> Option<Timestamp> {
         let key = ObjectKey::new(&entry.namespace, &entry.pvc);
         let pvc = self.ctx.cache.pvc(&key)?;
         if !is_reportable(stop.cause, &pvc, entry) {

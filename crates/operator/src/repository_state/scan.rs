@@ -311,6 +311,10 @@ pub fn after_scan(
             catalog.failures = catalog.failures.saturating_add(1);
         }
     }
+    // An error can quote what a tenant has stored in the repository.
+    if let Some(error) = &mut catalog.last_error {
+        error.truncate(error.floor_char_boundary(holdfast_api::conditions::MESSAGE_LIMIT));
+    }
     catalog
 }
 

@@ -50,6 +50,9 @@ impl ErrorKey {
         let source = related.pvc.as_ref().or(related.policy.as_ref());
         let subject = if object.is::<Snapshot>() {
             source.unwrap_or(object)
+        } else if reason.is(Reason::BackupsStopped) {
+            // The error stays the same when one of the policy's PVCs is accepted.
+            related.policy.as_ref().unwrap_or(object)
         } else {
             object
         };

@@ -6,10 +6,11 @@ use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 
+use crate::backups::snapshots;
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::index::Index;
-use crate::diagnosis::{Finding, Step, stopped};
+use crate::diagnosis::{Finding, Severity, Step, remedies, stopped};
 use crate::protection::schedule;
 
 /// Adds the findings, and removes those in which a policy, schedule or repository reports the same stop.
@@ -29,6 +30,10 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
                 &problem.message,
             );
             (finding.related, finding.cause) = (volume.related(), health::cause(problem));
+            if volume.policy.is_none() {
+                finding.related.policy = stopped::last_policy(index, &volume.pvc());
+                finding = with_reconnection(index, volume, finding);
+            }
             let owner = owner(index, volume, finding.cause).unwrap_or_else(|| volume.pvc());
             owners.insert(owner.clone());
             groups.entry((owner, finding.cause)).or_default().push(finding);
@@ -48,6 +53,25 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
             || (finding.reason.is(Reason::PolicyNotReady) && index.get(owner).is_none());
         !(describes_stop && owners.contains(owner))
     });
+    // The PVCs of a deleted policy report what is at risk. If they need no backups, its schedule is only left over.
+    let deleted: BTreeSet<_> = index
+        .scheduled
+        .keys()
+        .filter_map(|pvc| stopped::last_policy(index, pvc))
+        .filter(|policy| index.get(policy).is_none())
+        .collect();
+    for finding in findings.iter_mut() {
+        if finding.object.is::<SnapshotSchedule>()
+            && finding.reason.is(Reason::PolicyNotReady)
+            && finding
+                .related
+                .policy
+                .as_ref()
+                .is_some_and(|policy| deleted.contains(policy))
+        {
+            finding.severity = Severity::Warning;
+        }
+    }
     for ((owner, _), mut group) in groups {
         group.sort_by_key(|finding| finding.severity);
         let pvcs: BTreeSet<_> = group.iter().map(|finding| finding.object.name.clone()).collect();
@@ -64,11 +88,7 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
 /// The suspended object, or else the PVC's last policy, which may not exist.
 fn owner(index: &Index<'_>, volume: &Volume<'_>, cause: Option<Reason>) -> Option<ObjectName> {
     let Some(policy) = volume.policy else {
-        let (_, record) = stopped::record(index.backups_of(&volume.pvc()))?;
-        return Some(ObjectName::new::<SnapshotPolicy>(
-            Some(&volume.health.namespace),
-            &record.policy,
-        ));
+        return stopped::last_policy(index, &volume.pvc());
     };
     if cause != Some(Reason::Suspended) || policy.spec.suspend {
         return Some(ObjectName::of(policy));
@@ -82,6 +102,26 @@ fn owner(index: &Index<'_>, volume: &Volume<'_>, cause: Option<Reason>) -> Optio
     } else {
         volume.repository.clone()
     }
+}
+
+/// Adds the first step of the remedy if the repository object is gone too, because only the backups have the settings.
+fn with_reconnection(index: &Index<'_>, volume: &Volume<'_>, finding: Finding) -> Finding {
+    let Some(repository) = &volume.repository else {
+        return finding;
+    };
+    let listings = index.inventory.listings(&volume.health.namespace);
+    let has_reachable_backup = index
+        .backups_of(&volume.pvc())
+        .iter()
+        .any(|backup| snapshots::is_restore_point(backup) && snapshots::unreachable(backup).is_none());
+    if has_reachable_backup || listings.iter().any(|(name, _)| *name == repository.name) {
+        return finding;
+    }
+    let message = format!(
+        "{} {} is gone too. If GitOps deleted these objects, revert that change.",
+        repository.kind, repository.name
+    );
+    finding.explain([message]).with([remedies::reconnect(repository)])
 }
 
 fn with_remedy(finding: Finding, owner: &ObjectName, pvcs: &BTreeSet<String>) -> Finding {

@@ -8,7 +8,18 @@ use holdfast_core::reasons::Target;
 use super::kubectl::{self, delete, describe, edit};
 use super::{Context, word_or};
 use crate::backups::restore_user::allow_root_command;
+use crate::client::object_name::ObjectName;
 use crate::diagnosis::Step;
+
+/// The command that creates a deleted repository object again.
+pub fn reconnect(repository: &ObjectName) -> Step {
+    let init = Command::new("init URL --existing --password-file FILE").option("--name", &repository.name);
+    let init = match &repository.namespace {
+        Some(namespace) => init.namespace(namespace),
+        None => init.flag("--cluster"),
+    };
+    Step::new(init, "connects to the storage of the earlier backups again")
+}
 
 /// The commands that review and resume paused deletions.
 pub fn resume_deletions(operator_namespace: &str) -> Vec<Step> {
@@ -122,17 +133,7 @@ impl Context<'_> {
         if !has_unreachable || is_hidden || self.repository_object().is_some() {
             return None;
         }
-        let init =
-            Command::new("init URL --existing --password-file FILE").option("--name", &self.repository.name);
-        let init = if self.uses_cluster_repository() {
-            init.flag("--cluster")
-        } else {
-            init.namespace(self.namespace)
-        };
-        Some(Step::new(
-            init,
-            "connects to the storage of the earlier backups again",
-        ))
+        Some(reconnect(&self.repository))
     }
 
     pub(super) fn free_name(&self) -> Vec<Step> {

@@ -20,7 +20,7 @@ use holdfast_core::command::Operand as _;
 use holdfast_core::reasons::{Reason, Remedy, Target};
 use kube::Resource;
 
-pub use self::decisions::{back_up_as_root, resume_deletions};
+pub use self::decisions::{back_up_as_root, reconnect, resume_deletions};
 use self::kubectl::{describe, edit};
 pub use self::repository::{take_over, unverified_policies};
 use super::index::Index;
