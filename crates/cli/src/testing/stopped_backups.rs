@@ -3,7 +3,7 @@
 use holdfast_protocol::metadata::PROTECTION_TAG;
 use serde_json::{Value, json};
 
-use super::TestEnv;
+use super::{Fault, Op, TestEnv};
 
 const CRON: &str = "*/2 * * * *";
 const SCHEDULE: &str = "snapshotschedules/wiki";
@@ -199,4 +199,37 @@ async fn unused_pvc_is_a_warning_that_its_label_ends() {
     follow(&env, "accept", &[]).await;
     follow(&env, "accept", &[]).await;
     assert_eq!(env.findings("").await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_whose_runs_never_start_is_one_error() {
+    let env = protected().await;
+    env.server.on_write(|write, _| {
+        write
+            .path
+            .ends_with("/snapshots")
+            .then_some(http::StatusCode::FORBIDDEN)
+    });
+    env.advance("30m").await;
+    assert_eq!(env.findings("").await, ["Error ApiRequestRejected"]);
+    env.put(
+        SCHEDULE,
+        json!({ "spec": { "schedule": { "startingDeadlineSeconds": 0 } } }),
+    );
+    assert_eq!(env.findings("").await, ["Error BackupsOverdue"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_backup_after_a_suspension_is_not_overdue() {
+    for object in ["schedule/wiki", "policy/wiki"] {
+        let env = protected().await;
+        env.ok(&format!("suspend {object}")).await;
+        env.settle().await;
+        env.advance("1d").await;
+        env.set_fault(Op::Backup, Fault::Stall);
+        env.ok(&format!("resume {object}")).await;
+        env.settle().await;
+        env.advance("3m").await;
+        env.ok("doctor").await;
+    }
 }
