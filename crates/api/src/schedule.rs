@@ -109,6 +109,8 @@ pub struct SnapshotScheduleStatus {
     pub next_schedule: Option<Slot>,
     /// Most recent successful run.
     pub last_successful_schedule: Option<Slot>,
+    /// Since when runs have been expected at the current times. Unset while they are suspended.
+    pub active_since: Option<Timestamp>,
     /// Consecutive failed runs.
     #[serde(default)]
     pub consecutive_failures: u32,

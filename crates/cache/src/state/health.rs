@@ -107,11 +107,9 @@ impl State {
         dirty: &mut BTreeSet<Dirty>,
     ) {
         let relevant = |schedule: &SnapshotSchedule| {
-            let next = schedule
-                .status
-                .as_ref()
-                .and_then(|status| status.next_schedule.clone());
-            (schedule.metadata.generation, next)
+            let status = schedule.status.as_ref();
+            let times = status.map(|status| (status.next_schedule.clone(), status.active_since));
+            (schedule.metadata.generation, times)
         };
         if old.map(relevant) != Some(relevant(new)) {
             for schedule in old.into_iter().chain([new]) {

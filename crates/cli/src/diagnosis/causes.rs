@@ -265,7 +265,8 @@ impl<'a> Subject<'a> {
             Some(Reason::RestoreTestOverdue) => facts.push(no_operator),
             Some(Reason::BackupsOverdue | Reason::NoBackup) => {
                 let vanished = Fact::Shared(repository, self.finding.namespace(), Reason::SnapshotVanished);
-                facts.extend([Fact::BackupsStopped(related), vanished, no_operator]);
+                let rejected = Fact::Shared(None, self.finding.namespace(), Reason::ApiRequestRejected);
+                facts.extend([Fact::BackupsStopped(related), vanished, rejected, no_operator]);
                 for lost in [Reason::RepositoryNotInitialized, Reason::RepositoryReplaced] {
                     facts.extend(reported_by_owner(lost.into()));
                 }

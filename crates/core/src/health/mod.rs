@@ -88,8 +88,6 @@ pub struct Protection {
     pub failures: Vec<Evidence>,
     /// What keeps backups from starting.
     pub waits: Vec<Evidence>,
-    /// Whether a backup is pending or running.
-    pub has_unfinished: bool,
     /// Damage that the last verification found.
     pub damage: Option<Evidence>,
     /// A restore test whose last run failed.
@@ -100,9 +98,8 @@ pub struct Protection {
 #[derive(Debug)]
 pub struct Schedule {
     pub timetable: Timetable,
-    pub created_at: Timestamp,
-    /// The scheduled time of the last run that started.
-    pub last_run: Option<Timestamp>,
+    /// When the schedule was created, resumed or given other times.
+    pub active_since: Timestamp,
 }
 
 /// When a problem began, and where its details are.
@@ -295,10 +292,10 @@ fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &P
     let covered = protection.since.max(volume.created_at);
     let succeeded = protection.last_success.map(|(_, end)| end);
     let deadlines = protection.schedules.iter().filter_map(|schedule| {
-        let since = covered.max(schedule.created_at).max(succeeded.unwrap_or(covered));
-        // An unfinished run blocks later runs, even if it was due before the last success, such as a manual backup.
-        let last_run = protection.has_unfinished.then_some(since).or(schedule.last_run);
-        overdue_at(&schedule.timetable, since, last_run)
+        let since = covered
+            .max(schedule.active_since)
+            .max(succeeded.unwrap_or(covered));
+        overdue_at(&schedule.timetable, since)
     });
     let late = deadlines.min().filter(|at| health.is_due(*at, now));
     health.report(Kind::Late, late.map(Evidence::since));

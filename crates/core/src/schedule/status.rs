@@ -47,17 +47,10 @@ pub fn ready_condition(wait: Option<ScheduleWait>, missed: Option<Timestamp>) ->
     (ready, wait.reason(), message.into())
 }
 
-/// When a policy's backups become overdue: 15 minutes after the second scheduled time since `last_success`. `None`
-/// if no run was started since then, so that resuming or editing a schedule does not make it overdue.
+/// When a policy's backups become overdue: 15 minutes after the second scheduled time after `since`, whether or not
+/// those runs have started. `None` if the timetable has no such time.
 #[must_use]
-pub fn overdue_at(
-    timetable: &Timetable,
-    last_success: Timestamp,
-    last_run: Option<Timestamp>,
-) -> Option<Timestamp> {
-    last_run.filter(|at| *at >= last_success)?;
-    let second = timetable
-        .next_after(timetable.next_after(last_success).ok()?)
-        .ok()?;
+pub fn overdue_at(timetable: &Timetable, since: Timestamp) -> Option<Timestamp> {
+    let second = timetable.next_after(timetable.next_after(since).ok()?).ok()?;
     second.checked_add(SignedDuration::from_mins(15)).ok()
 }

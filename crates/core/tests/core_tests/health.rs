@@ -27,8 +27,7 @@ fn weekly_backup_is_late_only_after_two_runs() {
     facts.protection = Some(Protection {
         schedules: vec![Schedule {
             timetable: Timetable::new("0 1 * * 1", None, SignedDuration::ZERO, "").unwrap(),
-            created_at: at(1),
-            last_run: Some(at(9)),
+            active_since: at(1),
         }],
         last_success: Some((at(2), at(2))),
         ..Protection::default()

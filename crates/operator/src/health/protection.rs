@@ -97,7 +97,6 @@ fn add_attempt(protection: &mut Protection, view: &SnapshotView, now: Timestamp)
             Some(SnapshotPhase::Pending | SnapshotPhase::Running)
         )
     {
-        protection.has_unfinished = true;
         // Between attempts, the condition repeats the failure.
         if view.interrupted().is_none_or(|retry| retry.failure.is_none()) {
             protection
@@ -174,8 +173,7 @@ fn schedule(schedule: &SnapshotSchedule) -> Option<Schedule> {
             &schedule.uid()?,
         )
         .ok()?,
-        created_at: schedule.creation_timestamp()?.0,
-        last_run: status.last_schedule.as_ref().map(|slot| slot.at),
+        active_since: status.active_since?,
     })
 }
 

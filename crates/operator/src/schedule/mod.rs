@@ -16,6 +16,7 @@ mod retries;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use holdfast_api::names::SCHEDULE_FINALIZER;
+use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::decide;
 use holdfast_runtime::queue::Next;
 use kube::ResourceExt;
@@ -44,8 +45,16 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let plan =
         timetable.and_then(|times| decide(&observed.facts, times, now).map_err(|e| e.at("spec.schedule")));
     tracing::debug!(?plan, "planned the schedule");
-    match plan {
+    let applied = match plan {
         Ok(plan) => act::apply(ctx, key, &observed, plan, now).await,
-        Err(message) => report::invalid(ctx, &observed, &message, now).await,
+        Err(message) => return report::stalled(ctx, &observed, Reason::InvalidSchedule, &message, now).await,
+    };
+    // No Snapshot exists that could report this.
+    if let Err(error) = &applied
+        && error.is_rejection()
+    {
+        let message = format!("The scheduled backup cannot start: {error}");
+        report::stalled(ctx, &observed, Reason::ApiRequestRejected, &message, now).await?;
     }
+    applied
 }

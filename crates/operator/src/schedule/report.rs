@@ -17,10 +17,11 @@ use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-/// Marks the schedule as stalled by an invalid spec.
-pub async fn invalid(
+/// Marks the schedule as stalled, because its spec is invalid or the API server rejects its writes.
+pub async fn stalled(
     ctx: &Context,
     observed: &ObservedSchedule,
+    reason: Reason,
     why: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
@@ -29,14 +30,16 @@ pub async fn invalid(
     let generation = observed.schedule.metadata.generation;
     write_status(ctx, observed, |status| {
         status.observed_generation = generation;
+        if reason == Reason::InvalidSchedule {
+            status.active_since = None;
+        }
         let list = &mut status.conditions;
-        let word = Reason::InvalidSchedule;
         conditions::Kstatus {
             ready: false,
             reconciling: false,
             stalled: true,
         }
-        .set(list, word, why, generation, now);
+        .set(list, reason, why, generation, now);
     })
     .await?;
     Ok(Next::AwaitChange)
@@ -111,6 +114,11 @@ pub async fn report(
             status.last_schedule = Some(slot_of(observed, slot));
         }
         status.next_schedule = Some(next_slot.clone());
+        if observed.facts.suspend || observed.policies_suspended {
+            status.active_since = None;
+        } else if observed.facts.timetable_changed || status.active_since.is_none() {
+            status.active_since = Some(now);
+        }
         status.consecutive_failures = failures;
         if let Some(snapshot) = succeeded {
             let at = snapshot.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);

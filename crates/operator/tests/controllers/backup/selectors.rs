@@ -140,7 +140,13 @@ async fn pvc_without_a_backup_is_stale_until_it_is_removed() {
     fixture.schedule_now().await;
     let children = fixture.children().into_iter();
     let children = children.map(|child| snapshot_path(child["metadata"]["name"].as_str().unwrap()));
-    for old in children.chain([policy_path(), schedule, format!("{PVCS}/db-1")]) {
+    let active_since = Timestamp::now() - SignedDuration::from_hours(48);
+    edit(
+        &fixture,
+        &schedule,
+        json!({ "status": { "activeSince": active_since } }),
+    );
+    for old in children.chain([policy_path(), format!("{PVCS}/db-1")]) {
         fixture
             .server
             .set_created(&old, Timestamp::now() - SignedDuration::from_hours(48));

@@ -635,7 +635,10 @@ async fn schedule_without_successful_backups_is_not_ready() {
     );
     for (minutes, ready) in [(20, "True"), (40, "False")] {
         let pvc = "/api/v1/namespaces/backup/persistentvolumeclaims/web".to_owned();
-        for path in [schedule_path(), format!("{GROUP}/snapshotpolicies/web"), pvc] {
+        fixture.server.edit(&schedule_path(), |schedule| {
+            schedule["status"]["activeSince"] = json!(Timestamp::now() - SignedDuration::from_mins(minutes));
+        });
+        for path in [format!("{GROUP}/snapshotpolicies/web"), pvc] {
             fixture
                 .server
                 .set_created(&path, Timestamp::now() - SignedDuration::from_mins(minutes));
