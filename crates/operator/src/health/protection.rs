@@ -96,13 +96,12 @@ fn add_attempt(protection: &mut Protection, view: &SnapshotView, now: Timestamp)
             view.phase(),
             Some(SnapshotPhase::Pending | SnapshotPhase::Running)
         )
-    {
         // Between attempts, the condition repeats the failure.
-        if view.interrupted().is_none_or(|retry| retry.failure.is_none()) {
-            protection
-                .waits
-                .extend(ready.map(|wait| Evidence { snapshot, ..wait }));
-        }
+        && view.interrupted().is_none_or(|retry| retry.failure.is_none())
+    {
+        protection
+            .waits
+            .extend(ready.map(|wait| Evidence { snapshot, ..wait }));
     }
 }
 
