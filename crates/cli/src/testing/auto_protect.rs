@@ -153,3 +153,18 @@ async fn new_pvc_of_a_protected_workload_gets_its_schedule_and_retention() {
         "@hourly"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn pvc_whose_settings_are_unreachable_gets_no_defaults_unasked() {
+    let env = enabled().await;
+    env.ok("protect deployment/wiki --schedule @hourly").await;
+    env.settle().await;
+    env.set_fault(Op::List, Fault::Stall);
+    for object in ["snapshotschedules/wiki", "snapshotpolicies/wiki"] {
+        env.delete(object);
+    }
+    env.settle().await;
+    run_after(&env, "1h").await;
+    assert_ne!(env.run("protect --all --yes").await.code, 0);
+    assert!(env.names("snapshotpolicies").is_empty());
+}

@@ -32,6 +32,22 @@ async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn rollbacks_at_the_limit_work_until_their_safety_backups_fill_the_allowance() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let limited = LimitedTenant::fill(&lab, "rollback").await?;
+    let user = crate::cli::User::new(&limited.scenario)?;
+    let rollback = "rollback snapshot/first --yes --timeout 5m";
+    for _ in 0..2 {
+        user.expect(rollback, 0, "To undo the rollback").await?;
+    }
+    user.expect(rollback, 1, "The safety backup does not fit").await?;
+    user.expect(&format!("{rollback} --no-safety-backup"), 0, "was rolled back")
+        .await?;
+    limited.tenant.end().await
+}
+
+#[tokio::test]
 #[ignore = "needs cluster"]
 async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<()> {
     let lab = Lab::for_test().await?;

@@ -209,7 +209,7 @@ async fn read_cluster(
 
 /// Completes the plan with the backups that a scan is about to list, and leaves out what admission would reject.
 async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -> Result<()> {
-    if !plan.policies.is_empty() && plan.state.inventory.is_being_listed() {
+    if !plan.state.unprotected().is_empty() && plan.state.inventory.is_being_listed() {
         // The scan may have ended while the command waited for another namespace.
         plan.state = NamespaceState::read(connection).await?;
         recorded::wait_for_records(connection, &mut plan.state, args).await?;

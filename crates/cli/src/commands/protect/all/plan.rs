@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
+use holdfast_api::health::ScheduledBackups;
 use holdfast_api::mover::CacheMode;
 use holdfast_api::protection::Manager;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
@@ -211,13 +212,27 @@ fn extend(
     taken.insert(name).then_some(planned)
 }
 
-/// Plans a policy under a name that is neither in use nor `taken`.
+/// Plans a policy under a name that is neither in use nor `taken`. Only a user replaces the settings of a deleted policy.
 fn new_policy(
     state: &NamespaceState,
     args: &Args,
     group: Group,
     taken: &mut BTreeSet<String>,
 ) -> Result<(Vec<PolicyPlan>, Vec<String>)> {
+    let was_scheduled = |name: &String| {
+        state
+            .pvc(name)
+            .is_some_and(|pvc| ScheduledBackups::of(&pvc.metadata).is_some())
+    };
+    if (args.yes || args.unattended.is_some()) && group.pvcs.iter().any(was_scheduled) {
+        bail!(
+            "PVC {} had scheduled backups, whose settings are not known now. To choose new settings:\n    {}",
+            group.pvcs.join(", "),
+            Command::new("protect")
+                .args(&group.pvcs)
+                .namespace(&state.namespace)
+        );
+    }
     let mut args = args.clone();
     let mut remark = String::new();
     if group.is_workload
