@@ -17,6 +17,9 @@ use crate::backups::history::{Candidate, Candidates, PvcHistory};
 use crate::backups::runs::Run as _;
 use crate::backups::snapshots;
 
+/// Why a retired PVC or namespace is left out.
+pub const LOSS_ACCEPTED: &str = "A user has accepted the loss.";
+
 /// What happens to one PVC.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Action<'a> {
@@ -334,7 +337,7 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
     let is_half_restored = health.problem(Reason::RestoreIncomplete).is_some();
     match (running, objects.pvc(&health.pvc)) {
         (Some(restore), _) => Action::Wait(restore),
-        (None, None) if health.retired => Action::Skip("A user has accepted the loss."),
+        (None, None) if health.retired => Action::Skip(LOSS_ACCEPTED),
         (None, None) => Action::Restore,
         (None, Some(pvc)) if let Some(reason) = obstacle(pvc) => Action::Blocked(reason),
         (None, Some(_)) if is_half_restored => Action::AskToOverwrite,

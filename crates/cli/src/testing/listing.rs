@@ -86,6 +86,22 @@ async fn stalled_scan_prevents_success_but_no_restore() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removal_that_the_operator_notices_after_the_plan_prevents_success() {
+    let env = without_shop().await;
+    env.delete("namespaces/blog");
+    env.add_namespace("shop");
+    env.advance("2m").await;
+    env.stop_operator().await;
+    env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
+    env.confine_to("shop");
+    let (output, ()) = tokio::join!(env.run(RECOVER), async {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        env.start_operator().await;
+    });
+    assert_eq!(output.assert_has("1 restored").code, 5, "{output}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_tenant_depends_on_the_record() {
     let env = without_shop().await;
     reject(&env, "/shop/configmaps", 0, StatusCode::FORBIDDEN);

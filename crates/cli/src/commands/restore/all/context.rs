@@ -6,7 +6,7 @@ use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use holdfast_core::command::Command;
 
-use super::describe::Layout;
+use super::describe::{Layout, ShownRows};
 use super::read::{Backups, PARALLEL_NAMESPACES};
 use super::tally::{Subject, Tally};
 use crate::backups::snapshots;
@@ -23,6 +23,7 @@ pub struct Recovery<'a> {
     pub layout: Layout,
     pub backups: Backups,
     pub storage: Storage,
+    pub shown: ShownRows,
     pub consent: Consent,
     pub tally: Tally,
 }
@@ -110,12 +111,18 @@ impl Recovery<'_> {
 #[derive(Debug, Default)]
 pub struct Consent {
     pub is_original_gone: bool,
+    /// The user has answered that the original is not gone.
+    pub is_rehearsal: bool,
+    /// The user has confirmed the rows in [`Recovery::shown`].
+    pub has_confirmed_plan: bool,
+    /// The user has answered no to a question that a PVC's restore depends on.
+    pub has_declined: bool,
     /// The namespaces that need no further question to be recovered.
     pub namespaces: BTreeSet<String>,
     /// The namespaces whose Jobs may run as root.
     pub root: BTreeSet<String>,
     pub without_root: BTreeSet<String>,
-    /// By namespace and policy, without [`Setting::Root`].
+    /// The confirmed settings, by namespace and policy. They never include [`Setting::Root`].
     pub settings: BTreeMap<(String, String), BTreeSet<Setting>>,
 }
 

@@ -11,7 +11,7 @@ use kube::ResourceExt as _;
 
 use crate::backups::snapshots;
 use crate::client::text::printable;
-use crate::recovery::plan::{Action, Plan, Step};
+use crate::recovery::plan::{Action, LOSS_ACCEPTED, Plan, Step};
 use crate::recovery::protection;
 use crate::recovery::storage::{self, Storage};
 use crate::terminal::namespaces;
@@ -92,21 +92,45 @@ pub struct Row<'a> {
     remarks: Vec<String>,
 }
 
+/// The rows that a recovery has shown before it created the missing namespaces.
+#[derive(Default)]
+pub struct ShownRows(BTreeSet<String>);
+
+impl ShownRows {
+    pub fn add(&mut self, rows: &[Row<'_>]) {
+        self.0.extend(rows.iter().map(Self::key));
+    }
+
+    /// Whether the PVC was shown with the same action, backup and remarks.
+    pub fn contains(&self, row: &Row<'_>) -> bool {
+        self.0.contains(&Self::key(row))
+    }
+
+    fn key(row: &Row<'_>) -> String {
+        let (started, remarks) = (time(row.started), row.remarks.concat());
+        format!("{}/{} {} {started} {remarks}", row.namespace, row.pvc, row.action)
+    }
+}
+
+fn label(action: Action<'_>) -> &'static str {
+    match action {
+        Action::Keep => "none (present)",
+        Action::Restore => "restore",
+        Action::AskToRestore => "ask",
+        Action::Overwrite => "overwrite",
+        Action::AskToOverwrite => "ask (exists)",
+        Action::Wait(_) => "wait",
+        Action::Skip(_) | Action::Blocked(_) => "leave out",
+    }
+}
+
 impl<'a> Row<'a> {
     pub fn new(plan: &Plan<'a>, step: &Step<'a>, storage: &Storage) -> Self {
         let Step { choice, action, .. } = step;
         let mut row = Self {
             namespace: plan.name(),
             pvc: choice.pvc,
-            action: match action {
-                Action::Keep => "none (present)",
-                Action::Restore => "restore",
-                Action::AskToRestore => "ask",
-                Action::Overwrite => "overwrite",
-                Action::AskToOverwrite => "ask (exists)",
-                Action::Wait(_) => "wait",
-                Action::Skip(_) | Action::Blocked(_) => "leave out",
-            },
+            action: label(*action),
             ..Self::default()
         };
         if let Action::Skip(reason) | Action::Blocked(reason) = action {
@@ -128,19 +152,39 @@ impl<'a> Row<'a> {
         row
     }
 
-    /// The row of a PVC whose namespace does not exist yet.
-    pub fn of_unplaced(pvc: &'a UnplacedPvc, storage: &Storage) -> Self {
-        let new = storage.predict(pvc.volume.as_deref(), pvc.size_bytes);
-        Self {
+    /// The row of a PVC whose namespace does not exist yet. `accepted` is its acceptance, and `at` the value of `--at`.
+    pub fn of_unplaced(
+        pvc: &'a UnplacedPvc,
+        accepted: Option<Timestamp>,
+        at: Option<Timestamp>,
+        storage: &Storage,
+    ) -> Self {
+        let is_accepted = |start: Timestamp| accepted.is_some_and(|accepted| accepted > start);
+        let mut row = Self {
             namespace: &pvc.namespace,
             pvc: &pvc.pvc,
-            action: "restore",
-            started: Some(pvc.start_time),
-            bytes: pvc.size_bytes,
-            differences: storage.differences(pvc.volume.as_deref(), &new),
-            new,
+            action: label(Action::Restore),
             ..Self::default()
+        };
+        if is_accepted(pvc.start_time) {
+            row.action = label(Action::Skip(LOSS_ACCEPTED));
+            row.remarks.push(LOSS_ACCEPTED.to_owned());
+            return row;
         }
+        row.new = storage.predict(pvc.volume.as_deref(), pvc.size_bytes);
+        row.differences = storage.differences(pvc.volume.as_deref(), &row.new);
+        if at.is_some_and(|at| at < pvc.start_time) {
+            row.remarks
+                .push("The backup for --at is known only once the namespace exists.".to_owned());
+            return row;
+        }
+        (row.started, row.bytes) = (Some(pvc.start_time), pvc.size_bytes);
+        if let Some(earlier) = pvc.earlier_data_time.filter(|time| !is_accepted(*time)) {
+            row.action = label(Action::AskToRestore);
+            row.remarks
+                .push(format!("Its earlier data is in the backup of {earlier:.0}."));
+        }
+        row
     }
 
     /// The namespace, PVC, action, Snapshot, start and size of the backup, and capacity and class of the new PVC.
@@ -188,7 +232,8 @@ pub fn no_choice(namespace: &str) -> String {
 }
 
 /// The PVCs, the remarks on them, and the recorded policies of the namespaces in which something is missing.
-pub fn plans(plans: &[Plan<'_>], storage: &Storage, layout: Layout) -> String {
+/// Omits the rows that were `shown` already.
+pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: Layout) -> String {
     let (plans, complete): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.has_work());
     let others = match complete
         .iter()
@@ -202,12 +247,17 @@ pub fn plans(plans: &[Plan<'_>], storage: &Storage, layout: Layout) -> String {
             units::count(complete.len(), "namespace")
         ),
     };
-    let rows: Vec<_> = plans.iter().flat_map(|plan| rows(plan, storage)).collect();
-    if rows.is_empty() {
-        return others;
+    let mut rows: Vec<_> = plans.iter().flat_map(|plan| rows(plan, storage)).collect();
+    let mut heading = "";
+    if !shown.0.is_empty() {
+        // The question about a PVC shows its backups.
+        rows.retain(|row| !shown.contains(row) && row.action != label(Action::AskToRestore));
+        if !rows.is_empty() {
+            heading = "The full list of backups updates the plan for these PVCs:\n";
+        }
     }
     format!(
-        "{}{others}{}{}",
+        "{heading}{}{others}{}{}",
         pvcs(&rows, layout),
         remarks(&rows, layout),
         policies(&plans, storage, layout)
@@ -216,6 +266,9 @@ pub fn plans(plans: &[Plan<'_>], storage: &Storage, layout: Layout) -> String {
 
 /// A table of the PVCs, without empty columns. Many PVCs get one line for each action.
 pub fn pvcs(rows: &[Row<'_>], layout: Layout) -> String {
+    if rows.is_empty() {
+        return String::new();
+    }
     if layout.lists(rows.len()) {
         let has = |value: fn(&Row<'_>) -> bool| rows.iter().any(value);
         let columns = [

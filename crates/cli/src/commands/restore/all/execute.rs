@@ -44,7 +44,7 @@ struct Execution<'a> {
 }
 
 /// Whether the command works on a PVC with this action.
-fn is_active(action: Action<'_>) -> bool {
+pub fn is_active(action: Action<'_>) -> bool {
     matches!(action, Action::Restore | Action::Overwrite | Action::Wait(_))
 }
 

@@ -1,7 +1,7 @@
 //! `kubectl holdfast restore --all`: brings back the lost PVCs and their protection in one namespace or, with `-A`, in
 //! the cluster (`docs/design/plugin.md#recovery`).
 //!
-//! The command creates the missing namespaces, shows the plan, asks all questions, and then works on all namespaces at
+//! The command shows the plan, asks its questions, creates the missing namespaces, and then works on all namespaces at
 //! once. It keeps no state, so it can be repeated. A failure affects only its own namespace.
 //!
 //! No stage imports a later one: read (`read`, `context`), plan ([`Plan`], `takeover`), ask (`questions`), act
@@ -23,10 +23,10 @@ mod tally;
 mod tests;
 mod wait;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use self::context::{Consent, Recovery};
-use self::describe::Layout;
+use self::describe::{Layout, ShownRows};
 use self::read::Backups;
 use self::tally::Tally;
 use super::args::Args;
@@ -43,6 +43,7 @@ use crate::terminal::output::Output;
 /// Restores nothing if there is no backup or the user declines. Exits with the code for a partial failure if a PVC
 /// lacks its data, unless the user chose to leave it out, or if a confirmed policy cannot be created.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let started = clock::now();
     let mut recovery = Recovery {
         connection,
         args,
@@ -52,11 +53,12 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         },
         backups: Backups::read(connection, args).await?,
         storage: Storage::read(connection, args.storage.clone()).await?,
+        shown: ShownRows::default(),
         consent: Consent::new(args),
         tally: Tally::default(),
     };
     recovery.say(&recovery.backups.describe_other_clusters())?;
-    // Backups get their Snapshots only in a namespace that exists, and the plan needs the Snapshots.
+    // Backups get their Snapshots only in a namespace that exists, and the Restores need the Snapshots.
     Box::pin(namespaces::create_missing(&mut recovery)).await?;
     let has_created = !recovery.consent.namespaces.is_empty();
     let objects = recovery.read_namespaces().await?;
@@ -65,7 +67,12 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .map(|objects| Plan::new(objects, args.backup.at, clock::now()));
     let mut plans: Vec<_> = plans.collect();
     questions::apply_overwrite_flag(&recovery, &mut plans)?;
-    recovery.say(&describe::plans(&plans, &recovery.storage, recovery.layout))?;
+    recovery.say(&describe::plans(
+        &plans,
+        &recovery.shown,
+        &recovery.storage,
+        recovery.layout,
+    ))?;
     if args.flags.dry_run.is_some() {
         questions::confirm_settings(&mut recovery, &plans)?;
         return restores::preview(&recovery, &plans).await;
@@ -83,7 +90,20 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     execute::take_over(&recovery, &plans, &report).await?;
     report.print(&recovery).await?;
     report::count_left_out(&recovery, &plans);
-    recovery.backups.report_gaps(&recovery.tally);
-    recovery.say(&recovery.tally.finish(recovery.layout)?)?;
+    let Recovery {
+        backups,
+        consent,
+        tally,
+        layout,
+        ..
+    } = &recovery;
+    Box::pin(backups.check_completeness(connection, args, started, tally))
+        .await
+        .context("the restores have ended, but the list of backups cannot be checked. Repeat the command")?;
+    let has_acted = report.has_written()
+        || plans
+            .iter()
+            .any(|plan| !plan.choices(execute::is_active).is_empty());
+    recovery.say(&tally.finish(*layout, consent.has_declined && !has_acted)?)?;
     Ok(String::new())
 }

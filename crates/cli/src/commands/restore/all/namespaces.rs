@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use futures::{StreamExt as _, stream};
 use holdfast_api::catalog::UnplacedNamespace;
 use holdfast_api::{health, names};
 use holdfast_core::command::Command;
@@ -14,17 +15,20 @@ use kube::api::{ObjectMeta, PostParams};
 use super::context::Recovery;
 use super::describe::{self, Row};
 use super::questions;
-use super::read::{self, Backups};
+use super::read::{self, Backups, PARALLEL_NAMESPACES};
 use super::tally::Subject;
 use crate::backups::catalog::catalog;
 use crate::backups::choice;
 use crate::client::connect::Connection;
-use crate::client::{MANAGER, objects};
+use crate::client::{MANAGER, clock, objects};
+use crate::recovery::namespace::NamespaceObjects;
+use crate::recovery::plan::{LOSS_ACCEPTED, Plan};
 use crate::terminal::prompt;
 
 const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
-/// Creates the missing namespaces after a confirmation, and reads the backups again. A dry run only describes them.
+/// Shows the plan, creates the missing namespaces once it is confirmed, and reads the backups again. With `--yes`, the
+/// caller shows the plan afterwards. A dry run creates nothing.
 pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
     let Recovery { connection, args, .. } = *recovery;
     let mut seen = BTreeSet::new();
@@ -36,9 +40,11 @@ pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
             return Ok(());
         }
         recovery.say(&describe(recovery, &missing))?;
+        if !args.yes || args.flags.dry_run.is_some() {
+            show_plan(recovery, &missing).await?;
+        }
         if args.flags.dry_run.is_some() {
-            return recovery
-                .say("Their policies and earlier backups are known only once the namespaces exist.");
+            return recovery.say("The policies of a missing namespace are known only once it exists.");
         }
         let mut created = BTreeSet::new();
         for namespace in choose(recovery, missing)? {
@@ -78,6 +84,44 @@ pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
     }
 }
 
+/// Shows the PVCs of the existing namespaces, and those of the `missing` ones as the repositories report them.
+async fn show_plan(recovery: &mut Recovery<'_>, missing: &[UnplacedNamespace]) -> Result<()> {
+    let Recovery {
+        connection,
+        args,
+        layout,
+        ..
+    } = *recovery;
+    let reads = stream::iter(recovery.backups.snapshots.clone()).map(|(name, backups)| async move {
+        NamespaceObjects::read(&connection.in_namespace(&name), backups).await
+    });
+    let existing: Vec<_> = reads.buffered(PARALLEL_NAMESPACES).collect().await;
+    // The final plan reports the namespaces that cannot be read.
+    let plans = existing
+        .iter()
+        .flatten()
+        .map(|objects| Plan::new(objects, args.backup.at, clock::now()));
+    let mut plans: Vec<_> = plans.collect();
+    questions::apply_overwrite_flag(recovery, &mut plans)?;
+    let mut unplaced = recovery.backups.unplaced_pvcs();
+    unplaced.retain(|pvc| missing.iter().any(|namespace| namespace.name == pvc.namespace));
+
+    let storage = &recovery.storage;
+    let planned = plans.iter().filter(|plan| plan.has_work());
+    let mut rows: Vec<_> = planned.flat_map(|plan| describe::rows(plan, storage)).collect();
+    for pvc in &unplaced {
+        rows.push(Row::of_unplaced(
+            pvc,
+            recovery.backups.acceptance(pvc),
+            args.backup.at,
+            storage,
+        ));
+    }
+    rows.retain(|row| !recovery.shown.contains(row));
+    recovery.shown.add(&rows);
+    recovery.say(&(describe::pvcs(&rows, layout) + &describe::remarks(&rows, layout)))
+}
+
 fn subject(namespace: &UnplacedNamespace) -> Subject<'_> {
     Subject::Namespace(&namespace.name, namespace.pvc_count as usize)
 }
@@ -91,9 +135,7 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
             .then_some(namespace.start_time);
         let accepted_in = recovery.backups.accepted_in(&namespace);
         if !accepted_in.is_empty() && recovery.args.namespaces.all_namespaces {
-            recovery
-                .tally
-                .skip(subject(&namespace), "A user has accepted the loss.");
+            recovery.tally.skip(subject(&namespace), LOSS_ACCEPTED);
         } else if !accepted_in.is_empty() {
             // In a new namespace, each PVC would inherit the acceptance and be left out.
             let reason = format!(
@@ -124,21 +166,23 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
         );
         recovery.tally.fail(subject(&namespace), reason);
     }
-    let question = format!(
-        "Create {}, and then show the plan?",
-        units::count(chosen.len(), "namespace")
-    );
-    prompt::confirm(&question, recovery.args.yes || chosen.is_empty())?;
+    if !chosen.is_empty() {
+        questions::ask_about_original(
+            recovery,
+            " If it is gone, this cluster takes over the pruning and maintenance of its backups.",
+        )?;
+        let question = format!(
+            "Create {}, and restore the PVCs?",
+            units::count(chosen.len(), "namespace")
+        );
+        prompt::confirm(&question, recovery.args.yes)?;
+        recovery.consent.has_confirmed_plan = true;
+    }
     Ok(chosen)
 }
 
 fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
-    let Recovery {
-        layout,
-        args,
-        backups,
-        ..
-    } = recovery;
+    let Recovery { layout, backups, .. } = recovery;
     let pvcs: usize = missing.iter().map(|namespace| namespace.pvc_count as usize).sum();
     let mut text = format!(
         "Missing namespaces: {}. They have backups of {} ({}).\n",
@@ -156,19 +200,6 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
             "Another {} namespaces with {} PVCs follow once these exist.\n",
             more.namespaces, more.pvcs
         );
-    }
-    let mut details: Vec<_> = backups
-        .shared()
-        .flat_map(|repository| catalog(repository).unplaced)
-        .collect();
-    details.retain(|pvc| missing.iter().any(|namespace| namespace.name == pvc.namespace));
-    // A dry run cannot show the plan, which needs the namespaces.
-    if details.len() == pvcs && args.flags.dry_run.is_some() {
-        let rows: Vec<_> = details
-            .iter()
-            .map(|pvc| Row::of_unplaced(pvc, &recovery.storage))
-            .collect();
-        text += &(describe::pvcs(&rows, *layout) + &describe::remarks(&rows, *layout));
     }
     text += "Backups do not record the labels, annotations or quotas of a namespace.\n";
     let with_root = missing

@@ -9,7 +9,7 @@ use holdfast_core::units;
 use jiff::Timestamp;
 
 use super::context::Recovery;
-use super::describe::{OVERWRITE_EFFECT, how_to_allow_root};
+use super::describe::{OVERWRITE_EFFECT, Row, how_to_allow_root};
 use super::takeover;
 use super::tally::Subject;
 use crate::backups::{choice, snapshots};
@@ -34,18 +34,33 @@ pub fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result
     choose_candidates(recovery, plans)?;
     resolve_doubts(recovery, plans)?;
     let writes = |plan: &Plan<'_>| plan.lacks_protection() || !plan.choices(Action::overwrites).is_empty();
-    if !recovery.consent.is_original_gone && recovery.can_ask() && plans.iter().any(writes) {
-        recovery.say(&format!(
-            "\nBackups start only if the original is permanently gone. In a rehearsal or for a copy, answer no.{}",
-            takeover::describe(recovery, plans)
-        ))?;
-        recovery.consent.is_original_gone =
-            prompt::ask("Is the original namespace or cluster permanently gone?")?;
+    if plans.iter().any(writes) {
+        let effects = takeover::describe(recovery, plans);
+        ask_about_original(recovery, &effects)?;
     }
     ask_to_overwrite(recovery, plans)?;
+    let is_rehearsal = recovery.consent.is_rehearsal;
+    recovery.consent.has_declined |= plans
+        .iter()
+        .flat_map(|plan| &plan.steps)
+        .any(|step| step.action == DECLINED || (is_rehearsal && step.action == Action::AskToOverwrite));
     ask_about_root(recovery, plans)?;
     confirm_settings(recovery, plans)?;
     confirm_plan(recovery, plans)
+}
+
+/// Asks whether the original is gone, unless that has an answer. `effects` are sentences that each start with a space.
+pub fn ask_about_original(recovery: &mut Recovery<'_>, effects: &str) -> Result<()> {
+    if recovery.consent.is_original_gone || recovery.consent.is_rehearsal || !recovery.can_ask() {
+        return Ok(());
+    }
+    recovery.say(&format!(
+        "\nBackups start only if the original is permanently gone. In a rehearsal or for a copy, answer no.{effects}"
+    ))?;
+    let is_gone = prompt::ask("Is the original namespace or cluster permanently gone?")?;
+    recovery.consent.is_original_gone = is_gone;
+    recovery.consent.is_rehearsal = !is_gone;
+    Ok(())
 }
 
 /// Whether the namespace is recovered. With `-A`, a system namespace or one that may have been retired needs a question.
@@ -79,6 +94,7 @@ pub fn includes(
         answer = Some(prompt::ask(&format!(
             "Namespace {name}: {doubt} Restore it anyway?"
         ))?);
+        recovery.consent.has_declined |= answer == Some(false);
     }
     let subject = Subject::Namespace(name, pvcs);
     match answer {
@@ -286,7 +302,16 @@ fn confirm_plan(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
         (0, _) => format!("Overwrite {}?", units::count(existing, "PVC")),
         _ => format!("Create {} and overwrite {existing}?", units::count(new, "PVC")),
     };
-    prompt::confirm(&question, recovery.args.yes)
+    let is_as_shown = plans.iter().all(|plan| {
+        plan.steps
+            .iter()
+            .filter(|step| matches!(step.action, Action::Restore | Action::Overwrite))
+            .all(|step| recovery.shown.contains(&Row::new(plan, step, &recovery.storage)))
+    });
+    prompt::confirm(
+        &question,
+        recovery.args.yes || (recovery.consent.has_confirmed_plan && is_as_shown),
+    )
 }
 
 /// Asks about each recorded hook, restore test and retention that prunes. Policies with exactly the same content share a

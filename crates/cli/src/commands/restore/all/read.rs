@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_api::catalog::{ALL_NAMESPACES, ForeignSnapshots, UnplacedNamespace, UnplacedOmitted};
+use holdfast_api::catalog::{
+    ALL_NAMESPACES, ForeignSnapshots, UnplacedNamespace, UnplacedOmitted, UnplacedPvc,
+};
 use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
@@ -46,6 +48,8 @@ pub struct Backups {
     hidden: Option<Vec<UsableRepository>>,
     /// The Snapshots by namespace.
     pub snapshots: BTreeMap<String, Vec<Snapshot>>,
+    /// The start of the oldest usable backup of each PVC, by namespace and name.
+    pvcs: BTreeMap<(String, String), Timestamp>,
     /// The start of the newest backup.
     pub newest: Timestamp,
 }
@@ -117,6 +121,7 @@ impl Backups {
             repositories,
             hidden,
             snapshots: BTreeMap::new(),
+            pvcs: BTreeMap::new(),
             newest: Timestamp::default(),
         })
     }
@@ -198,17 +203,24 @@ impl Backups {
             this = Self::without_snapshots(connection, args).await?;
         }
         this.read_snapshots(connection, args).await?;
-        let listed = this
-            .snapshots
-            .values()
-            .flatten()
-            .filter(|snapshot| snapshots::is_default_candidate(snapshot));
         let unlisted = this.missing().into_iter().map(|namespace| namespace.start_time);
-        this.newest = listed
-            .filter_map(snapshots::started)
-            .chain(unlisted)
-            .max()
-            .unwrap_or_default();
+        this.newest = unlisted.max().unwrap_or_default();
+        for (namespace, backups) in &this.snapshots {
+            for backup in backups
+                .iter()
+                .filter(|backup| snapshots::is_default_candidate(backup))
+            {
+                let start = snapshots::started(backup).unwrap_or_default();
+                this.newest = this.newest.max(start);
+                if let Some(pvc) = snapshots::pvc(backup) {
+                    let oldest = this
+                        .pvcs
+                        .entry((namespace.clone(), pvc.to_owned()))
+                        .or_insert(start);
+                    *oldest = start.min(*oldest);
+                }
+            }
+        }
         Ok(this)
     }
 
@@ -248,6 +260,30 @@ impl Backups {
         all
     }
 
+    /// The newest backup of each PVC in the missing namespaces, as far as the statuses have room for them.
+    pub fn unplaced_pvcs(&self) -> Vec<UnplacedPvc> {
+        let mut all: Vec<_> = self
+            .shared()
+            .flat_map(|repository| catalog(repository).unplaced)
+            .collect();
+        all.sort_by(|a, b| (&a.namespace, &a.pvc, b.start_time).cmp(&(&b.namespace, &b.pvc, a.start_time)));
+        all.dedup_by(|a, b| a.namespace == b.namespace && a.pvc == b.pvc);
+        all
+    }
+
+    /// The latest acceptance that the repositories have for the PVC or its namespace.
+    pub fn acceptance(&self, pvc: &UnplacedPvc) -> Option<Timestamp> {
+        let key = format!("{}/{}", pvc.namespace, pvc.pvc);
+        let of_pvc = self.shared().filter_map(|repository| {
+            let health = repository.repository_status()?.pvc_health.as_ref()?;
+            health.accepted_losses.get(&key).copied()
+        });
+        let of_namespace = self
+            .shared()
+            .filter_map(|repository| namespace_acceptance(repository, &pvc.namespace));
+        of_pvc.chain(of_namespace).max()
+    }
+
     /// With `-A`, the repositories whose status has no room for all missing namespaces.
     pub fn omitted(&self) -> Vec<(String, UnplacedOmitted)> {
         if self.scope.is_some() {
@@ -265,12 +301,10 @@ impl Backups {
 
     /// The repositories in which a user has accepted the loss of the namespace since its newest backup.
     pub fn accepted_in(&self, namespace: &UnplacedNamespace) -> Vec<String> {
-        let key = health::namespace_key(&namespace.name);
-        let accepted_at =
-            |repository: &AnyObject| repository.annotations().get(&key)?.parse::<Timestamp>().ok();
         self.shared()
             .filter(|repository| {
-                accepted_at(repository).is_some_and(|accepted| accepted > namespace.start_time)
+                namespace_acceptance(repository, &namespace.name)
+                    .is_some_and(|accepted| accepted > namespace.start_time)
             })
             .map(|repository| repository.object_name().to_string())
             .collect()
@@ -342,8 +376,34 @@ impl Backups {
             })
     }
 
+    /// Reports what the plan may have missed. A list that was complete is read again, because the operator notices the
+    /// removal of a Snapshot only after a delay. `started` is the start of the command.
+    pub async fn check_completeness(
+        &self,
+        connection: &Connection,
+        args: &Args,
+        started: Timestamp,
+        tally: &Tally,
+    ) -> Result<()> {
+        if self.hidden.is_none() || !self.incomplete().is_empty() {
+            self.report_gaps(tally);
+            return Ok(());
+        }
+        let current = Self::list(connection, args).await?;
+        for (key @ (namespace, pvc), oldest) in &current.pvcs {
+            if *oldest < started && !self.pvcs.contains_key(key) {
+                tally.fail(
+                    Subject::Pvc(namespace, pvc),
+                    "Its backups were listed only after the plan was made.",
+                );
+            }
+        }
+        current.report_gaps(tally);
+        Ok(())
+    }
+
     /// Reports the repositories that may have backups of PVCs which the command has not seen.
-    pub fn report_gaps(&self, tally: &Tally) {
+    fn report_gaps(&self, tally: &Tally) {
         for (name, more) in self.omitted() {
             let reason = format!(
                 "{} more namespaces are listed only once the others exist.",
@@ -440,6 +500,15 @@ impl Backups {
         };
         format!("found no backup of {place}. {advice}")
     }
+}
+
+/// When a user accepted the loss of the whole namespace.
+fn namespace_acceptance(repository: &AnyObject, namespace: &str) -> Option<Timestamp> {
+    repository
+        .annotations()
+        .get(&health::namespace_key(namespace))?
+        .parse()
+        .ok()
 }
 
 /// The suffix that the repository gives this cluster's hostnames.

@@ -79,7 +79,8 @@ impl Tally {
     }
 
     /// Returns the reasons, followed by the count. They are an error unless the user chose all that was left out.
-    pub fn finish(&self, layout: Layout) -> Result<String> {
+    /// `is_declined` is set if the user's answers left nothing to do, which is an error too.
+    pub fn finish(&self, layout: Layout, is_declined: bool) -> Result<String> {
         let groups = self.groups.borrow();
         let reasons = groups.iter().map(|(Group { kind, reason, .. }, names)| {
             let titles = names.iter().map(|(namespace, name)| match namespace {
@@ -100,6 +101,12 @@ impl Tally {
             self.present.get(),
             self.left_out.get()
         );
+        if is_declined {
+            return Err(failure(
+                Code::NotConfirmed,
+                format!("not confirmed: nothing was restored.{text}"),
+            ));
+        }
         if groups.keys().all(|group| group.is_chosen) {
             return Ok(text);
         }

@@ -288,13 +288,25 @@ async fn scan_of_a_deleted_cluster_repository_does_not_block_its_successor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn declined_recovery_says_that_the_new_namespaces_remain() {
-    let old = shared(&["blog"], &["data"]).await;
-    let env = rebuild(&old, "--cluster").await;
-    let output = env.answer("restore --all -A", &["yes", "yes", "no"]).await;
-    assert_eq!(output.assert_has("the new namespaces remain").code, 4);
-    assert!(!env.get("namespaces/blog").is_null());
-    assert!(env.get("persistentvolumeclaims/blog/data").is_null());
+async fn declined_plan_of_a_deleted_namespace_shows_its_losses_and_creates_nothing() {
+    let env = shared(&["shop"], &["data", "index", "old"]).await;
+    env.set_files("index", &[]);
+    env.ok("backup wiki").await;
+    env.delete("persistentvolumeclaims/old");
+    env.settle().await;
+    env.ok("accept pvc/old").await;
+    env.settle().await;
+    env.delete("namespaces/shop");
+    env.advance("2m").await;
+    let output = env.answer("restore --all", &["yes", "no"]).await;
+    output
+        .assert_has("PVC old: A user has accepted the loss")
+        .assert_has("PVC index: Its earlier data");
+    assert_eq!((output.code, env.get("namespaces/shop")), (4, Value::Null));
+
+    env.answer("restore --all", &["yes", "yes", "1", "yes"])
+        .await
+        .assert_has("2 restored, 0 already present, 1 left out");
 }
 
 #[tokio::test(start_paused = true)]
@@ -353,7 +365,9 @@ async fn later_backups_do_not_make_a_recreated_pvc_present() {
         if accepts {
             env.ok(&refused.command("accept")).await;
         } else {
-            assert_eq!(env.answer("restore --all", &["yes", "no"]).await.code, 0);
+            for answers in [&["no"][..], &["yes", "no"]] {
+                assert_eq!(env.answer("restore --all", answers).await.code, 4);
+            }
             env.answer("restore --all", &["yes"; 3])
                 .await
                 .assert_has("Overwrite PVC data?");
@@ -402,7 +416,7 @@ async fn pvc_keeps_its_size_on_another_class_and_is_backed_up_there() {
     old.ok("backup wiki -n blog").await;
     forge(&old, "blog", &json!({ "copyMethod": "Snapshot" }));
     let env = rebuild(&old, "--cluster").await;
-    let output = env.answer("restore --all -A", &["yes"; 3]).await;
+    let output = env.answer("restore --all -A", &["yes"; 2]).await;
     let pvc = env.get("persistentvolumeclaims/blog/data");
     assert_eq!(
         pvc["spec"]["resources"]["requests"]["storage"], "10Gi",
