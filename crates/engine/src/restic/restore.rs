@@ -1,6 +1,6 @@
 //! Restores a Restic snapshot into a directory and checks the result.
 //!
-//! Symlinks, special files and hard-linked files in the target are removed before they are replaced, so
+//! Symlinks, special files and changed hard-linked files in the target are removed before they are replaced, so
 //! nothing is written through them. Afterwards, a missing file or a wrong type or size is an error, and
 //! differing metadata is reported. No other process may write to the target meanwhile.
 
@@ -17,6 +17,7 @@ use crate::restore::{
 };
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable};
 use crate::{EngineError, ErrorClass};
+use jiff::Timestamp;
 use rustic_core::repofile::{BlobType, IndexId, Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
     Credentials, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
@@ -299,9 +300,14 @@ impl<'a> Reader<'a> {
         let nodes = entries(Walk::new(&self.indexed, &root, &unreadable));
         extra.map_or(Ok(()), Extra::delete)?;
         if options.existing == Existing::Replace {
-            remove_conflicts(nodes.clone(), to, options.attempt, |node, path| {
-                self.has_contents(node, path)
-            })?;
+            let replaces_volume = options.delete_extra && root.is_volume;
+            remove_conflicts(
+                nodes.clone(),
+                to,
+                options.attempt,
+                replaces_volume,
+                |node, path| self.has_contents(node, path),
+            )?;
         }
         options.become_resumable(to, on_resumable)?;
         let untouched = unreadable.iter().cloned().chain(kept).collect();
@@ -440,6 +446,29 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Gives `node` the time of the file at `path` if that file has its contents, and another time if it does not.
+    ///
+    /// rustic leaves a file with the right size and time out of its plan, and compares any other file blob by blob. Its
+    /// `verify_existing` would plan every file, and it extends a download over the planned blobs that follow in the pack.
+    fn mark_if_unchanged(&self, node: &mut Node, path: &Path) {
+        let Ok(found) = path.symlink_metadata() else {
+            return;
+        };
+        let modified = found
+            .modified()
+            .ok()
+            .and_then(|time| Timestamp::try_from(time).ok());
+        let is_unchanged = node.is_file()
+            && found.is_file()
+            && found.len() == node.meta.size
+            && self.has_contents(node, path);
+        node.meta.mtime = match modified {
+            _ if is_unchanged => modified,
+            Some(_) => None,
+            None => Some(Timestamp::UNIX_EPOCH),
+        };
+    }
+
     /// Classifies a failure to read `path` from the snapshot as damage or a backend error.
     fn error(&self, path: &Path, error: &RusticError) -> EngineError {
         let context = format!("cannot read {} from the backup", path.display());
@@ -471,7 +500,6 @@ impl<'a> Reader<'a> {
             .to_str()
             .ok_or_else(|| EngineError::target(to, "the path is not UTF-8"))?;
         let mut settings = rustic_core::RestoreOptions::default()
-            .verify_existing(true)
             .numeric_id(options.owners)
             .no_ownership(!options.owners);
         if options.sparse {
@@ -482,9 +510,14 @@ impl<'a> Reader<'a> {
         let nodes = entries(walk.clone()).inspect(|entry| tree_failed.set(entry.is_err()));
         let write = || {
             let destination = LocalDestination::new(target, true, false)?;
+            let marked = nodes.clone().map(|entry| -> Entry {
+                let (path, mut node) = entry?;
+                self.mark_if_unchanged(&mut node, &to.join(&path));
+                Ok((path, node))
+            });
             let plan = self
                 .indexed
-                .prepare_restore(&settings, nodes.clone(), &destination, false)?;
+                .prepare_restore(&settings, marked, &destination, false)?;
             // rustic counts only the bytes that it writes.
             progress.add_total(plan.matched_size);
             progress.add(plan.matched_size);
@@ -560,22 +593,24 @@ fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(
 }
 
 /// Removes entries that cannot be overwritten safely. Checks all entries before removing any.
+///
+/// `replaces_volume` means that the target has no entries other than `nodes`, so that every name of a file is visited.
 fn remove_conflicts(
     nodes: impl Iterator<Item = Entry> + Clone,
     to: &Path,
     attempt: Attempt,
+    replaces_volume: bool,
     has_contents: impl Fn(&Node, &Path) -> bool,
 ) -> Result<(), EngineError> {
     prepare_directories(nodes.clone(), to)?;
     let mut linked_files = HashSet::new();
+    let mut kept_inodes = HashSet::new();
     for entry in nodes {
         let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(path);
         // rustic writes a file with hard links under its first name, and fails if another name exists.
-        let is_written = node.meta.links <= 1
-            || (attempt.is_resumed()
-                && node.is_file()
-                && linked_files.insert((node.meta.device_id, node.meta.inode)));
+        let is_written = node.is_file()
+            && (node.meta.links <= 1 || linked_files.insert((node.meta.device_id, node.meta.inode)));
         let Some(found) = existing(&path)?.filter(|found| !found.is_dir()) else {
             continue;
         };
@@ -585,13 +620,19 @@ fn remove_conflicts(
                 && node.meta.mtime.map(whole_seconds) == Some(found.mtime())
                 && has_contents(&node, &path)
         };
-        let can_overwrite = node.is_file()
-            && is_written
-            && found.is_file()
-            && found.nlink() == 1
-            && found.mode() & 0o200 != 0
-            && (fs::OpenOptions::new().write(true).open(&path).is_ok() || is_unchanged());
-        if !can_overwrite {
+        let is_written_in_place =
+            (node.meta.links <= 1 || attempt.is_resumed()) && found.nlink() == 1 && found.mode() & 0o200 != 0;
+        let is_kept = if !is_written || !found.is_file() {
+            false
+        } else if is_written_in_place {
+            fs::OpenOptions::new().write(true).open(&path).is_ok() || is_unchanged()
+        } else {
+            // Only one name of a file stays, and rustic creates the links that the snapshot has.
+            node.access() == (found.uid(), found.gid(), found.mode() & 0o7777)
+                && is_unchanged()
+                && (found.nlink() == 1 || (replaces_volume && kept_inodes.insert(found.ino())))
+        };
+        if !is_kept {
             fs::remove_file(&path).map_err(|cause| EngineError::target(&path, cause))?;
         }
     }
@@ -733,10 +774,10 @@ mod tests {
         let nodes = || ["a", "b"].map(|name| entry(name, NodeType::File));
         let all: Vec<_> = nodes().map(Result::unwrap).into();
         let again = all.into_iter().map(Ok);
-        assert!(remove_conflicts(again.clone(), dir.path(), Attempt::Single, |_, _| true).is_err());
+        assert!(remove_conflicts(again.clone(), dir.path(), Attempt::Single, false, |_, _| true).is_err());
         assert!(dir.path().join("a").is_symlink(), "still there");
         fs::remove_dir(dir.path().join("b")).unwrap();
-        remove_conflicts(again, dir.path(), Attempt::Single, |_, _| true).unwrap();
+        remove_conflicts(again, dir.path(), Attempt::Single, false, |_, _| true).unwrap();
         assert!(!dir.path().join("a").is_symlink(), "removed");
     }
 
