@@ -110,9 +110,15 @@ pub(crate) fn run(
                 None if checked_backup::applies(item) => Reading::BeforeRollback(chosen.as_ref()),
                 None => Reading::AllExcept(None),
             };
+            let earlier = if checked_backup::applies(item) {
+                known.get(&item.uid).cloned()
+            } else {
+                // The backup that came across the damage may have saved a snapshot.
+                checked_backup::find(repository, request)?
+            };
             on_taken(
                 *number,
-                &checked_backup::run(repository, request, reading, &prepare)?,
+                &checked_backup::run(repository, request, earlier, reading, &prepare)?,
             );
         }
         Ok(())

@@ -25,7 +25,7 @@ pub(crate) fn applies(item: &BackupItem) -> bool {
     item.check.is_some() || BackupMetadata::from_tags(&item.tags).is_some_and(|tag| tag.safety)
 }
 
-/// Returns a snapshot that can be restored, which may be that of an earlier attempt.
+/// Returns a snapshot that can be restored, which may be that of an `earlier` attempt.
 ///
 /// # Errors
 /// [`ErrorClass::Damaged`] if the snapshot needs damaged data that cannot be replaced. The snapshot is then deleted.
@@ -33,10 +33,11 @@ pub(crate) fn applies(item: &BackupItem) -> bool {
 pub(crate) fn run(
     repository: &mut dyn Repository,
     request: &BackupRequest,
+    earlier: Option<SnapshotInfo>,
     reading: Reading<'_>,
     prepare: Prepare<'_>,
 ) -> Result<SnapshotInfo, EngineError> {
-    let mut snapshot = match find(repository, request)? {
+    let mut snapshot = match earlier {
         Some(earlier) => earlier,
         None => take(repository, request, prepare)?,
     };
@@ -72,7 +73,10 @@ pub(crate) fn run(
 }
 
 /// The oldest snapshot of the request.
-fn find(repository: &dyn Repository, request: &BackupRequest) -> Result<Option<SnapshotInfo>, EngineError> {
+pub(crate) fn find(
+    repository: &dyn Repository,
+    request: &BackupRequest,
+) -> Result<Option<SnapshotInfo>, EngineError> {
     let of_source = repository
         .list_source(&request.source)?
         .snapshots

@@ -636,13 +636,13 @@ impl Repository for Connection {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
+        if requests.is_empty() {
+            return Ok(());
+        }
         let checks::BackupReads {
             mut listing,
             policy: mut first_policy,
         } = std::mem::take(&mut self.backup_reads);
-        if requests.is_empty() {
-            return Ok(());
-        }
         self.require_repository()?;
         self.writable(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;

@@ -112,11 +112,9 @@ impl Engine for Restic {
                 }
             }
             let backend = storage.backend().map_err(|e| failed(CONTEXT, &e))?;
-            if backend
-                .list(FileType::Key)
-                .map_err(|e| failed(CONTEXT, &e))?
-                .is_empty()
-            {
+            let credentials = Credentials::password(password.expose());
+            let opened = unopened(Arc::clone(&backend)).and_then(|r| r.open(&credentials));
+            if opened.is_err() && backend.list(FileType::Key).is_ok_and(|keys| keys.is_empty()) {
                 return Err(EngineError::new(
                     ErrorClass::Damaged,
                     CONTEXT,
@@ -124,10 +122,7 @@ impl Engine for Restic {
                     "Restore the `keys` directory from a copy of the repository",
                 ));
             }
-            let credentials = Credentials::password(password.expose());
-            let opened = unopened(backend)
-                .and_then(|r| r.open(&credentials))
-                .map_err(|e| open_failed(CONTEXT, &e))?;
+            let opened = opened.map_err(|e| open_failed(CONTEXT, &e))?;
             let opened: Box<dyn Repository> = Box::new(connection(storage, opened));
             Ok(opened)
         })

@@ -178,12 +178,11 @@ impl Connection {
     ) -> Result<(Reader<'_>, Changes), EngineError> {
         let name = super::hex(id);
         self.check_unique_id(CONTEXT)?;
-        if !matches!(self.read(id), Some(Ok(_))) {
+        let Ok(file) = self.opened.get_file::<SnapshotFile>(&id) else {
             return Err(EngineError::not_restored(format!(
                 "there is no readable backup `{name}`"
             )));
-        }
-        let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
+        };
         let reader = Reader::open(self, options, progress).map_err(|e| failed(CONTEXT, &e))?;
         let root = Root::find(&reader.indexed, &file, to).map_err(|e| reader.error(Path::new("/"), &e))?;
         options.check_deletion(root.is_volume)?;
