@@ -4,12 +4,18 @@ use super::{Bucket, Error};
 use object_store::aws::AwsAuthorizer;
 use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
 use serde::Deserialize;
+use std::thread;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `None` if the server names no region or does not answer. The caller's next request reports any error.
 pub(super) fn discover(bucket: &Bucket) -> Option<String> {
+    // Starting a runtime panics on a thread that already runs one, so this uses a new thread.
+    thread::scope(|scope| scope.spawn(|| ask_with_timeout(bucket)).join()).ok()?
+}
+
+fn ask_with_timeout(bucket: &Bucket) -> Option<String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -54,6 +60,7 @@ enum Document {
 
 fn named_region(header: Option<&str>, body: &[u8]) -> Option<String> {
     let region = match quick_xml::de::from_reader(body) {
+        Ok(Document::LocationConstraint(region)) if region.is_empty() => "us-east-1".to_owned(),
         // AWS still reports this name for old buckets in Ireland.
         Ok(Document::LocationConstraint(region)) if region == "EU" => "eu-west-1".to_owned(),
         Ok(Document::LocationConstraint(region) | Document::Error { region }) => region,
@@ -83,7 +90,7 @@ mod tests {
                 "<LocationConstraint>EU</LocationConstraint>",
                 Some("eu-west-1"),
             ),
-            (None, "<LocationConstraint/>", None),
+            (None, "<LocationConstraint/>", Some("us-east-1")),
             (
                 None,
                 "<Error><Code>x</Code><Region>garage</Region></Error>",

@@ -215,7 +215,8 @@ impl Connection {
                 let context = "cannot open the repository";
                 EngineError::new(ErrorClass::Failed, context, cause, "Check the repository's path")
             })?),
-            None => at.clone(),
+            // Without the region, every kopia process asks for it, and `format_blob` signs for the wrong one.
+            None => at.with_region(),
         };
         let binary = engine.binary.clone().map_or_else(command::find, Ok)?;
         let cache_dir = engine.cache.as_ref().and_then(|cache| cache.directory.clone());
