@@ -12,6 +12,16 @@ pub(super) const CONTEXT: &str = "cannot list backups";
 /// The number of small files that are read at the same time. The storage's latency, not the CPU, limits such reads.
 pub(super) const CONCURRENT_READS: usize = 16;
 
+/// Runs the parallel iterators of `read` on `count` threads. The global pool has one thread for each CPU, but these threads
+/// wait for the storage.
+pub(super) fn with_threads<T: Send>(count: usize, read: impl FnOnce() -> T + Send) -> T {
+    match rayon::ThreadPoolBuilder::new().num_threads(count).build() {
+        Ok(pool) => pool.install(read),
+        // The container may limit the number of threads.
+        Err(_) => read(),
+    }
+}
+
 /// Reads every listed snapshot, and lists again whenever one disappeared before it was read.
 pub(super) fn read_all<I, E>(
     mut list: impl FnMut() -> Result<Vec<I>, E>,
@@ -25,13 +35,9 @@ where
     let mut unread = list()?;
     let mut seen: BTreeSet<I> = unread.iter().copied().collect();
     while !unread.is_empty() {
-        let read_unread = || unread.par_iter().map(|id| (*id, read(*id))).collect();
-        let pool = rayon::ThreadPoolBuilder::new().num_threads(CONCURRENT_READS.min(unread.len()));
-        let rows: Vec<_> = match pool.build() {
-            Ok(pool) => pool.install(read_unread),
-            // The container may limit the number of threads.
-            Err(_) => read_unread(),
-        };
+        let rows: Vec<_> = with_threads(CONCURRENT_READS.min(unread.len()), || {
+            unread.par_iter().map(|id| (*id, read(*id))).collect()
+        });
         let mut dropped = BTreeSet::new();
         for (id, row) in rows {
             match row {

@@ -3,6 +3,7 @@
 //! rustic's own check reports packs rather than snapshots. Shared trees and blobs are checked only once.
 
 use super::convert::{self, failed};
+use super::listing::with_threads;
 use super::tree::{Indexed, Root};
 use super::{Connection, parse_id};
 use crate::data_check::{self, ChunkSample, DataToRead};
@@ -173,19 +174,11 @@ impl Verifier {
             }
         }
         let ids: Vec<_> = self.unread.within_budget().map(|(id, _)| id).collect();
-        let read_all = || {
+        with_threads(PARALLEL_READS, || {
             ids.par_iter()
                 .find_map_any(|id| read_blob(&self.indexed, id).transpose())
                 .transpose()
-        };
-        // The global pool has one thread for each CPU, but these threads wait for the storage.
-        match rayon::ThreadPoolBuilder::new()
-            .num_threads(PARALLEL_READS)
-            .build()
-        {
-            Ok(pool) => pool.install(read_all),
-            Err(_) => read_all(),
-        }
+        })
     }
 
     fn selection(&mut self, snapshot: &SnapshotFile, selection: &Selection) -> Finding {
