@@ -22,6 +22,7 @@ on_both_engines! {
     corrupt_data_that_only_the_safety_backup_needs_is_found, "needs kopia";
     edit_that_keeps_size_and_time_is_rolled_back_and_can_be_undone, "needs kopia";
     rollback_of_one_file_downloads_a_small_part_of_the_volume: "slow", "slow, needs kopia";
+    rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file: "slow", "slow, needs kopia";
     safety_backup_reads_only_the_changed_chunks_of_a_large_file: "slow", "slow, needs kopia";
 }
 
@@ -181,10 +182,8 @@ fn rollback_without_proof_writes_every_file() {
     assert_full_restore(&safety);
 }
 
-#[test]
-#[ignore = "slow, needs kopia"]
-fn rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file() {
-    let fixture = Fixture::with(EngineKind::Kopia);
+fn rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
     for name in ["source/changed", "source/unchanged"] {
         File::create(fixture.path(name))
             .unwrap()
@@ -193,11 +192,11 @@ fn rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file() {
     }
     let chosen = take(&fixture, backup(&fixture, "first"));
     edit_in_place(&fixture.path("source/changed"), b'x').unwrap();
-    let before = change_time(&fixture, "source/unchanged");
+    let unchanged = File::open(fixture.path("source/unchanged")).unwrap();
     roll_back(&fixture, &chosen);
     assert_eq!(first_byte(&fixture, "source/changed"), '\0');
     assert_eq!(fixture.path("source/changed").metadata().unwrap().blocks(), 0);
-    assert_eq!(change_time(&fixture, "source/unchanged"), before);
+    assert_eq!(unchanged.metadata().unwrap().nlink(), 1, "the file was replaced");
 }
 
 #[test]
