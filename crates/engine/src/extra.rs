@@ -5,6 +5,7 @@
 
 use crate::files::FileKind;
 use crate::selection::Writable;
+use crate::survey::{BLOCK, dense_size};
 use crate::{EngineError, ErrorClass, MARKER_PREFIX, RestoreOptions, SYSTEM_DIRECTORIES};
 use std::collections::BTreeSet;
 use std::fs;
@@ -85,6 +86,11 @@ impl Extra {
         Ok(enter)
     }
 
+    /// Whether the target has an entry at `path` that is to be deleted.
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        self.paths.contains(path)
+    }
+
     /// Keeps a file that the restore does not write, also with [`RestoreOptions::delete_first`].
     pub(crate) fn keep_unchanged(&mut self, path: &Path) {
         self.paths.remove(path);
@@ -109,6 +115,29 @@ impl Extra {
             }
         }
         Ok(())
+    }
+}
+
+/// The room for the entries that a restore writes beside the unchanged files, without holes. The checks for
+/// [`RestoreOptions::delete_first`] count on the room that it frees, and an unchanged file can be larger than its sparse
+/// copy would be.
+#[derive(Default)]
+pub(crate) struct NeededRoom {
+    bytes: u64,
+}
+
+impl NeededRoom {
+    pub(crate) fn add(&mut self, kind: FileKind) {
+        self.bytes = self.bytes.saturating_add(match kind {
+            FileKind::File(size) => dense_size(size),
+            FileKind::Directory | FileKind::Symlink | FileKind::Special => BLOCK,
+        });
+    }
+
+    /// Whether the volume at `to` has this room before anything is deleted.
+    pub(crate) fn is_free(&self, to: &Path) -> bool {
+        rustix::fs::statvfs(to)
+            .is_ok_and(|volume| self.bytes <= volume.f_bavail.saturating_mul(volume.f_frsize))
     }
 }
 

@@ -5,8 +5,8 @@
 
 use super::Connection;
 use super::metadata_diff::Entry;
+use crate::extra::NeededRoom;
 use crate::selection::Selectable as _;
-use crate::survey::{BLOCK, dense_size};
 use crate::{Attempt, BackupRequest, EngineError, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE};
 use rayon::prelude::*;
 use rustix::process::{getegid, geteuid, getgroups};
@@ -152,22 +152,16 @@ impl Connection {
         Ok(known)
     }
 
-    /// Whether the other entries of `root` fit in the free room, without holes. The checks of a restore that deletes files
-    /// first count on the room that it frees, and a known file can be larger than its sparse copy would be.
+    /// Whether the other entries of `root` fit in the free room.
     fn fits_beside(&self, known: &KnownFiles, root: Option<&str>, to: &Path) -> Result<bool, EngineError> {
-        let mut needed = 0_u64;
+        let mut needed = NeededRoom::default();
         self.walk_entries(root, |path, entry| {
             if !known.contains(path, entry) {
-                needed = needed.saturating_add(if entry.is_directory() {
-                    BLOCK
-                } else {
-                    dense_size(entry.bytes())
-                });
+                needed.add(entry.info().kind);
             }
             Ok(true)
         })?;
-        Ok(rustix::fs::statvfs(to)
-            .is_ok_and(|volume| needed <= volume.f_bavail.saturating_mul(volume.f_frsize)))
+        Ok(needed.is_free(to))
     }
 }
 

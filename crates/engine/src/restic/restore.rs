@@ -10,7 +10,7 @@ use super::outage::Outage;
 use super::tree::{Indexed, Root, Walk};
 use super::{Connection, catch_panic, files, panic_text, parse_id, root_dir};
 use crate::error::DAMAGED_ADVICE;
-use crate::extra::Extra;
+use crate::extra::{Extra, NeededRoom};
 use crate::restore::{
     Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
     Restored, Skipped, posix_mode, whole_seconds,
@@ -297,7 +297,12 @@ impl<'a> Reader<'a> {
         } = plan;
         let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
         let nodes = entries(Walk::new(&self.indexed, &root, &unreadable));
-        extra.map_or(Ok(()), Extra::delete)?;
+        if let Some(mut extra) = extra {
+            if options.delete_first {
+                self.keep_unchanged(nodes.clone(), to, &mut extra)?;
+            }
+            extra.delete()?;
+        }
         if options.existing == Existing::Replace {
             let replaces_volume = options.delete_extra && root.is_volume;
             remove_conflicts(
@@ -318,6 +323,31 @@ impl<'a> Reader<'a> {
             skipped,
             ..compare(nodes, to, options)?
         })
+    }
+
+    /// Exempts the unchanged files from [`RestoreOptions::delete_first`], if the other entries fit beside them.
+    fn keep_unchanged(
+        &self,
+        nodes: impl Iterator<Item = Entry>,
+        to: &Path,
+        extra: &mut Extra,
+    ) -> Result<(), EngineError> {
+        let mut unchanged = Vec::new();
+        let mut needed = NeededRoom::default();
+        for entry in nodes {
+            let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
+            if extra.contains(&path) && self.has_contents(&node, &to.join(&path)) {
+                unchanged.push(path);
+            } else {
+                needed.add(files::info(&node).kind);
+            }
+        }
+        if needed.is_free(to) {
+            for path in unchanged {
+                extra.keep_unchanged(&path);
+            }
+        }
+        Ok(())
     }
 
     fn children(&self, path: &Path, node: &Node) -> Result<Vec<Node>, EngineError> {
@@ -434,8 +464,12 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Returns true if the file at `path` starts with the contents of `node`. Compares hashes, so nothing is downloaded.
+    /// Whether `path` is a regular file with the contents of `node`. Compares hashes, so nothing is downloaded.
     fn has_contents(&self, node: &Node, path: &Path) -> bool {
+        let has_size = |found: Metadata| found.is_file() && found.len() == node.meta.size;
+        if !node.is_file() || !path.symlink_metadata().is_ok_and(has_size) {
+            return false;
+        }
         fs::File::open(path).is_ok_and(|mut file| {
             node.content.iter().flatten().all(|id| {
                 self.indexed
@@ -457,12 +491,8 @@ impl<'a> Reader<'a> {
             .modified()
             .ok()
             .and_then(|time| Timestamp::try_from(time).ok());
-        let is_unchanged = node.is_file()
-            && found.is_file()
-            && found.len() == node.meta.size
-            && self.has_contents(node, path);
         node.meta.mtime = match modified {
-            _ if is_unchanged => modified,
+            _ if self.has_contents(node, path) => modified,
             Some(_) => None,
             None => Some(Timestamp::UNIX_EPOCH),
         };
@@ -614,11 +644,8 @@ fn remove_conflicts(
             continue;
         };
         // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
-        let is_unchanged = || {
-            found.len() == node.meta.size
-                && node.meta.mtime.map(whole_seconds) == Some(found.mtime())
-                && has_contents(&node, &path)
-        };
+        let is_unchanged =
+            || node.meta.mtime.map(whole_seconds) == Some(found.mtime()) && has_contents(&node, &path);
         let is_written_in_place =
             (node.meta.links <= 1 || attempt.is_resumed()) && found.nlink() == 1 && found.mode() & 0o200 != 0;
         let is_kept = if !is_written || !found.is_file() {
