@@ -183,8 +183,9 @@ fn kopia_backup_needs_at_most_120_percent_of_the_requests_of_the_cli() {
     });
 }
 
-/// Backs up and restores one source in a Restic repository that has `others` snapshots of another source.
-fn check_shared_restic_repository(others: usize) {
+#[test]
+fn restic_jobs_read_no_snapshot_of_another_source() {
+    let others = 2_usize;
     let bucket = Bucket::new(EngineKind::Restic);
     let fixture = &bucket.fixture;
     bucket.write_file("source", "first");
@@ -208,22 +209,10 @@ fn check_shared_restic_repository(others: usize) {
     let item = restore_item(fixture, &second, Existing::Reject);
     let restore = bucket.requests_of(|| bucket.run(Operation::Restore { item }));
     fixture.assert_restored("");
-    println!("requests: backup {}, restore {}", backup.len(), restore.len());
     for requests in [backup, restore] {
         assert!(requests.len() <= 60, "{requests:?}");
         assert!(!requests.iter().any(|path| path.contains(&foreign[0].snapshot_id)));
     }
-}
-
-#[test]
-fn restic_jobs_read_no_snapshot_of_another_source() {
-    check_shared_restic_repository(2);
-}
-
-#[test]
-#[ignore = "slow"]
-fn restic_jobs_beside_3000_snapshots_need_at_most_60_requests() {
-    check_shared_restic_repository(3_000);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod new_pvc;
 pub mod process;
 mod repository;
 mod rollback;
+mod shared_repository;
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
@@ -37,6 +38,10 @@ pub struct Limits {
     mover_mebibytes: u32,
     /// The multiple of the CLI's time that the mover may take for small files.
     seconds_ratio: f64,
+    /// The same multiple for a first Restic backup.
+    first_restic_backup_ratio: f64,
+    /// The S3 requests of a Restic backup or restore beside the snapshots of other PVCs.
+    shared_repository_requests: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     prefetched_restore_ratio: f64,
     /// The download of a rollback of one file, in percent of the volume's size.
@@ -95,6 +100,9 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     });
     part("many-snapshots-kopia", kopia, &|| {
         many_snapshots::measure(&fixtures.in_scratch(kopia)?, runs)
+    });
+    part("shared-repository-restic", EngineKind::Restic, &|| {
+        shared_repository::measure(&fixtures.on_s3(EngineKind::Restic)?, runs, limits)
     });
     let runtime = tokio::runtime::Runtime::new()?;
     part("new-pvc-kopia", kopia, &|| {
@@ -176,8 +184,12 @@ fn small_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Resul
     } else {
         limits.seconds_ratio
     };
+    let first_backup_ratio = match setup.engine {
+        EngineKind::Kopia => limits.seconds_ratio,
+        EngineKind::Restic => limits.first_restic_backup_ratio,
+    };
     let steps = [
-        ("First backup", Operation::Backup, Some(limits.seconds_ratio)),
+        ("First backup", Operation::Backup, Some(first_backup_ratio)),
         ("Unchanged backup", Operation::Backup, Some(limits.seconds_ratio)),
         ("Restore", Operation::Restore, Some(restore_ratio)),
     ];

@@ -85,7 +85,8 @@ fn with_restic<'a>(setup: &'a Setup, home: &Path, versions: &[PathBuf]) -> Resul
     Ok(repository)
 }
 
-fn move_files(directory: &Path, server: &Seaweed, prefix: &str) -> Result<()> {
+/// Uploads the files under `directory` to `prefix`, and deletes them.
+pub fn move_files(directory: &Path, server: &Seaweed, prefix: &str) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let key = format!("{prefix}{}", entry.file_name().display());

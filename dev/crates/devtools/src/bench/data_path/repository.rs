@@ -128,7 +128,14 @@ impl<'a> Repository<'a> {
     fn mover_operation(&self, operation: Operation, target: &Path) -> Value {
         let uid = format!("uid-{}", self.snapshot_ids.len());
         match operation {
-            Operation::Backup => json!({ "backup": { "items": [backup_item(&uid, &self.setup.source())] } }),
+            Operation::Backup => {
+                let mut item = backup_item(&uid, &self.setup.source());
+                if !self.snapshot_ids.is_empty() {
+                    item["known"] =
+                        json!({ "ids": self.snapshot_ids, "attemptedSince": jiff::Timestamp::now() });
+                }
+                json!({ "backup": { "items": [item] } })
+            }
             Operation::Restore => json!({ "restore": { "item": {
                 "uid": uid, "source": source(), "snapshotId": self.snapshot_ids.last(), "to": target,
                 "exclusive": true,

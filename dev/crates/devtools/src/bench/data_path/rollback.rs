@@ -48,11 +48,12 @@ pub(super) async fn downtime(fixtures: &Fixtures<'_>, engine: EngineKind, limits
     let application = protect(fixtures, &cluster, &proxy, engine, MEBIBYTES, 1 << 20).await?;
     proxy.limit_downloads(BYTES_PER_SECOND);
     let mut report = Report::default();
+    // The link determines this time of about three minutes, so one run is enough.
+    let full = roll_back(&application, &proxy, "rm -r [0-9]*", "--no-safety-backup").await?;
+    report.sample("Downtime: full restore", "s", full);
     for _ in 0..fixtures.harness.runs {
         let one_file = roll_back(&application, &proxy, CHANGE_ONE_FILE, "").await?;
-        let full = roll_back(&application, &proxy, "rm -r [0-9]*", "--no-safety-backup").await?;
         report.sample("Downtime: one file", "s", one_file);
-        report.sample("Downtime: full restore", "s", full);
         report
             .sample("One file / full restore", "x", one_file / full)
             .goal(Goal::MedianAtMost(limits.rollback_downtime_ratio));
