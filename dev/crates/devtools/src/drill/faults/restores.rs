@@ -241,9 +241,9 @@ impl<'a> Applications<'a> {
     }
 }
 
-/// Overwrites every file with zeros but keeps its size and time, and renames one.
+/// Overwrites half of the files with zeros but keeps their sizes and times, and renames one. A rollback skips the others.
 fn damage(volume: &Path) -> Result<()> {
-    for number in 0..FILES {
+    for number in 0..FILES / 2 {
         let path = volume.join(number.to_string());
         let before = path.metadata()?;
         fs::write(&path, vec![0; usize::try_from(before.len())?])?;
