@@ -30,7 +30,7 @@ mod workloads;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::client::{connect, failure};
 use crate::commands::{
@@ -38,7 +38,7 @@ use crate::commands::{
     purge, quota, restore, rollback, snapshots, status, suspend, undelete, verify,
 };
 use crate::terminal::style::Style;
-use crate::terminal::{help, output, transcript};
+use crate::terminal::{help, output, spinner, transcript};
 
 /// Back up and restore PVCs, review mass deletions and check backup quota. Start with `init` and `protect`.
 #[derive(Debug, Parser)]
@@ -111,7 +111,13 @@ enum Command {
 }
 
 fn main() -> Result<ExitCode> {
-    let matches = help::with_groups(Cli::command()).get_matches();
+    let matches = match help::with_groups(Cli::command()).try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) => return help::print(&error),
+    };
+    if is_structured(&matches) {
+        output::set_structured();
+    }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     client::set_warning_handler(transcript::warn);
     // Fails only if a provider is already installed.
@@ -123,9 +129,18 @@ fn main() -> Result<ExitCode> {
     Ok(runtime.block_on(run(&cli)).into())
 }
 
+/// Whether the command line asks for JSON or YAML.
+fn is_structured(matches: &ArgMatches) -> bool {
+    let format = matches.try_get_one::<output::Output>("output").ok().flatten();
+    format.is_some_and(|format| format.is_structured())
+        || matches
+            .subcommand()
+            .is_some_and(|(_, inner)| is_structured(inner))
+}
+
 /// Runs a command, prints its output or error, and returns the exit code.
 async fn run(cli: &Cli) -> u8 {
-    match Box::pin(dispatch(cli))
+    match spinner::during(Box::pin(dispatch(cli)))
         .await
         .and_then(|text| output::print(&text))
     {
@@ -136,7 +151,7 @@ async fn run(cli: &Cli) -> u8 {
             if let Some(namespace) = &cli.connection.namespace {
                 message = failure::with_namespace(&message, namespace);
             }
-            eprintln!("{}", output::wrap(&message));
+            output::note!("{message}");
             failure::code_of(&error)
         }
     }
@@ -186,6 +201,19 @@ mod tests {
     #[test]
     fn cli_definition_is_valid() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn json_and_yaml_are_recognized_so_that_they_are_not_wrapped() {
+        for (line, expected) in [
+            ("protect data --dry-run -o yaml", true),
+            ("forecast retention wiki -o json", true),
+            ("status -o wide", false),
+            ("logs wiki", false),
+        ] {
+            let matches = Cli::command().try_get_matches_from(format!("kubectl-holdfast {line}").split(' '));
+            assert_eq!(is_structured(&matches.unwrap()), expected, "{line}");
+        }
     }
 
     #[test]

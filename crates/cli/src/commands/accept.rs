@@ -25,6 +25,7 @@ use crate::client::patch::MergePatch;
 use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
+use crate::terminal::spinner;
 
 /// How long to wait for the operator. After the deletion of a policy, it first scans the repository.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -362,6 +363,7 @@ async fn wait_for<T>(
     read: impl AsyncFn() -> Result<T>,
     is_done: impl Fn(&T) -> bool,
 ) -> Result<T> {
+    spinner::describe(format!("Waiting until the operator has {what}."));
     let started = Instant::now();
     let poll = async {
         loop {

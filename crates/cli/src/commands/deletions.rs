@@ -13,7 +13,7 @@ use crate::backups::deletions::{Deletion, Listing, State};
 use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::terminal::output::{Output, cell, fitted_table, wrap};
+use crate::terminal::output::{Output, cell, fitted_table};
 use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};
 
@@ -162,7 +162,7 @@ fn legend(all: &[Deletion]) -> String {
         ),
     ];
     let used = terms.into_iter().filter(|(is_used, _)| *is_used);
-    used.map(|(_, text)| wrap(text) + "\n").collect()
+    used.flat_map(|(_, text)| [text, "\n"]).collect()
 }
 
 fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {

@@ -18,12 +18,12 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::{Finding, Risk, Severity, Step, checks, manifests};
 use crate::terminal::findings::{affected, by_reason, count, headline, summary};
-use crate::terminal::output::{Output, print, wrap};
+use crate::terminal::output::{Output, print};
 use crate::terminal::restore_test::last_pass;
 use crate::terminal::style::Style;
 
 const EXAMPLES: &str = "Exits with 6 if there are errors; warnings alone do not fail. The label selector applies to SnapshotPolicies.
-In the suggested commands, replace uppercase placeholders such as FILE. The safe remedy is first, and others are marked
+In the suggested commands, replace uppercase placeholders such as FILE. The safe remedy is first, and others are marked \
 DELETES DATA or WIDENS ACCESS. If Flux or Argo CD manages an object, make lasting changes to it in Git.
 
 Examples:
@@ -148,5 +148,5 @@ fn render(findings: &[Finding], notes: &[String], place: &str, is_complete: bool
             count(findings)
         )
     });
-    wrap(&lines.join("\n")) + "\n"
+    lines.join("\n") + "\n"
 }

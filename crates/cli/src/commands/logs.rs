@@ -14,7 +14,8 @@ use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::text::printable;
-use crate::terminal::output::print;
+use crate::terminal::output::{note, print_verbatim};
+use crate::terminal::spinner;
 use crate::workloads::pods::{newest_pod, read_log};
 
 const EXAMPLES: &str = "Examples:
@@ -94,7 +95,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .as_ref()
             .and_then(|status| status.reported_failure())
     {
-        eprintln!(
+        note!(
             "No Job log of snapshot/{} is available. Its error was:",
             backup.name_any()
         );
@@ -102,20 +103,21 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     // Advice names this command long after a Job has ended.
     let Some(pod) = pod? else {
-        eprintln!(
+        note!(
             "There is no log: no Job has started, or the Job was cleaned up (by default within an hour). These are \
              the recorded results."
         );
         return Ok(results);
     };
-    eprintln!("Log of pod {}:", pod.name_any());
+    note!("Log of pod {}:", pod.name_any());
+    let _pause = spinner::pause();
     let params = LogParams {
         follow: args.follow,
         tail_lines: args.tail,
         ..LogParams::default()
     };
     read_log(connection, &pod, params, |line| {
-        print(&format!("{}\n", printable(line.trim_end())))
+        print_verbatim(&format!("{}\n", printable(line.trim_end())))
     })
     .await?;
     Ok(String::new())

@@ -14,7 +14,7 @@ use crate::backups::deletions::{self, Deletion, Listing, State};
 use crate::backups::snapshots::view_of;
 use crate::client::arguments;
 use crate::client::connect::Connection;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note, print_stderr};
 use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};
 
@@ -53,10 +53,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     {
         approval::require(connection, key, &["acknowledge"]).await?;
     }
-    eprint!(
-        "{}",
-        review::render(&selected, &listing.snapshots, Style::of(&std::io::stderr()))
-    );
+    print_stderr(&review::render(
+        &selected,
+        &listing.snapshots,
+        Style::of(&std::io::stderr()),
+    ));
     let question = format!(
         "This permanently deletes {}.",
         holdfast_core::units::count(selected.len(), "backup")
@@ -64,7 +65,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     prompt::confirm(&question, args.yes)?;
     for deletion in &selected {
         deletion.annotate(connection, names::DELETE_NOW).await?;
-        eprintln!(
+        note!(
             "{}/{} marked for deletion",
             deletion.kind.to_lowercase(),
             deletion.name

@@ -16,7 +16,7 @@ use crate::backups::snapshots::{
 };
 use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
-use crate::terminal::output::{self, Output, cell, fitted_table};
+use crate::terminal::output::{self, Output, cell, fitted_table, note};
 use crate::terminal::style::bytes;
 
 #[derive(Debug, clap::Args)]
@@ -60,7 +60,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return args.output.serialize(&output::list(&all));
     }
     if all.is_empty() {
-        eprintln!("No matching backups {}.", args.scope.describe_empty(connection));
+        note!("No matching backups {}.", args.scope.describe_empty(connection));
         let binned = args
             .scope
             .list::<DeletedSnapshot>(connection)
@@ -71,7 +71,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             wanted.as_ref().map(|wanted| wanted.policy.as_str()),
             args.scope.namespace(connection),
         ) {
-            eprintln!("{hint}");
+            note!("{hint}");
         }
         return Ok(String::new());
     }

@@ -13,7 +13,7 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::report::{PvcRow, Report, RepositoryRow};
 use crate::terminal::findings::{by_reason, count, summary};
-use crate::terminal::output::{self, Output, cell, fitted_table};
+use crate::terminal::output::{Output, cell, fitted_table};
 use crate::terminal::restore_test::age_and_duration;
 use crate::terminal::style::{Style, ago, bytes};
 
@@ -201,7 +201,7 @@ impl Layout {
                 Command::new("doctor").scope(scope)
             ),
         });
-        output::wrap(&lines.join("\n")) + "\n"
+        lines.join("\n") + "\n"
     }
 
     fn table<const N: usize>(

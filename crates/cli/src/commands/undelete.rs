@@ -25,7 +25,8 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::text::printable;
-use crate::terminal::output::{Output, print};
+use crate::terminal::output::{Output, note, print};
+use crate::terminal::spinner;
 use crate::terminal::{prompt, submit, transcript};
 
 /// Maximum number of snapshots that table output names for each result.
@@ -222,6 +223,8 @@ pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> R
             }
             break;
         }
+        let remaining = holdfast_core::units::count(requested.len(), "backup");
+        spinner::describe(format!("Waiting for the operator to undelete {remaining}."));
         tokio::time::sleep(Duration::from_secs(1)).await;
         report.collect(
             &mut requested,
@@ -280,11 +283,11 @@ async fn read<'a>(
         |object: &String| arguments::repository(object, here).is_ok_and(|key| key.namespace().is_none());
     let names_shared = args.object.iter().any(is_shared);
     if names_shared && has_namespace && !args.all_namespaces {
-        eprintln!("note: only namespace {here} is included; add -A for all namespaces");
+        note!("note: only namespace {here} is included; add -A for all namespaces");
     } else if args.all_namespaces || names_shared {
         match Listing::read(connection, None).await {
             Err(error) if is_forbidden(&error) && !args.all_namespaces => {
-                eprintln!("note: only namespace {here} is included: {error}");
+                note!("note: only namespace {here} is included: {error}");
             }
             result => return Ok((None, result?)),
         }

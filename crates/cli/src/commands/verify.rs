@@ -53,7 +53,7 @@ async fn check_backups(
     objects::patch::<SnapshotPolicy>(connection, &name, &patch, false).await?;
     tell!("policy/{name}: Verifying the backups.");
     let report = wait(connection, target, deadline).await?;
-    output::print(&output::wrap(&report.lines))?;
+    output::print(&report.lines)?;
     ensure!(report.problems.is_empty(), "{}", report.problems.join("\n"));
     Ok(())
 }

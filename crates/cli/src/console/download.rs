@@ -16,6 +16,7 @@ use super::http::{Params, Reply};
 use super::render::is_deceptive;
 use super::{Console, files};
 use crate::backups::browse::protocol::{Client, Sink};
+use crate::terminal::output::note;
 
 /// Sends the regular file that the request names.
 pub async fn respond(console: &Console, params: &Params) -> Result<Reply> {
@@ -70,7 +71,7 @@ pub fn stream(mut client: Client, backup: Backup, path: &str) -> Reply {
             .await;
             let part = match &ended {
                 Some(Err(error)) => {
-                    eprintln!("warning: a download failed: {error:#}");
+                    note!("warning: a download failed: {error:#}");
                     Err(io::Error::other(error.to_string()))
                 }
                 Some(Ok(())) | None => Ok(buffer.take()),

@@ -37,11 +37,12 @@ use crate::client::connect::{self, Connection, RequestInfo, scoped};
 use crate::client::{failure, objects};
 use crate::diagnosis::operator::OperatorArgs;
 use crate::terminal::output::print;
+use crate::terminal::spinner;
 use http::{Params, Reply};
 use render::Page;
 use task::Task;
 
-const EXAMPLES: &str = "Prints a link, and serves the console until you press Ctrl-C. The console listens only on 127.0.0.1 and acts with
+const EXAMPLES: &str = "Prints a link, and serves the console until you press Ctrl-C. The console listens only on 127.0.0.1 and acts with \
 your permissions. It opens on all namespaces if you may list them, unless you pass -n.
 
 Examples:
@@ -91,6 +92,7 @@ pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
         console.token,
         query.unwrap_or_default()
     ))?;
+    let _pause = spinner::pause();
 
     // The futures of the commands are not `Send`, which axum requires, so requests are passed to local tasks.
     let (sender, mut requests) = mpsc::unbounded_channel::<(Request, oneshot::Sender<Response>)>();

@@ -20,7 +20,7 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::kinds::Kind;
 use crate::client::objects;
 use crate::client::text::printable;
-use crate::terminal::output::cell;
+use crate::terminal::output::{cell, print_stderr};
 use crate::terminal::submit::{self, Flags};
 use crate::terminal::transcript;
 
@@ -99,7 +99,7 @@ pub async fn back_up(
                 .namespace(&namespace)
         );
         if flags.output.is_structured() {
-            eprint!("{line}");
+            print_stderr(&line);
         } else {
             text.push_str(&line);
         }

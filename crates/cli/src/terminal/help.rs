@@ -1,6 +1,12 @@
 //! Lists the commands in `--help` by task, as kubectl does. clap has headings only for flags.
 
+use std::process::ExitCode;
+
+use anyhow::Result;
 use clap::Command;
+
+use crate::terminal::output;
+use crate::terminal::style::Style;
 
 /// Each heading with the names of its commands.
 const GROUPS: [(&str, &[&str]); 6] = [
@@ -44,6 +50,16 @@ pub fn with_groups(root: Command) -> Command {
     }
     template.push_str(&format!("{header}Options:{header:#}\n{{options}}{{after-help}}"));
     root.help_template(template)
+}
+
+/// Prints the help, version or usage error that ended the parsing. clap's own wrapping would break the examples.
+pub fn print(error: &clap::Error) -> Result<ExitCode> {
+    if error.use_stderr() {
+        output::print_stderr(&Style::of(&std::io::stderr()).help(&error.render()));
+    } else {
+        output::print(&Style::of(&std::io::stdout()).help(&error.render()))?;
+    }
+    Ok(u8::try_from(error.exit_code())?.into())
 }
 
 #[cfg(test)]

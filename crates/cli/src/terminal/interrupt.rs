@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use anyhow::{Context as _, Result};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::terminal::output::note;
+
 /// The console can run several commands at once.
 static NOTICES: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
 
@@ -28,7 +30,7 @@ impl Notice {
                 _ = terminate.recv() => {}
             }
             for message in notices().iter().filter_map(Weak::upgrade) {
-                eprintln!("\nerror: interrupted. {message}");
+                note!("\nerror: interrupted. {message}");
             }
             std::process::exit(1);
         });

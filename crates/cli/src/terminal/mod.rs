@@ -14,6 +14,8 @@ pub mod restore_check;
 pub mod restore_test;
 pub mod review;
 pub mod scan;
+pub mod spinner;
 pub mod style;
 pub mod submit;
 pub mod transcript;
+pub mod wrap;

@@ -1,21 +1,25 @@
-//! The output formats of `-o`, and kubectl-style tables.
+//! Writes to the standard streams, in the formats of `-o` and with kubectl-style tables.
 
 #[cfg(not(test))]
 use std::io::stdout;
 use std::io::{ErrorKind, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result};
 use comfy_table::{Table, presets};
+use console::Term;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::client::text::printable;
-use crate::terminal::transcript;
+use crate::terminal::{spinner, transcript, wrap};
 #[cfg(test)]
 use crate::testing::terminal::stdout;
 
 /// Maximum width of a table without `-o wide`.
 const WIDTH: usize = 100;
+
+static IS_STRUCTURED: AtomicBool = AtomicBool::new(false);
 
 /// Output format. `wide` adds columns where a command has more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -88,46 +92,42 @@ pub fn cell(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Breaks prose between words at the width of the terminal. Output to a pipe or file is unchanged.
-pub fn wrap(text: &str) -> String {
-    match Table::new().width().filter(|width| *width >= 40 && !cfg!(test)) {
-        Some(width) => text
-            .split('\n')
-            .map(|line| wrap_line(line, width.into()))
-            .collect::<Vec<_>>()
-            .join("\n"),
-        None => text.to_owned(),
-    }
+/// Declares that standard output gets JSON or YAML, which [`print`] must not wrap.
+pub fn set_structured() {
+    IS_STRUCTURED.store(true, Ordering::Relaxed);
 }
 
-/// Keeps the indentation. Table rows and commands stay on one line, so that they can be read and copied.
-fn wrap_line(line: &str, width: usize) -> String {
-    let words = line.trim_start();
-    let indent = &line[..line.len() - words.len()];
-    if words.contains("  ") || words.starts_with("$ ") {
-        return line.to_owned();
-    }
-    let mut lines = Vec::<String>::new();
-    let mut rest = words;
-    while !rest.is_empty() {
-        let (word, after) = match rest.split_once(' ') {
-            Some((word, after)) if !word.ends_with("kubectl") => (word, after),
-            Some(_) | None => (rest, ""),
-        };
-        match lines.last_mut() {
-            Some(last) if last.chars().count() + word.chars().count() < width => {
-                *last = format!("{last} {word}")
-            }
-            Some(_) | None => lines.push(format!("{indent}{word}")),
-        }
-        rest = after;
-    }
-    lines.join("\n")
+/// Writes to standard error. A terminal gets wrapped prose.
+pub fn print_stderr(text: &str) {
+    print_stderr_verbatim(&wrap::for_stream(text, &Term::stderr()));
 }
 
-/// Writes to standard output and to the current transcript.
+/// Like [`print_stderr`], but keeps the lines as they are.
+pub fn print_stderr_verbatim(text: &str) {
+    spinner::clear();
+    eprint!("{text}");
+}
+
+/// Formats a line for [`print_stderr`].
+macro_rules! note {
+    ($($argument:tt)*) => {
+        $crate::terminal::output::print_stderr(&(format!($($argument)*) + "\n"))
+    };
+}
+pub(crate) use note;
+
+/// Writes to standard output and to the current transcript. A terminal gets wrapped prose.
 pub fn print(text: &str) -> Result<()> {
     transcript::record(text.trim_end().to_owned());
+    if IS_STRUCTURED.load(Ordering::Relaxed) {
+        return print_verbatim(text);
+    }
+    print_verbatim(&wrap::for_stream(text, &Term::stdout()))
+}
+
+/// Writes a log or a script to standard output, and keeps its lines as they are.
+pub fn print_verbatim(text: &str) -> Result<()> {
+    spinner::clear();
     match stdout().write_all(text.as_bytes()) {
         // A closed pipe, as with `head`, is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
@@ -138,18 +138,6 @@ pub fn print(text: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn prose_breaks_between_words_but_commands_and_tables_do_not() {
-        assert_eq!(wrap_line("  one two three four", 12), "  one two\n  three four");
-        assert_eq!(
-            wrap_line("Run: kubectl get kopiasnap -A", 12),
-            "Run:\nkubectl get kopiasnap -A"
-        );
-        for line in ["NAME   SIZE   STATUS", "  $ helm upgrade holdfast", ""] {
-            assert_eq!(wrap_line(line, 12), line);
-        }
-    }
 
     #[test]
     fn table_hides_columns_and_escape_sequences() {

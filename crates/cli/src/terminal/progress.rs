@@ -8,11 +8,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
+use console::Term;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::backups::progress::Progress;
-use crate::terminal::transcript;
+use crate::terminal::output::note;
+use crate::terminal::{spinner, transcript, wrap};
 
 /// Minimum time between two lines of progress in a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -38,6 +40,7 @@ pub async fn overall<T>(
     let bar = ProgressBar::with_draw_target(Some(total as u64), draw_target())
         .with_style(ProgressStyle::with_template(&template)?)
         .with_finish(ProgressFinish::AndClear);
+    let _pause = (!bar.is_hidden()).then(spinner::pause);
     let latest = Rc::<RefCell<String>>::default();
     let mut work = pin!(LATEST.scope(Rc::clone(&latest), work));
     let (mut logged, mut logged_at) = (String::new(), Instant::now());
@@ -54,7 +57,7 @@ pub async fn overall<T>(
         let line = format!("{verb}: {done} of {total} PVCs. {message}");
         if line != logged && logged_at.elapsed() >= LOG_INTERVAL {
             if bar.is_hidden() {
-                eprintln!("{line}");
+                note!("{line}");
             }
             transcript::record(line.clone());
             (logged, logged_at) = (line, Instant::now());
@@ -79,6 +82,7 @@ pub struct ProgressDisplay {
     verbose: bool,
     /// The last progress that was printed as a line, and when.
     logged: Option<(Progress, Instant)>,
+    _pause: Option<spinner::Pause>,
 }
 
 impl ProgressDisplay {
@@ -88,11 +92,13 @@ impl ProgressDisplay {
             .with_style(ProgressStyle::default_spinner())
             .with_prefix(title)
             .with_finish(ProgressFinish::AndClear);
-        bar.enable_steady_tick(Duration::from_millis(120));
+        let pause = (!bar.is_hidden()).then(spinner::pause);
+        bar.enable_steady_tick(spinner::FRAME);
         Self {
             bar,
             verbose,
             logged: None,
+            _pause: pause,
         }
     }
 
@@ -107,14 +113,16 @@ impl ProgressDisplay {
         }
         transcript::record(format!("{title}: {message}"));
         transcript::update(|transcript| transcript.progress = progress);
+        let wrapped = wrap::for_stream(&format!("  {message}"), &Term::stderr());
         if self.bar.is_hidden() {
-            if self.verbose && self.bar.message() != message {
-                eprintln!("{title}: {message}");
+            if self.verbose && self.bar.message() != wrapped {
+                note!("{title}: {message}");
             }
             if let Some(progress) = progress.filter(|new| self.is_line_due(*new, Instant::now())) {
-                eprintln!("{title}: Processed {progress}.");
+                note!("{title}: Processed {progress}.");
                 self.logged = Some((progress, Instant::now()));
             }
+            spinner::describe(format!("{title}: {message}"));
         }
         let amount = match progress {
             Some(progress) if let Some(total) = progress.bytes_total => {
@@ -125,9 +133,9 @@ impl ProgressDisplay {
             Some(progress) => format!("\n  {progress}"),
             None => String::new(),
         };
-        let template = format!("{{spinner}} {{prefix}} {{elapsed}}\n  {{msg}}{amount}");
+        let template = format!("{{spinner}} {{prefix}} {{elapsed}}\n{{msg}}{amount}");
         self.bar.set_style(ProgressStyle::with_template(&template)?);
-        self.bar.set_message(message);
+        self.bar.set_message(wrapped);
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use std::io::{IsTerminal as _, stdin};
 use anyhow::{Context as _, Result};
 
 use crate::client::failure::{Code, failure};
+use crate::terminal::{output, spinner};
 #[cfg(test)]
 use crate::testing::terminal::stdin;
 
@@ -90,11 +91,13 @@ fn ask_until<T>(prompt: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Optio
 }
 
 fn read_answer(prompt: &str) -> Result<String> {
-    eprint!("{prompt}");
+    output::print_stderr(prompt);
     let mut answer = String::new();
     stdin()
         .read_line(&mut answer)
         .context("cannot read the answer from stdin")?;
+    // The time that the user took is not a wait.
+    spinner::clear();
     Ok(answer)
 }
 

@@ -17,6 +17,7 @@ use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::text::printable;
 use crate::protection::restore_test::{self, RestoreTest};
+use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::style::ago;
 use crate::terminal::submit::PollErrors;
 
@@ -97,7 +98,7 @@ async fn wait(
     deadline: Option<Instant>,
 ) -> Result<TestResult> {
     let mut errors = PollErrors::default();
-    let mut shown = String::new();
+    let mut display = ProgressDisplay::new(test.to_owned(), true);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some((exists, status)) = errors.tolerate(poll(connection, test, job).await)? else {
@@ -118,10 +119,7 @@ async fn wait(
             deadline.is_none_or(|deadline| Instant::now() < deadline),
             "timed out waiting for restore test {test}: {message}"
         );
-        if message != shown {
-            eprintln!("{test}: {message}");
-            shown = message;
-        }
+        display.show(message, None)?;
     }
 }
 

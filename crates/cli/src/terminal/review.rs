@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::backups::deletions::Deletion;
 use crate::backups::snapshots::is_restore_point;
-use crate::terminal::output::{cell, table, wrap};
+use crate::terminal::output::{cell, table};
 use crate::terminal::style::{Style, bytes};
 
 /// What a deletion takes from each PVC.
@@ -91,7 +91,7 @@ pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> Str
     ];
     let mut text = table(headings.map(|heading| (heading, heading != "POLICY")), rows);
     if let Some(warning) = warning {
-        text.push_str(&format!("{}\n", style.bad(&wrap(&warning))));
+        text.push_str(&format!("{}\n", style.bad(&warning)));
     }
     text + "Backups share stored data, so a deletion usually frees less than their size.\n"
 }

@@ -46,6 +46,15 @@ impl Style {
         self.paint("1", text)
     }
 
+    /// Help or a usage error, with clap's colors.
+    pub fn help(self, text: &clap::builder::StyledStr) -> String {
+        if self.colour {
+            text.ansi().to_string()
+        } else {
+            text.to_string()
+        }
+    }
+
     fn paint(self, code: &str, text: &str) -> String {
         if self.colour {
             format!("\x1b[{code}m{text}\x1b[0m")

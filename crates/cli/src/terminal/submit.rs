@@ -122,7 +122,7 @@ impl Flags {
 
     fn render(&self, objects: &[impl Serialize], lines: String) -> Result<String> {
         match objects {
-            _ if !self.output.is_structured() => Ok(output::wrap(&lines)),
+            _ if !self.output.is_structured() => Ok(lines),
             [only] => self.output.serialize(only),
             several => self.output.serialize(&output::list(several)),
         }
@@ -142,17 +142,21 @@ impl Flags {
 
     /// Prints a paragraph at once. It goes to stderr if stdout is for JSON or YAML.
     pub fn say(&self, text: &str) -> Result<()> {
-        self.say_verbatim(&output::wrap(text))
+        if self.output.is_structured() {
+            transcript::tell!("{text}");
+            return Ok(());
+        }
+        print(&format!("{text}\n"))
     }
 
     /// Like [`Self::say`], but keeps the lines as they are, because a line break changes a script.
     pub fn say_verbatim(&self, text: &str) -> Result<()> {
         transcript::record(text.trim_end().to_owned());
         if self.output.is_structured() {
-            eprintln!("{text}");
+            output::print_stderr_verbatim(&format!("{text}\n"));
             return Ok(());
         }
-        print(&format!("{text}\n"))
+        output::print_verbatim(&format!("{text}\n"))
     }
 
     /// Whether the command may ask a question that `yes` does not answer.

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use crate::backups::progress::Progress;
+use crate::terminal::output::note;
 
 /// Maximum lines of a transcript. The oldest are dropped.
 const MAX_LINES: usize = 100;
@@ -48,7 +49,7 @@ pub fn update(change: impl FnOnce(&mut Transcript)) {
 /// Prints a warning to standard error, and records it.
 pub fn warn(message: &str) {
     let line = format!("warning: {message}");
-    eprintln!("{line}");
+    note!("{line}");
     update(|transcript| transcript.warnings.push(line));
 }
 
@@ -64,11 +65,11 @@ pub fn record(line: String) {
     });
 }
 
-/// Like `eprintln!`, and also records the line.
+/// Like `note!`, and also records the line.
 macro_rules! tell {
     ($($argument:tt)*) => {{
         let line = format!($($argument)*);
-        eprintln!("{line}");
+        $crate::terminal::output::note!("{line}");
         $crate::terminal::transcript::record(line);
     }};
 }

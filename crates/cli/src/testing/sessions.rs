@@ -91,3 +91,13 @@ async fn deleted_backups() {
     env.settle().await;
     env.edit_backups(|backup| panic!("{backup:?} is left"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn wait_without_a_display_of_its_own_is_reported() {
+    let env = TestEnv::protected().await;
+    env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
+    env.settle().await;
+    env.stop_operator().await;
+    let output = env.run("undelete wiki --timeout 90s").await;
+    output.assert_has("Waiting for the operator to undelete 1 backup.");
+}

@@ -84,8 +84,9 @@ impl fmt::Display for Output {
             Regex::new(r"(?-u)([T ]\d\d)(:\d\d:\d\d(?:\.\d+)?)|\b((?:20)?26\d{4}-?\d\d)(\d{4,7})\b|\b()([0-9a-f]{8,})\b").unwrap()
         });
         // Which states of an object a command sees depends on timing. A terminal shows them only beside a spinner.
-        static PROGRESS: LazyLock<Regex> =
-            LazyLock::new(|| Regex::new(r"(?m)^([a-z]+/[^ \n]+|check|[^ \n]+-restore-test): .*\n").unwrap());
+        static PROGRESS: LazyLock<Regex> = LazyLock::new(|| {
+            Regex::new(r"(?m)^([a-z]+/[^ \n]+|check|progress|[^ \n]+-restore-test): .*\n").unwrap()
+        });
         let session = format!(
             "$ {PROGRAM}{}\n{}",
             self.line,

@@ -17,7 +17,7 @@ use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::kinds::Kind;
 use crate::client::objects;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note, print_stderr};
 use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};
 
@@ -71,10 +71,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let Some(review) = Review::new(key, view.protection().latest_held_deletion_at, &listing) else {
         return nothing(format!("{key} has no held deletions.\n"));
     };
-    eprint!(
-        "{}",
-        render(&review, key, &listing, Style::of(&std::io::stderr()))
-    );
+    print_stderr(&render(&review, key, &listing, Style::of(&std::io::stderr())));
     let count = review.wave.len() + review.binned.len();
     if key.namespace().is_none() {
         prompt::warn_of_shared_change(key.name());
@@ -112,7 +109,7 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
     match list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
         Ok(shared) => all.extend(shared.into_iter().map(RepositoryView::cluster)),
         Err(error) if RequestInfo::forbidden(&error) => {
-            eprintln!("note: ClusterRepositories are left out, because you may not list them");
+            note!("note: ClusterRepositories are left out, because you may not list them");
         }
         Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
     }

@@ -11,7 +11,7 @@ use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::patch::MergePatch;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note};
 use crate::terminal::prompt;
 
 /// Asks for confirmation and grants the approval that the object waits for.
@@ -42,7 +42,7 @@ pub async fn run(
         message,
     }) = &pending
     {
-        eprintln!("{message}");
+        note!("{message}");
         if !kind.namespaced {
             prompt::warn_of_shared_change(name);
         }

@@ -4,16 +4,15 @@ pub mod render;
 #[cfg(all(test, unix))]
 mod tests;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, File, Kind, Wanted};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 
@@ -28,12 +27,12 @@ use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::objects;
 use crate::client::text::printable;
 use crate::terminal::choose::{self, Access};
-use crate::terminal::output::{Output, print};
+use crate::terminal::output::{Output, note, print};
 use crate::terminal::style::bytes;
-use crate::terminal::submit;
+use crate::terminal::{spinner, submit};
 use render::Names;
 
-const EXAMPLES: &str = "Starts a read-only pod, which later commands reuse until it has been idle for a few minutes. Needs permission to
+const EXAMPLES: &str = "Starts a read-only pod, which later commands reuse until it has been idle for a few minutes. Needs permission to \
 create Restores and to forward ports to pods.
 
 Examples:
@@ -139,18 +138,20 @@ impl Opened {
             Access::Read,
         )
         .await?;
-        let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-        bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
-        bar.enable_steady_tick(Duration::from_millis(120));
-        let report = |message: String| bar.set_message(printable(&message));
+        let latest = RefCell::new(String::new());
+        let report = |message: String| {
+            spinner::describe(printable(&message));
+            latest.replace(printable(&message));
+        };
         let sessions = Sessions::new(connection, &report)?;
         let opening = Box::pin(sessions.open(&source));
         let (client, selected) = match submit::deadline(args.timeout) {
             None => opening.await?,
             Some(deadline) => tokio::time::timeout_at(deadline, opening)
                 .await
-                .map_err(|_| anyhow!("timed out waiting for the session's pod: {}", bar.message()))??,
+                .map_err(|_| anyhow!("timed out waiting for the session's pod: {}", latest.borrow()))??,
         };
+        spinner::describe("Reading the backup.");
         Ok(Self {
             client,
             source,
@@ -189,7 +190,7 @@ async fn read(
         .and_then(|versions| only_path(path, &versions.found))
     {
         Ok(Some(found)) => {
-            eprintln!("Using {found:?}.");
+            note!("Using {found:?}.");
             let result = client.read(backup, &found, sink).await;
             (found, result)
         }
@@ -314,6 +315,7 @@ impl Sink for Cat {
 pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
+    let _pause = spinner::pause();
     let mut sink = Cat::default();
     let (path, result) = read(&mut opened.client, &backup, &args.path, &mut sink).await;
     // A closed pipe, as with `head`, is not an error.
@@ -335,6 +337,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
     );
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
+    spinner::describe(format!("Downloading to {shown}."));
     let mut sink = Download::new(destination.clone());
     let (path, result) = tokio::select! {
         outcome = read(&mut opened.client, &backup, &args.path, &mut sink) => outcome,
@@ -344,11 +347,11 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         .await
         .and_then(|()| sink.finish());
     if written.is_err() && destination.is_dir() {
-        eprintln!("warning: {shown} is incomplete");
+        note!("warning: {shown} is incomplete");
     }
     let summary = written?;
     if summary.skipped > 0 {
-        eprintln!("warning: skipped {} devices, sockets or pipes", summary.skipped);
+        note!("warning: skipped {} devices, sockets or pipes", summary.skipped);
     }
     Ok(format!(
         "Downloaded {} ({}) from the backup of {:.0} to {shown}.\n",
@@ -490,7 +493,7 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
     };
     let changes = opened.client.diff(&from, &to, &args.path).await;
     let changes = explain(connection, &args.common.backup, &args.path, changes).await?;
-    eprintln!(
+    note!(
         "Changes from the backup of {:.0} to the backup of {:.0}: {}",
         from.started,
         to.started,

@@ -39,6 +39,7 @@ use crate::client::text::printable;
 use crate::diagnosis;
 use crate::protection::mover_resources;
 use crate::recovery;
+use crate::terminal::spinner;
 use crate::terminal::submit::Flags;
 use target::Target;
 
@@ -575,6 +576,7 @@ async fn retry(
     let password = &current.spec.encryption.password_secret_ref.name;
     objects::patch::<Secret>(connection, password, &touch, false).await?;
     let attempt = |repository: &Repository| repository.status.as_ref()?.connection.as_ref()?.next_attempt_at;
+    spinner::describe("Waiting for the operator to connect again.");
     for _ in 0..NOTICE_WAIT {
         let is_observed = conditions::get(current.conditions(), conditions::READY)
             .is_none_or(|ready| ready.observed_generation == current.metadata.generation);

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::report::{Item, Namespace, Report, Store, UsageSource};
 use crate::terminal::style::{Style, ago, bytes};
 
-/// The width of the default output, in columns.
+/// The width of the default tables, in columns.
 const WIDTH: u16 = 100;
 
 /// Renders the overview table, plus details if a single namespace was requested. `wide` adds the breakdown.
@@ -43,28 +43,7 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
     for note in &report.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
     }
-    if wide {
-        text
-    } else {
-        crate::terminal::output::wrap(&text.lines().map(wrap).collect::<String>())
-    }
-}
-
-/// Breaks a long line at spaces and keeps its indentation. Commands stay on one line, so that they can be copied.
-fn wrap(line: &str) -> String {
-    let words = line.trim_start();
-    let indent = &line[..line.len() - words.len()];
-    if line.chars().count() <= WIDTH.into() || indent.len() >= 4 {
-        return format!("{line}\n");
-    }
-    let mut lines: Vec<String> = Vec::new();
-    for word in words.split(' ') {
-        match lines.last_mut() {
-            Some(last) if last.len() + word.len() < WIDTH.into() => *last = format!("{last} {word}"),
-            Some(_) | None => lines.push(format!("{indent}{word}")),
-        }
-    }
-    lines.join("\n") + "\n"
+    text
 }
 
 /// Renders a table, wrapping its cells if it would exceed [`WIDTH`].

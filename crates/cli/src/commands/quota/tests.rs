@@ -171,6 +171,7 @@ fn default_output_fits_100_columns_and_leaves_the_breakdown_to_wide() {
         .last_error = Some("an error ".repeat(30));
     for only in [None, Some("tenant-a"), Some(&*long)] {
         let text = render::text(&report(&cluster, only), only, false, at(0), Style::PLAIN);
+        let text = crate::terminal::wrap::to_width(&text, 100);
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
         assert_eq!(text.contains("Etcd/control"), only.is_some(), "{text}");
         assert!(

@@ -23,7 +23,7 @@ use crate::client::clock;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::failure::{Code, failure};
 use crate::client::patch::MergePatch;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, print_stderr};
 use crate::terminal::prompt;
 use crate::terminal::style::{Style, bytes};
 
@@ -187,7 +187,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             )
             .await?;
         }
-        eprint!("{}", preview(&plan, &ledger));
+        print_stderr(&preview(&plan, &ledger));
         prompt::confirm(&prompt_text(&plan.write), args.yes)?;
     }
     for record in &plan.write {
