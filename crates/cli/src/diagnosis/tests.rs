@@ -344,14 +344,6 @@ async fn unprotected_pvcs_are_counted_and_the_table_fits_once_they_are_protected
     let status = session(&env, &["status -A"]).await;
     assert!(status.lines().all(|line| line.chars().count() <= 100), "{status}");
     assert_snapshot!("all_namespaces", status);
-    for (format, fits) in [("table", true), ("wide", false)] {
-        let text = env
-            .run(&format!("snapshots -n home-assistant -o {format}"))
-            .await
-            .text;
-        assert!(text.contains("home-assistant-config"), "{text}");
-        assert_eq!(text.lines().all(|line| line.len() <= 100), fits, "{text}");
-    }
 }
 
 #[tokio::test(start_paused = true)]

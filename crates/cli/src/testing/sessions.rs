@@ -101,3 +101,45 @@ async fn wait_without_a_display_of_its_own_is_reported() {
     let output = env.run("undelete wiki --timeout 90s").await;
     output.assert_has("Waiting for the operator to undelete 1 backup.");
 }
+
+#[tokio::test(start_paused = true)]
+async fn tables_fit_100_columns_with_the_names_of_real_applications() {
+    let env = TestEnv::new().await;
+    env.init_shared().await;
+    env.add_application("home-assistant", "home-assistant", &["home-assistant-config"])
+        .await;
+    env.add_application(
+        "immich",
+        "immich-server",
+        &["immich-library", "data-immich-postgresql-0"],
+    )
+    .await;
+    let check = async |line: &str, heading: &str| {
+        let output = env.run(line).await;
+        let lines = output.assert_has(heading).text.lines();
+        let mut rows = lines.filter(|line| line.trim_start().contains("   "));
+        assert!(rows.all(|row| row.chars().count() <= 100), "{output}");
+        env.settle().await;
+    };
+    check("protect --all -A --yes", "USER").await;
+    check("snapshots -n home-assistant", "STARTED").await;
+    env.ok("rollback home-assistant -n home-assistant --yes").await;
+    for namespace in ["home-assistant", "immich"] {
+        check(&format!("snapshots -n {namespace}"), "SIZE").await;
+    }
+    let wide = env.ok("snapshots -n home-assistant -o wide").await;
+    wide.assert_has("PVC").assert_has("STARTED");
+
+    env.delete("deployments/immich/immich-server");
+    env.delete("persistentvolumeclaims/immich/data-immich-postgresql-0");
+    env.settle().await;
+    check("status -A", "LAST GOOD").await;
+    check("restore --all -A --dry-run", "BACKUP").await;
+
+    for snapshot in env.list("snapshots") {
+        let field = |key: &str| snapshot["metadata"][key].as_str().unwrap().to_owned();
+        env.delete(&format!("snapshots/{}/{}", field("namespace"), field("name")));
+    }
+    env.settle().await;
+    check("deletions -A", "STATE").await;
+}
