@@ -129,7 +129,7 @@ fn list(
         (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
     ];
     let optional: &[&str] = if !each {
-        &["TAKEN", "NEXT EXPIRY"]
+        &["TAKEN", "NEXT EXPIRY", "CAUSE"]
     } else if all.iter().all(|deletion| deletion.pvc == all[0].pvc) {
         &["PVC", "EXPIRES"]
     } else {

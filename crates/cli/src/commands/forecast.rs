@@ -12,7 +12,7 @@ use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::terminal::output::{Output, cell, table};
+use crate::terminal::output::{Output, cell, fitted_table};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -119,7 +119,7 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
     };
     Ok(format!(
         "{}\nRetention would keep {kept} and prune {pruned}{when}. Nothing was changed.\n",
-        table(columns, rows)
+        fitted_table(columns, &["PVC"], output == Output::Wide, rows)
     ))
 }
 

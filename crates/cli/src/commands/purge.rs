@@ -56,7 +56,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     print_stderr(&review::render(
         &selected,
         &listing.snapshots,
-        Style::of(&std::io::stderr()),
+        args.output == Output::Wide, Style::of(&std::io::stderr()),
     ));
     let question = format!(
         "This permanently deletes {}.",

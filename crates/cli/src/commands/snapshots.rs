@@ -14,10 +14,11 @@ use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
     is_incomplete, is_inconsistent, is_safety_backup, policy, pvc, repository, started,
 };
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
 use crate::terminal::output::{self, Output, cell, fitted_table, note};
-use crate::terminal::style::bytes;
+use crate::terminal::style::{bytes, span};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -76,27 +77,37 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
     let wide = args.output == Output::Wide;
-    let columns = [
-        ("NAMESPACE", args.scope.all_namespaces),
-        ("NAME", true),
-        ("POLICY", true),
-        ("PVC", true),
-        ("STATUS", true),
-        ("STARTED", true),
-        ("DURATION", true),
-        ("SIZE", true),
-        ("ID", true),
-        ("ADDED", wide),
-        ("REPOSITORY", wide),
-        ("DESCRIPTION", wide),
-    ];
-    let optional = ["ID", "DURATION", "POLICY", "SIZE"];
+    let columns = |has_age: bool| {
+        [
+            ("NAMESPACE", args.scope.all_namespaces),
+            ("NAME", true),
+            ("POLICY", true),
+            ("PVC", true),
+            ("STATUS", true),
+            ("STARTED", !has_age),
+            ("AGE", has_age),
+            ("DURATION", true),
+            ("SIZE", true),
+            ("ID", true),
+            ("ADDED", wide),
+            ("REPOSITORY", wide),
+            ("DESCRIPTION", wide),
+        ]
+    };
+    let rows: Vec<_> = all
+        .iter()
+        .map(|snapshot| row(snapshot, lost.contains(&ObjectKey::of(snapshot))))
+        .collect();
+    let text = fitted_table(columns(false), &["ID", "DURATION", "POLICY"], wide, rows.clone());
+    if wide || output::fits(&text) {
+        return Ok(text);
+    }
+    // The longest names, those of safety backups and of a run's further PVCs, contain the PVC's name.
     Ok(fitted_table(
-        columns,
-        &optional,
-        wide,
-        all.iter()
-            .map(|snapshot| row(snapshot, lost.contains(&ObjectKey::of(snapshot)))),
+        columns(true),
+        &["ID", "DURATION", "POLICY", "PVC"],
+        false,
+        rows,
     ))
 }
 
@@ -120,7 +131,7 @@ async fn with_lost_data(connection: &Connection, all: &[Snapshot]) -> BTreeSet<O
     lost
 }
 
-fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 12] {
+fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 13] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
@@ -146,7 +157,8 @@ fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 12] {
         state.push_str(",EarlierData");
     }
     if is_safety_backup(snapshot) {
-        state.push_str(",SafetyBackup");
+        // Its name is long, so the usual phase is left out.
+        state = format!("{state},SafetyBackup").replace("Succeeded,", "");
     }
     if is_incomplete(snapshot) {
         state.push_str(",Incomplete");
@@ -165,6 +177,7 @@ fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 12] {
         cell(pvc(snapshot)),
         state,
         cell(started(snapshot).map(|time| format!("{time:.0}"))),
+        cell(started(snapshot).map(|time| span(clock::now().duration_since(time)))),
         cell(display.duration),
         cell(display.size),
         cell(display.id),

@@ -78,13 +78,18 @@ pub fn fitted_table<const N: usize>(
     let rows: Vec<_> = rows.into_iter().collect();
     let mut text = table(columns, rows.clone());
     for hidden in optional {
-        if wide || text.lines().all(|line| line.chars().count() <= WIDTH) {
+        if wide || fits(&text) {
             break;
         }
         columns = columns.map(|(heading, is_shown)| (heading, is_shown && heading != *hidden));
         text = table(columns, rows.clone());
     }
     text
+}
+
+/// Whether no line of a table exceeds [`WIDTH`].
+pub fn fits(table: &str) -> bool {
+    table.lines().all(|line| line.chars().count() <= WIDTH)
 }
 
 /// A table cell for a value that may be unknown.

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::backups::deletions::Deletion;
 use crate::backups::snapshots::is_restore_point;
-use crate::terminal::output::{cell, table};
+use crate::terminal::output::{cell, fitted_table};
 use crate::terminal::style::{Style, bytes};
 
 /// What a deletion takes from each PVC.
@@ -77,7 +77,7 @@ pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
 }
 
 /// Formats the [`loss`] as a table.
-pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> String {
+pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], wide: bool, style: Style) -> String {
     let Loss { rows, warning } = loss(deleted, snapshots);
     let headings = [
         "NAMESPACE",
@@ -89,7 +89,8 @@ pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> Str
         "REMAINING",
         "REMAINING TAKEN",
     ];
-    let mut text = table(headings.map(|heading| (heading, heading != "POLICY")), rows);
+    let columns = headings.map(|heading| (heading, wide || heading != "POLICY"));
+    let mut text = fitted_table(columns, &["SIZE", "REMAINING TAKEN"], wide, rows);
     if let Some(warning) = warning {
         text.push_str(&format!("{}\n", style.bad(&warning)));
     }

@@ -71,7 +71,13 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let Some(review) = Review::new(key, view.protection().latest_held_deletion_at, &listing) else {
         return nothing(format!("{key} has no held deletions.\n"));
     };
-    print_stderr(&render(&review, key, &listing, Style::of(&std::io::stderr())));
+    print_stderr(&render(
+        &review,
+        key,
+        &listing,
+        args.output == Output::Wide,
+        Style::of(&std::io::stderr()),
+    ));
     let count = review.wave.len() + review.binned.len();
     if key.namespace().is_none() {
         prompt::warn_of_shared_change(key.name());
@@ -129,7 +135,7 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
     Ok(all.pop())
 }
 
-fn render(held: &Review, key: &RepositoryKey, listing: &Listing, style: Style) -> String {
+fn render(held: &Review, key: &RepositoryKey, listing: &Listing, wide: bool, style: Style) -> String {
     let mut text = format!(
         "{}\n",
         style.strong(&format!("Deletions held on {key} up to {}", held.value))
@@ -145,7 +151,7 @@ fn render(held: &Review, key: &RepositoryKey, listing: &Listing, style: Style) -
         ),
     ] {
         if !group.is_empty() {
-            let table = review::render(group, &listing.snapshots, style);
+            let table = review::render(group, &listing.snapshots, wide, style);
             text.push_str(&format!(
                 "\n{} {effect}:\n{table}",
                 holdfast_core::units::count(group.len(), "backup")
@@ -172,7 +178,7 @@ mod tests {
             review.value, "2026-01-02T02:00:00Z",
             "the newest hold, in whole seconds"
         );
-        let shown = lines(&render(&review, &key, &listing, Style::PLAIN));
+        let shown = lines(&render(&review, &key, &listing, false, Style::PLAIN));
         for line in [
             "a db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
             "a data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",

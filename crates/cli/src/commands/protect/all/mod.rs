@@ -27,7 +27,7 @@ use crate::client::connect::Connection;
 use crate::client::failure::{Code, code_of, failure};
 use crate::client::objects;
 use crate::diagnosis::inventory;
-use crate::terminal::output::print;
+use crate::terminal::output::{Output, print};
 use crate::terminal::submit::{DryRun, Flags};
 use crate::terminal::{backup, namespaces, prompt, quota};
 use crate::workloads::pvc_group;
@@ -65,7 +65,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     let mut output = String::new();
     if count(&plans) > 0 {
-        flags.say(&format!("{}\n\n{settings}\n", plan::describe(&plans).trim_end()))?;
+        let table = plan::describe(&plans, flags.output == Output::Wide);
+        flags.say(&format!("{}\n\n{settings}\n", table.trim_end()))?;
         let with_root = decide_root_access(args, &mut plans)?;
         if flags.dry_run.is_some() {
             output = preview(connection, &plans, flags).await?;

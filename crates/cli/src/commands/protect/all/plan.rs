@@ -22,7 +22,7 @@ use crate::protection::new_policy::keep_arguments;
 use crate::protection::persistent_cache;
 use crate::protection::schedule;
 use crate::recovery::protection::LostPolicy;
-use crate::terminal::output::{cell, table};
+use crate::terminal::output::{cell, fitted_table};
 use crate::workloads::pvc_group::Group;
 
 /// What the command does in one namespace.
@@ -314,13 +314,13 @@ fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Resul
     })
 }
 
-/// A table of the policies of all namespaces, followed by each remark once.
-pub fn describe(namespaces: &[NamespacePlan]) -> String {
-    let mut rows = Vec::new();
+/// A table of the planned PVCs of all namespaces, followed by each remark once.
+pub fn describe(namespaces: &[NamespacePlan], wide: bool) -> String {
+    let mut rows = Vec::<[String; 8]>::new();
     let mut remarks = BTreeMap::<&str, Vec<String>>::new();
     for plan in namespaces {
         for policy in &plan.policies {
-            rows.push(row(&plan.state, policy));
+            rows.extend(policy.pvcs.iter().map(|pvc| row(&plan.state, policy, pvc)));
             for remark in policy.remarks.lines().chain(policy.pruning_warning.as_deref()) {
                 let policies = remarks.entry(remark).or_default();
                 policies.push(format!("{}/{}", plan.namespace(), policy.name()));
@@ -331,20 +331,22 @@ pub fn describe(namespaces: &[NamespacePlan]) -> String {
         "NAMESPACE",
         "POLICY",
         "ACTION",
-        "PVCS",
+        "PVC",
         "REPOSITORY",
         "COPY METHOD",
         "USER",
         "CACHE",
     ];
-    let mut text = table(headings.map(|heading| (heading, true)), rows);
+    let has_cache = rows.iter().any(|[.., cache]| cache != "-");
+    let columns = headings.map(|heading| (heading, heading != "CACHE" || has_cache));
+    let mut text = fitted_table(columns, &["COPY METHOD", "POLICY", "ACTION"], wide, rows);
     for (remark, policies) in remarks {
         text.push_str(&format!("\nPolicy {}: {remark}", policies.join(", ")));
     }
     text
 }
 
-fn row(state: &NamespaceState, plan: &PolicyPlan) -> [String; 8] {
+fn row(state: &NamespaceState, plan: &PolicyPlan, pvc: &str) -> [String; 8] {
     let spec = &plan.policy.object.spec;
     let repositories: Vec<_> = spec
         .repository_refs()
@@ -364,7 +366,7 @@ fn row(state: &NamespaceState, plan: &PolicyPlan) -> [String; 8] {
         state.namespace.clone(),
         plan.name().to_owned(),
         action.to_owned(),
-        plan.pvcs.join(","),
+        pvc.to_owned(),
         repositories.join(","),
         format!("{:?}", spec.copy_method),
         if update::is_privileged(&plan.policy.object) {

@@ -15,7 +15,7 @@ use crate::recovery::plan::{Action, LOSS_ACCEPTED, Plan, Step};
 use crate::recovery::protection;
 use crate::recovery::storage::{self, Storage};
 use crate::terminal::namespaces;
-use crate::terminal::output::{cell, table};
+use crate::terminal::output::{cell, fitted_table, table};
 
 /// Describes a PVC that a recovery can overwrite.
 pub const LACKS_DATA: &str = "The PVC was re-created, emptied or only partly restored. It lacks its earlier data, but may hold newer data.";
@@ -281,7 +281,12 @@ pub fn pvcs(rows: &[Row<'_>], layout: Layout) -> String {
             ("CAPACITY", has(|row| row.new.capacity.is_some())),
             ("STORAGECLASS", has(|row| row.new.storage_class_name.is_some())),
         ];
-        return table(columns, rows.iter().map(Row::cells));
+        return fitted_table(
+            columns,
+            &["CAPACITY", "STORAGECLASS"],
+            layout.is_wide,
+            rows.iter().map(Row::cells),
+        );
     }
     let actions: BTreeSet<_> = rows.iter().map(|row| row.action).collect();
     let lines = actions.into_iter().map(|action| {
