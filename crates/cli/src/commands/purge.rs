@@ -56,7 +56,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     print_stderr(&review::render(
         &selected,
         &listing.snapshots,
-        args.output == Output::Wide, Style::of(&std::io::stderr()),
+        args.output == Output::Wide,
+        Style::of(&std::io::stderr()),
     ));
     let question = format!(
         "This permanently deletes {}.",

@@ -5,6 +5,7 @@ use holdfast_api::{
     ClusterRepository, Repository, RepositoryReplication, RepositoryReplicationSpec, RepositorySpec,
     SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, SnapshotScheduleSpec,
 };
+use holdfast_core::command::{Command, Operand as _};
 use kube::api::ListParams;
 use kube::{Resource as _, ResourceExt as _};
 
@@ -61,7 +62,14 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
         );
         if !args.output.is_structured() {
             let verb = if suspend { "Suspended" } else { "Resumed" };
-            print(&format!("{verb} {}\n", object.object_name()))?;
+            let name = object.object_name();
+            print(&format!("{verb} {}\n", name.arguments()))?;
+            if suspend && args.object.is_some() {
+                print(&format!(
+                    "To resume it: {}\n",
+                    Command::new("resume").object(&name)
+                ))?;
+            }
         }
     }
     if args.output.is_structured() {

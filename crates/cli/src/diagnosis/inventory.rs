@@ -178,8 +178,7 @@ impl Inventory {
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
                     this.lacks_cluster_repositories |= kind.is::<ClusterRepository>();
-                    this.notes
-                        .push(format!("Not checked: you may not list {plural}."));
+                    this.note_forbidden(plural);
                 }
                 Err(error) => return Err(objects::failed("list", plural, namespace, error)),
             }
@@ -212,9 +211,9 @@ impl Inventory {
         }
         this.quotas = this.optional(connection, scope).await?;
         if scope.selector.is_none() {
-            let notes = this.notes.len();
+            let notes = this.notes.clone();
             this.pvcs = this.optional(connection, scope).await?;
-            this.has_all_pvcs = this.notes.len() == notes;
+            this.has_all_pvcs = this.notes == notes;
         }
         this.read_workloads(connection, scope).await?;
         if scope.selector.is_some() {
@@ -234,8 +233,7 @@ impl Inventory {
         .await
         {
             Err(error) if failure::is_forbidden(&error) => {
-                self.notes
-                    .push("Not checked: restore tests, because you may not list cronjobs.".to_owned());
+                self.note_forbidden("the cronjobs of restore tests");
             }
             tests => self.restore_tests = tests?,
         }
@@ -295,6 +293,15 @@ impl Inventory {
             .iter()
             .flat_map(|namespace| self.listings(namespace));
         listings.any(|(_, listing)| listing == Listing::Pending)
+    }
+
+    /// Adds `objects` to the one note that names everything that the user may not list.
+    fn note_forbidden(&mut self, objects: &str) {
+        const START: &str = "Not checked: you may not list";
+        match self.notes.iter_mut().find(|note| note.starts_with(START)) {
+            Some(note) => *note = format!("{} or {objects}.", note.trim_end_matches('.')),
+            None => self.notes.push(format!("{START} {objects}.")),
+        }
     }
 
     fn note_incomplete_lists(&mut self) {
@@ -375,8 +382,7 @@ impl Inventory {
         let pages = Pages::new(scoped::<K>(connection, namespace), ListParams::default());
         match self.budget.list(pages, keep).await {
             Err(error) if RequestInfo::forbidden(&error) => {
-                self.notes
-                    .push(format!("Not checked: you may not list {plural}."));
+                self.note_forbidden(&plural);
                 Ok(Vec::new())
             }
             listed => listed.map_err(|error| objects::failed("list", &plural, namespace, error)),

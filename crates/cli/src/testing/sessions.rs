@@ -45,6 +45,11 @@ async fn first_day() {
     );
     assert_eq!(env.files("copy"), env.files("data"));
     assert_snapshot!("suspend", session(&env, &["suspend wiki", "resume wiki"]).await);
+
+    env.confine_to("shop");
+    env.forbid("list", "cronjobs");
+    let status = env.ok("status").await;
+    assert_eq!(status.text.matches("Not checked").count(), 1, "{status}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@ use anyhow::{Result, bail};
 use futures::StreamExt as _;
 use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_core::command::Command;
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -81,7 +82,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let problems = by_message(planned.chain(problems.iter().map(|(name, all)| (name.as_str(), all))));
     match (resumed + count(&plans), problems.is_empty()) {
         (0, true) => flags.say("There is nothing more to protect.").map(|()| output),
-        (_, true) => Ok(output),
+        (_, true) if flags.dry_run.is_some() => Ok(output),
+        (_, true) => {
+            let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
+            let status = Command::new("status").scope(scope);
+            flags.say(&format!("\nTo see the last good backup of each PVC: {status}"))?;
+            Ok(output)
+        }
         (_, false) if failed == declined => Err(failure(Code::NotConfirmed, problems)),
         (0, false) => bail!("no PVC was protected.\n{problems}"),
         (_, false) => {
