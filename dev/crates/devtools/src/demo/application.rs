@@ -1,6 +1,7 @@
 //! The steps of the demo that concern one application: protection, quota, rollback and the recovery of its namespace.
 
 use anyhow::{Context, Result, ensure};
+use holdfast_api::repository::Engine;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_e2e::scenario::remove_namespace;
@@ -40,17 +41,16 @@ impl Wiki<'_> {
 
     pub async fn protect(&self) -> Result<()> {
         heading("1. Protect a wiki.");
-        self.show(&init()).await?;
+        self.show(init()).await?;
         self.show("holdfast protect deployment/wiki").await
     }
 
     pub async fn reach_quota(&self) -> Result<()> {
         heading("4. A quota limits the wiki's namespace to one backup.");
         let count = names::QUOTA_COUNT;
-        self.show(&format!("create quota backups --hard={count}=1"))
-            .await?;
+        self.show(&format!("create quota cap --hard={count}=1")).await?;
         let counted = eventually("the backup to be counted", || async {
-            let used = self.run("get quota backups -o jsonpath={.status.used.*}").await?;
+            let used = self.run("get quota cap -o jsonpath={.status.used.*}").await?;
             ensure!(used == "1", "the usage is {used:?}");
             Ok(())
         });
@@ -68,8 +68,8 @@ impl Wiki<'_> {
             .await?;
         self.show("holdfast quota").await?;
         say("The second backup waits, until an administrator raises the limit.");
-        let raised = json!({ "spec": { "hard": { count: "10" } } });
-        self.show(&format!("patch quota backups -p '{raised}'")).await?;
+        let raised = json!({ "spec": { "hard": { count: "5" } } });
+        self.show(&format!("patch quota cap -p '{raised}'")).await?;
         during("backing up", scenario.succeeded("second")).await?;
         say("The waiting backup started by itself, and succeeded.");
         Ok(())
@@ -156,8 +156,11 @@ impl Wiki<'_> {
     }
 }
 
-fn init() -> String {
-    format!("holdfast init pvc://backups --engine {:?}", objects::engine()).to_lowercase()
+fn init() -> &'static str {
+    match objects::engine() {
+        Engine::Kopia | Engine::Unknown => "holdfast init pvc://backups",
+        Engine::Restic => "holdfast init pvc://backups --engine restic",
+    }
 }
 
 /// An application that runs as its own user.

@@ -56,7 +56,7 @@ impl Incident {
     pub async fn hold(&self, terminal: &Terminal) -> Result<()> {
         let Self { scenario, count, .. } = self;
         heading(&format!(
-            "2. In another namespace, a faulty controller deletes and re-creates a schedule with {count} backups."
+            "2. Elsewhere, a faulty controller deletes and re-creates a schedule with {count} backups."
         ));
         say("By default the backups would stay, but this schedule has onScheduleDelete: Delete.");
         scenario.delete_schedule(SCHEDULE).await?;

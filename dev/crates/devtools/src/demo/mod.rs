@@ -155,8 +155,8 @@ async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
     wiki.reach_quota().await?;
     wiki.roll_back().await?;
     wiki.recover().await?;
-    print_line(format!(
-        "\nAll checks passed. The six steps took {}.",
+    terminal::heading(&format!(
+        "All checks passed. The six steps took {}.",
         seconds(started.elapsed())
     ));
     Ok(())

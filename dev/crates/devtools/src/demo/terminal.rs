@@ -1,14 +1,18 @@
 //! Runs the demo's commands as a user would, and shows progress while the demo waits.
+//!
+//! The story goes to standard output. The set-up and all progress go to standard error, which a recording leaves out.
 
 use std::future::Future;
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
+use console::style;
 use holdfast_e2e::Lab;
 use holdfast_e2e::scenario::shell;
 
-use crate::progress::{ProgressStep, print_line};
+use crate::progress::ProgressStep;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -25,35 +29,36 @@ impl Terminal {
         shell(&self.lab, command, Some(&self.path)).await
     }
 
-    /// Prints a command, runs it and prints its standard output. Fails if the command does, or after ten minutes.
+    /// Prints a command, and runs it on the demo's own terminal. Fails if the command does, or after ten minutes.
     pub async fn show(&self, command: &str) -> Result<()> {
-        say(format!("$ {command}"));
-        // The spinner replaces the progress messages on standard error, which only a failure prints.
-        let finished = during(
-            "running",
-            tokio::time::timeout(COMMAND_TIMEOUT, self.run(command)),
-        )
-        .await;
-        let output = finished.with_context(|| format!("`{command}` timed out"))??;
-        for line in output.lines().filter(|line| !line.is_empty()) {
-            say(format!("  {line}"));
-        }
+        println!("\n{} {}", style("$").green(), style(command).green().bold());
+        let path = std::env::var("PATH").unwrap_or_default();
+        let mut child = tokio::process::Command::new("sh")
+            .args(["-c", command])
+            .env("KUBECONFIG", &self.lab.kubeconfig)
+            .env("PATH", format!("{}:{path}", self.path.display()))
+            .stdin(Stdio::null())
+            .spawn()
+            .context("cannot start sh")?;
+        let finished = tokio::time::timeout(COMMAND_TIMEOUT, child.wait()).await;
+        let status = finished.with_context(|| format!("`{command}` timed out"))??;
+        ensure!(status.success(), "`{command}` ended with {status}");
         Ok(())
     }
 }
 
 /// Prints the numbered heading of a step.
 pub fn heading(text: &str) {
-    print_line(format!("\n{text}"));
+    println!("\n{}", style(text).yellow().bold());
 }
 
 /// Prints a sentence of the story.
 pub fn say(text: impl AsRef<str>) {
-    print_line(format!("   {}", text.as_ref()));
+    println!("{}", style(text.as_ref()).cyan());
 }
 
 /// Shows `name` next to a spinner while awaiting `work`.
 pub async fn during<T>(name: &str, work: impl Future<Output = T>) -> T {
-    let _step = ProgressStep::start(format!("   {name}"));
+    let _step = ProgressStep::start(name);
     work.await
 }
