@@ -13,7 +13,7 @@
 use super::amount::{self, count_text, rounded_bytes};
 use super::capability::known;
 use super::ledger::{Estimate, Ledger};
-use super::record::{Application, Reason, Record};
+use super::record::{Application, Reason, Record, SNAPSHOT_STRATEGY};
 use super::reservations::Reservations;
 use super::usage::Usage;
 use super::{Dimension, Dimensions, string_enum};
@@ -450,6 +450,7 @@ fn check_limits(
                 reason: RejectReason::ExceededQuota,
                 // The figures are those in the ResourceQuota's status.
                 message: exceeded_message(
+                    request,
                     quota,
                     &exceeded,
                     (usage.used_count(), running),
@@ -486,8 +487,10 @@ fn check_limits(
     Decision::Admit(AdmitReason::WithinLimit)
 }
 
-/// Formats `exceeded quota: NAME, requested: …, used: …, limited: …`, with running backups in parentheses.
+/// Formats `exceeded quota: NAME, requested: …, used: …, limited: …`, with running backups in parentheses. A Snapshot
+/// waits instead of getting an API error, so its message is for people: `exceeded quota: NAME, with 2 of 2 backups used`.
 fn exceeded_message(
+    request: &Request,
     quota: &Quota,
     exceeded: &[Limit<'_>],
     (count, running): (i64, i64),
@@ -504,7 +507,7 @@ fn exceeded_message(
         Dimension::Count => "1".to_owned(),
         Dimension::Size => "unknown".to_owned(),
     });
-    let used = list(&|dimension, _| match dimension {
+    let used = |dimension: Dimension| match dimension {
         Dimension::Count if running > 0 => format!("{} (+{running} running)", count_text(count)),
         Dimension::Count => count_text(count),
         Dimension::Size if expected > 0 => format!(
@@ -513,11 +516,27 @@ fn exceeded_message(
             rounded_bytes(expected)
         ),
         Dimension::Size => rounded_bytes(size),
-    });
-    let limits = list(&|dimension, limit| match (dimension, amount::limit(limit)) {
+    };
+    let hard = |dimension: Dimension, limit: &str| match (dimension, amount::limit(limit)) {
         (Dimension::Size, Ok(bytes)) => rounded_bytes(bytes),
         (Dimension::Count, _) | (_, Err(_)) => limit.to_owned(),
-    });
+    };
+    if request.application.group == SNAPSHOT_STRATEGY.0 {
+        let amounts = exceeded.iter().map(|limit| {
+            let unit = match limit.dimension {
+                Dimension::Count => " backups",
+                Dimension::Size => "",
+            };
+            format!(
+                "{} of {}{unit}",
+                used(limit.dimension),
+                hard(limit.dimension, limit.value)
+            )
+        });
+        let amounts = amounts.collect::<Vec<_>>().join(" and ");
+        return format!("exceeded quota: {}, with {amounts} used", quota.name);
+    }
+    let (used, limits) = (list(&|dimension, _| used(dimension)), list(&hard));
     format!(
         "exceeded quota: {}, requested: {requested}, used: {used}, limited: {limits}",
         quota.name

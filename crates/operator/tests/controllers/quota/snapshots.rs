@@ -357,7 +357,7 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     let message = cluster.message("a");
     for part in [
         "The backup is waiting for the recycle bin",
-        "used: backups.cozystack.io/size=100,",
+        "with 100 of ",
         "One waiting backup starts at 20",
         "holdfast-approver",
         "kubectl holdfast purge s0-",
@@ -376,10 +376,7 @@ async fn backup_that_waits_because_of_a_pin_names_it_and_starts_after_unpinning(
     pin(true);
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
-    for part in [
-        "used: backups.cozystack.io/count=4,",
-        "kubectl patch kopiasnap s0 -n backup",
-    ] {
+    for part in ["with 4 of 3 backups used", "kubectl patch kopiasnap s0 -n backup"] {
         assert!(message.contains(part), "{part}: {message}");
     }
     pin(false);

@@ -21,10 +21,7 @@ async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
     limited.rotate().await?;
     let artifact = limited.orphan().await?;
     let message = limited.exceed().await?;
-    ensure!(
-        message.contains("limited: backups.cozystack.io/count=2"),
-        "{message}"
-    );
+    ensure!(message.contains("of 2 backups"), "{message}");
     let write_off = format!("kubectl-holdfast quota write-off {artifact} --yes");
     shell(&lab, &write_off, crate::cli::plugin()?.parent()).await?;
     limited.resume().await?;
