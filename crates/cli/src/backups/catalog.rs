@@ -2,18 +2,21 @@
 //! (`docs/design/history.md#complete-lists`).
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use anyhow::Result;
-use holdfast_api::ClusterRepository;
-use holdfast_api::listing::{Listing, UsableRepository};
+use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
 use holdfast_api::names::{REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY};
 use holdfast_api::repository::CatalogStatus;
+use holdfast_api::{ClusterRepository, Repository};
 use holdfast_cache::views::allows;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
+use kube::{Api, ResourceExt as _};
 
 use crate::client::any_object::AnyObject;
-use crate::client::connect::Connection;
+use crate::client::connect::{self, Connection, RequestInfo};
+use crate::client::text::printable;
 use crate::client::{failure, objects};
 
 /// The operator schedules a scan within this time when it removes a Snapshot and keeps the data. A later scan only
@@ -65,6 +68,92 @@ pub async fn usable_repositories(connection: &Connection) -> Result<Option<Vec<U
         found => found?,
     };
     Ok(found.and_then(|found| serde_json::from_str(found.data?.get(REPOSITORIES_KEY)?).ok()))
+}
+
+/// The repositories that a namespace can use and that the user may list. For `None`, all repositories. Also returns
+/// whether the user was forbidden to list ClusterRepositories.
+pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<(Vec<AnyObject>, bool)> {
+    let namespaced = objects::list::<Repository>(connection, scope, None).await?;
+    let mut all = namespaced
+        .into_iter()
+        .map(AnyObject::try_from)
+        .collect::<Result<Vec<_>>>()?;
+    let shared = match connect::list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
+        Ok(shared) => shared,
+        Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => return Ok((all, true)),
+        Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
+    };
+    let namespace = match scope {
+        Some(name) => Api::<Namespace>::all(connection.client.clone())
+            .get(name)
+            .await
+            .ok(),
+        None => None,
+    };
+    let labels = namespace.as_ref().map(|namespace| namespace.labels());
+    for repository in shared {
+        // A re-created namespace may lack the label that gave it access to its backups.
+        let has_backups = |name: &str| {
+            repository
+                .status
+                .iter()
+                .any(|status| awaiting_scan(status).contains_key(name))
+        };
+        if scope.is_none_or(|name| may_use(&repository, name, if has_backups(name) { None } else { labels }))
+        {
+            all.push(repository.try_into()?);
+        }
+    }
+    Ok((all, false))
+}
+
+/// A repository that has not listed all backups of a namespace.
+pub struct IncompleteList {
+    pub repository: String,
+    pub listing: Listing,
+}
+
+impl fmt::Display for IncompleteList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "repository {} has not listed all backups, so there may be newer ones, or ones with lost data. {}",
+            printable(&self.repository),
+            printable(self.listing.cause().unwrap_or_default())
+        )
+    }
+}
+
+/// The incomplete lists of the repositories that the connection's namespace may use, as far as the user can read them.
+pub async fn incomplete_lists(connection: &Connection) -> Vec<IncompleteList> {
+    let namespace = connection.namespace.as_str();
+    let (mut readable, is_forbidden) = repositories_of(connection, Some(namespace))
+        .await
+        .unwrap_or_default();
+    readable.retain(|repository| {
+        // No scan completes the list of a namespace that stays excluded.
+        let catalog = catalog(repository);
+        catalog.scan_due.is_some()
+            || !catalog
+                .unplaced_namespaces
+                .iter()
+                .any(|entry| entry.name == namespace && entry.not_allowed)
+    });
+    let mut all: Vec<_> = readable
+        .iter()
+        .map(|repository| (repository.name_any(), listing(repository, namespace)))
+        .collect();
+    if is_forbidden && let Ok(Some(hidden)) = usable_repositories(connection).await {
+        all.extend(
+            hidden
+                .into_iter()
+                .map(|repository| (repository.name, repository.listing)),
+        );
+    }
+    all.into_iter()
+        .filter(|(_, listing)| !listing.is_complete())
+        .map(|(repository, listing)| IncompleteList { repository, listing })
+        .collect()
 }
 
 /// Explains a `None` from [`usable_repositories`].

@@ -1,18 +1,14 @@
 //! Finds the Snapshots among which [`holdfast_core::restore::choose`] chooses a run of a policy.
 
 use anyhow::Result;
-use holdfast_api::listing::Listing;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::restore::Backup;
 use kube::ResourceExt as _;
 
-use crate::backups::catalog::{listing, usable_repositories};
 use crate::backups::snapshots;
-use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::text::printable;
 
 /// The Snapshots that may be chosen without being named: no safety backups and no inconsistent ones. They must be of
 /// one namespace.
@@ -66,25 +62,4 @@ pub async fn history(
         owner == Some(&name) && snapshots::is_of(snapshot, pvc, repository_name)
     });
     Ok(all)
-}
-
-/// The state of the namespace's list of backups in a repository, or `None` if the user cannot find out.
-pub async fn listing_in(connection: &Connection, repository: &RepositoryRef) -> Option<Listing> {
-    let name = &repository.name;
-    if let Ok(found) = AnyObject::named(connection, &format!("{}/{name}", repository.kind.as_str())).await {
-        return Some(listing(&found, &connection.namespace));
-    }
-    let usable = usable_repositories(connection).await.ok()??;
-    Some(usable.into_iter().find(|usable| usable.name == *name)?.listing)
-}
-
-/// A sentence that says why the Snapshot's repository has not listed all backups of the namespace, if that is known.
-pub async fn explain_incomplete_list(connection: &Connection, snapshot: &Snapshot) -> Option<String> {
-    let repository = snapshots::repository_ref(snapshot)?;
-    let listing = listing_in(connection, repository).await?;
-    Some(printable(&format!(
-        "Repository {} has not listed all backups, so there may be a newer one, or one with lost data. {}",
-        repository.name,
-        listing.cause()?
-    )))
 }

@@ -67,6 +67,11 @@ pub struct SelectedBackup {
 }
 
 impl SelectedBackup {
+    /// Whether the user has named one backup, as opposed to a policy or a PVC.
+    pub fn is_named(&self) -> bool {
+        self.proposed.is_none() && self.spec.source.from_policy.is_none()
+    }
+
     /// Like [`Self::read`], for a Snapshot that the user has not named.
     pub async fn propose(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
         Ok(Self {
@@ -77,8 +82,8 @@ impl SelectedBackup {
 
     /// Selects one Snapshot and looks up its policy. Fails if the backup is unreachable.
     pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
-        if let Some(cause) = snapshots::unreachable(snapshot) {
-            bail!("Snapshot {} is unreachable. {cause}", snapshot.name_any());
+        if snapshots::unreachable(snapshot).is_some() {
+            bail!("{}", snapshots::explain_unreachable(snapshot));
         }
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
         let stored = snapshot
@@ -235,7 +240,7 @@ impl Selection {
         };
         let choice = choice::choose(&all, self.at).pop();
         if choice.is_none() {
-            self.suggest_undelete(connection, &[pvc]).await;
+            self.explain_absence(connection, &all, &[pvc]).await?;
         }
         let choice = choice.with_context(|| {
             format!(
@@ -284,7 +289,7 @@ impl Selection {
             return current;
         };
         let Some(snapshot) = chosen.map(|chosen| chosen.backup.item) else {
-            self.suggest_undelete(connection, &[pvc]).await;
+            self.explain_absence(connection, &all, &[pvc]).await?;
             return current;
         };
         match current {
@@ -297,9 +302,20 @@ impl Selection {
     }
 
     /// Warns if the recycle bin has a matching backup of one of the PVCs. Call this if no Snapshot matches.
-    pub async fn suggest_undelete(&self, connection: &Connection, pvcs: &[&str]) {
+    ///
+    /// # Errors
+    /// If a matching Snapshot among `all` is unreachable.
+    pub async fn explain_absence(
+        &self,
+        connection: &Connection,
+        all: &[Snapshot],
+        pvcs: &[&str],
+    ) -> Result<()> {
         let entries = objects::list::<DeletedSnapshot>(connection, Some(&connection.namespace), None).await;
         for pvc in pvcs {
+            if let Some(backup) = snapshots::newer_unreachable(all, pvc, None, self.at) {
+                bail!("{}", snapshots::explain_unreachable(backup));
+            }
             let of_pvc = entries
                 .iter()
                 .flatten()
@@ -318,6 +334,7 @@ impl Selection {
                 ));
             }
         }
+        Ok(())
     }
 
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<SelectedBackup> {

@@ -116,6 +116,35 @@ pub fn unreachable(snapshot: &Snapshot) -> Option<&str> {
     (condition.status == "True").then_some(&condition.message)
 }
 
+/// The PVC's newest unreachable backup that started by `at`, unless the `chosen` backup is newer or of the same run.
+pub fn newer_unreachable<'a>(
+    all: &'a [Snapshot],
+    pvc_name: &str,
+    chosen: Option<&Snapshot>,
+    at: Option<Timestamp>,
+) -> Option<&'a Snapshot> {
+    let newest = all
+        .iter()
+        .filter(|backup| {
+            unreachable(backup).is_some() && pvc(backup) == Some(pvc_name) && !is_safety_backup(backup)
+        })
+        .filter(|backup| started(backup).zip(at).is_none_or(|(start, at)| start <= at))
+        .max_by_key(|backup| started(backup))?;
+    let is_newer = |chosen: &Snapshot| {
+        started(newest) > started(chosen) && (run(chosen).is_none() || run(chosen) != run(newest))
+    };
+    chosen.is_none_or(is_newer).then_some(newest)
+}
+
+/// Names an unreachable backup, and says how to reconnect its storage.
+pub fn explain_unreachable(snapshot: &Snapshot) -> String {
+    format!(
+        "{} is unreachable. {}",
+        describe(snapshot),
+        unreachable(snapshot).unwrap_or_default()
+    )
+}
+
 /// Whether the backup was taken before a rollback, of data that the user wanted to discard.
 pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
     snapshot.annotations().contains_key(names::SAFETY_BACKUP)

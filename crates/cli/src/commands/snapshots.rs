@@ -9,6 +9,7 @@ use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
+use crate::backups::catalog::incomplete_lists;
 use crate::backups::history::PvcHistory;
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
@@ -19,6 +20,7 @@ use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
 use crate::terminal::output::{self, Output, cell, fitted_table, note};
 use crate::terminal::style::{bytes, span};
+use crate::terminal::transcript;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -47,6 +49,11 @@ fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<
 }
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    if !args.scope.all_namespaces {
+        for list in incomplete_lists(connection).await {
+            transcript::warn(&list.to_string());
+        }
+    }
     let mut all: Vec<Snapshot> = args.scope.list(connection).await?;
     let wanted = match &args.policy {
         Some(name) => Some(BackupFilter::new(connection, name, all.iter().filter_map(policy)).await?),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use holdfast_api::Repository;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -16,10 +15,10 @@ use crate::commands::restore::all::describe::{self, Layout, Row};
 use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::storage::{Storage, StorageFlags};
-use crate::terminal::scan;
+use crate::terminal::choose;
 use crate::terminal::transcript::{SharedTranscript, recording};
 
-/// How long the page waits for the first scan of the namespace's repositories.
+/// How long the page waits for a scan of the namespace's repositories.
 const SCAN_LIMIT: Duration = Duration::from_secs(120);
 
 /// Renders the recovery plan of the request's namespace. Changes nothing in the cluster.
@@ -28,9 +27,11 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
     let connection = console.within(Some(namespace));
     let deadline = Instant::now().checked_add(SCAN_LIMIT);
     let transcript = SharedTranscript::default();
-    for repository in objects::list::<Repository>(&connection, Some(namespace), None).await? {
-        recording(transcript.clone(), scan::wait(&connection, repository, deadline)).await?;
-    }
+    recording(
+        transcript.clone(),
+        choose::wait_for_scan(&connection, None, deadline),
+    )
+    .await;
     let snapshots = objects::list(&connection, Some(namespace), None).await?;
     let objects = NamespaceObjects::read(&connection, snapshots).await?;
     let plan = Plan::new(&objects, None, clock::now());

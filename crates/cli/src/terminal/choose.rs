@@ -10,8 +10,8 @@ use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
 
+use crate::backups::catalog::incomplete_lists;
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
-use crate::backups::policy_runs::{explain_incomplete_list, listing_in};
 use crate::backups::selection::SelectedBackup;
 use crate::backups::snapshots::{self, argument, describe};
 use crate::client::connect::Connection;
@@ -23,40 +23,31 @@ use crate::terminal::transcript::{self, tell};
 /// How long a command waits for a scan. It then offers the newest backup that is listed.
 const MAX_WAIT: Duration = Duration::from_mins(5);
 
-/// Waits for a scan that may reveal a loss, unless the user has named all `sources`. Returns whether it has waited, in
-/// which case the caller selects its backups again.
+/// Waits for the scans that may reveal a backup or a loss, and warns about the lists that stay incomplete. Returns whether
+/// it has waited, in which case the caller selects its backups again. `repository` is the value of `--repository`.
 pub async fn wait_for_scan(
     connection: &Connection,
-    sources: &[SelectedBackup],
+    repository: Option<&str>,
     deadline: Option<Instant>,
 ) -> bool {
     let limit = Instant::now() + MAX_WAIT;
     let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-    let repositories =
-        sources.iter().filter_map(
-            |source| match (&source.proposed, &source.spec.source.from_policy) {
-                (Some(snapshot), _) => snapshots::repository_ref(snapshot),
-                (None, Some(_)) => source.spec.repository.as_ref().or(source
-                    .policy
-                    .as_ref()?
-                    .spec
-                    .repository_refs()
-                    .next()),
-                (None, None) => None,
-            },
-        );
     let mut has_waited = false;
-    for repository in repositories {
-        while Instant::now() < deadline && listing_in(connection, repository).await == Some(Listing::Pending)
-        {
-            if !has_waited {
-                tell!("Waiting for the repository to list the backups. To start at once, name a Snapshot.");
-                has_waited = true;
+    loop {
+        let mut lists = incomplete_lists(connection).await;
+        lists.retain(|list| repository.is_none_or(|name| name == list.repository));
+        if Instant::now() >= deadline || lists.iter().all(|list| list.listing != Listing::Pending) {
+            for list in lists {
+                transcript::warn(&list.to_string());
             }
-            sleep(Duration::from_secs(2)).await;
+            return has_waited;
         }
+        if !has_waited {
+            tell!("Waiting for the repository to list the backups. To start at once, name a Snapshot.");
+            has_waited = true;
+        }
+        sleep(Duration::from_secs(2)).await;
     }
-    has_waited
 }
 
 /// What a command does with its backups.
@@ -85,10 +76,8 @@ pub async fn review(
         return Ok(());
     }
     // Before the Snapshots are read, because a scan can end at any time.
-    let mut gap = None;
-    for snapshot in sources.iter().flat_map(|source| &source.proposed) {
-        gap = gap.or(explain_incomplete_list(connection, snapshot).await);
-    }
+    let lists = incomplete_lists(connection).await;
+    let mut is_in_doubt = false;
     let namespace = Some(connection.namespace.as_str());
     let all = objects::list::<Snapshot>(connection, namespace, None).await?;
     // Without these objects, the backups alone still show a loss.
@@ -108,6 +97,13 @@ pub async fn review(
         .filter_map(|newest| Some((snapshots::pvc(newest)?, &**newest)))
     {
         let history = PvcHistory::new(pvc, &all, &pvcs, &policies);
+        is_in_doubt |= lists
+            .iter()
+            .any(|list| snapshots::repository(newest) == Some(list.repository.as_str()));
+        if let Some(newer) = snapshots::newer_unreachable(&all, pvc, Some(newest), at) {
+            transcript::warn(&format!("the newer {}", snapshots::explain_unreachable(newer)));
+            is_in_doubt = true;
+        }
         let replacement = history.replacement(newest, at);
         if let Some(earlier) = replacement {
             tell!(
@@ -123,11 +119,14 @@ pub async fn review(
         .iter()
         .map(|(history, backup)| (history, *backup))
         .collect();
-    if let Some(gap) = &gap {
-        transcript::warn(gap);
+    // A command that writes has warned at the end of its wait.
+    if matches!(access, Access::Read) {
+        for list in lists {
+            transcript::warn(&list.to_string());
+        }
     }
     match (access, Candidates::find(&proposed)) {
-        (Access::Write { yes, command }, None) if gap.is_some() => {
+        (Access::Write { yes, command }, None) if is_in_doubt => {
             chosen.extend(proposed.iter().map(|(history, backup)| (history.pvc, *backup)));
             let backups: Vec<_> = chosen.values().copied().collect();
             confirm_newest_listed(&backups, yes, command(&backups))?;
@@ -165,14 +164,15 @@ pub async fn review(
     Ok(())
 }
 
-/// An incomplete list can hide a loss, so the user chooses these `backups` by an answer, or by the `command` that names them.
+/// An unlisted or unreachable backup may be the right one, so the user chooses these `backups` by an answer, or by the
+/// `command` that names them.
 fn confirm_newest_listed(backups: &[&Snapshot], yes: bool, command: Command) -> Result<()> {
     let description = format!("the newest listed backup, {}", summary(backups));
     if !yes && prompt::is_possible() && prompt::ask(&format!("Use {description}?"))? {
         return Ok(());
     }
     let message = format!(
-        "nothing was changed, because the list of backups is incomplete. To restore now, name the backup:\n    {}",
+        "nothing was changed, because another backup may be the right one. To restore now, name the backup:\n    {}",
         command.comment(description)
     );
     Err(failure(Code::NotConfirmed, message))

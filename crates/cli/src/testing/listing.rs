@@ -178,3 +178,17 @@ async fn backups_of_a_deleted_schedule_are_being_listed_and_hold_no_expiry() {
     env.advance("2m").await;
     assert!(!env.ok("status").await.text.contains("Being listed"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn restore_waits_for_a_pvc_that_has_no_snapshot_yet() {
+    let env = without_shop().await;
+    env.set_fault(Op::List, Fault::Stall);
+    env.add_namespace("shop");
+    env.settle().await;
+    env.confine_to("shop");
+    env.ok("snapshots").await.assert_has("has not listed all backups");
+    tokio::join!(env.ok("restore pvc/data"), async {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        env.clear_faults();
+    });
+}

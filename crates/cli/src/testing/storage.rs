@@ -335,3 +335,20 @@ async fn doctor_reconnects_the_repository_that_a_policy_names() {
     let health = env.get("snapshotpolicies/wiki")["status"]["health"].to_string();
     assert!(!health.contains("NoBackup"), "{health}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_command_passes_over_an_unreachable_backup_or_waits_for_it() {
+    let env = TestEnv::protected().await;
+    connect(&env, NEW, bucket("other")).await;
+    point_policy_at(&env, NEW).await;
+    back_up(&env, "v2").await;
+    env.delete("deployments/wiki");
+    delete(&env, PVC).await;
+    for repository in [NEW, NAS] {
+        delete(&env, repository).await;
+        for line in ["restore wiki", "restore pvc/data", "restore --all --yes"] {
+            assert_ne!(env.run(line).await.assert_has("--existing").code, 0);
+        }
+    }
+    assert!(env.get(PVC).is_null());
+}

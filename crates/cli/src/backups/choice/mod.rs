@@ -62,7 +62,7 @@ impl<'a> Choice<'a> {
     pub fn commands(&self, namespace: &str, exists: bool) -> String {
         let others = self.doubts.iter().filter_map(|doubt| match doubt {
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
-            Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) => None,
+            Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) | Doubt::Unreachable(_) => None,
         });
         let mut text = String::new();
         for (snapshot, label) in [(self.snapshot, "the backup in the plan")]
@@ -99,12 +99,15 @@ pub enum Doubt<'a> {
     OtherIdentity(&'a Snapshot),
     /// The backup has this hostname, while those of other PVCs have the namespace's.
     OtherHostname(&'a str),
+    /// This backup is newer, but no repository object can read it.
+    Unreachable(&'a Snapshot),
 }
 
 impl fmt::Display for Doubt<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Retired => f.write_str("The PVC was retired: a user has accepted that it is gone."),
+            Self::Unreachable(newer) => write!(f, "The newer {}", snapshots::explain_unreachable(newer)),
             Self::Ended(others) => write!(
                 f,
                 "The PVC may have been retired: other PVCs were backed up until {others:.0}."
@@ -144,6 +147,10 @@ pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
         return Vec::new();
     };
     let mut choices: Vec<_> = policies.values().flat_map(|pvcs| of_policy(pvcs, last)).collect();
+    for choice in &mut choices {
+        let newer = snapshots::newer_unreachable(all, choice.pvc, Some(choice.snapshot), at);
+        choice.doubts.extend(newer.map(Doubt::Unreachable));
+    }
     choices.sort_by_key(|choice| choice.pvc);
     choices
 }

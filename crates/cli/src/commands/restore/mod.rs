@@ -103,12 +103,19 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 /// Names the backup's Snapshot where that spares the operator a Job. A printed manifest keeps naming the policy, so that
 /// it stays valid after retention has pruned the Snapshot.
 async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedBackup> {
-    let mut source = args.backup.resolve(connection).await?;
+    let mut source = args.backup.resolve(connection).await;
     if args.flags.dry_run.is_none()
-        && choose::wait_for_scan(connection, std::slice::from_ref(&source), args.flags.deadline()).await
+        && !source.as_ref().is_ok_and(SelectedBackup::is_named)
+        && choose::wait_for_scan(
+            connection,
+            args.backup.repository.as_deref(),
+            args.flags.deadline(),
+        )
+        .await
     {
-        source = args.backup.resolve(connection).await?;
+        source = args.backup.resolve(connection).await;
     }
+    let mut source = source?;
     let command = &|backups: &[&Snapshot]| args.with_backups(backups).namespace(&connection.namespace);
     let access = match args.flags.dry_run {
         Some(_) => Access::Read,

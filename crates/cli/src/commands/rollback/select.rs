@@ -44,10 +44,21 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
         others,
         ..
     } = args;
-    let mut sources = backups(connection, selection).await?;
-    if wait_for_scan(connection, &sources, args.timeout.and_then(submit::deadline)).await {
-        sources = backups(connection, selection).await?;
+    let mut sources = backups(connection, selection).await;
+    let is_named = sources
+        .as_ref()
+        .is_ok_and(|sources| sources.iter().all(SelectedBackup::is_named));
+    if !is_named
+        && wait_for_scan(
+            connection,
+            selection.repository.as_deref(),
+            args.timeout.and_then(submit::deadline),
+        )
+        .await
+    {
+        sources = backups(connection, selection).await;
     }
+    let mut sources = sources?;
     for name in others {
         sources.extend(backups(connection, &Selection::named(name)).await?);
     }
@@ -150,7 +161,7 @@ async fn of_one_run(
     current.retain(|backup| pvcs.contains(&backup.volume));
     let runs = group_into_runs(&current, selection.at);
     if runs.is_empty() {
-        selection.suggest_undelete(connection, &pvcs).await;
+        selection.explain_absence(connection, &all, &pvcs).await?;
     }
     let newest = runs.first().with_context(|| {
         format!("no run of SnapshotPolicy {name}{by} has a backup of its PVCs. Nothing was changed")

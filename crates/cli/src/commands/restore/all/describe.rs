@@ -212,7 +212,7 @@ pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
         namespace: plan.name(),
         pvc,
         action: "leave out",
-        remarks: vec![no_choice(plan.name())],
+        remarks: vec![no_choice(plan, pvc)],
         ..Row::default()
     });
     plan.steps
@@ -223,11 +223,14 @@ pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
 }
 
 /// Says why no backup of a PVC can be chosen, and what to do.
-pub fn no_choice(namespace: &str) -> String {
+pub fn no_choice(plan: &Plan<'_>, pvc: &str) -> String {
+    if let Some(backup) = snapshots::newer_unreachable(&plan.objects.snapshots, pvc, None, None) {
+        return format!("Its backup {}", snapshots::explain_unreachable(backup));
+    }
     format!(
         "No backup can be chosen: each is later than --at, a safety backup, inconsistent, missing or being deleted. To \
          list them, run `{}`.",
-        Command::new("snapshots").namespace(namespace)
+        Command::new("snapshots").namespace(plan.name())
     )
 }
 

@@ -8,7 +8,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_api::catalog::{
     ALL_NAMESPACES, ForeignSnapshots, UnplacedNamespace, UnplacedOmitted, UnplacedPvc,
 };
-use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
+use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
 use holdfast_core::units;
@@ -18,10 +18,10 @@ use kube::{Api, ResourceExt as _};
 use tokio::time::{Instant, sleep};
 
 use super::tally::{Subject, Tally};
-use crate::backups::catalog::{catalog, listing, may_use, unconfirmed, usable_repositories};
+use crate::backups::catalog::{catalog, listing, repositories_of, unconfirmed, usable_repositories};
 use crate::backups::{runs, snapshots};
 use crate::client::any_object::AnyObject;
-use crate::client::connect::{self, Connection, RequestInfo};
+use crate::client::connect::{Connection, RequestInfo};
 use crate::client::failure::{Code, failure};
 use crate::client::text::{printable, some_of};
 use crate::client::{clock, objects};
@@ -541,43 +541,6 @@ pub fn is_in(backup: &Snapshot, repository: &AnyObject) -> bool {
     }) && repository
         .namespace()
         .is_none_or(|namespace| Some(namespace) == backup.namespace())
-}
-
-/// The repositories that a namespace can use and that the user may list. For `None`, all repositories. Also returns
-/// whether the user was forbidden to list ClusterRepositories.
-async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<(Vec<AnyObject>, bool)> {
-    let namespaced = objects::list::<Repository>(connection, scope, None).await?;
-    let mut all = namespaced
-        .into_iter()
-        .map(AnyObject::try_from)
-        .collect::<Result<Vec<_>>>()?;
-    let shared = match connect::list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
-        Ok(shared) => shared,
-        Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => return Ok((all, true)),
-        Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
-    };
-    let namespace = match scope {
-        Some(name) => Api::<Namespace>::all(connection.client.clone())
-            .get(name)
-            .await
-            .ok(),
-        None => None,
-    };
-    let labels = namespace.as_ref().map(|namespace| namespace.labels());
-    for repository in shared {
-        // A re-created namespace may lack the label that gave it access to its backups.
-        let has_backups = |name: &str| {
-            repository
-                .status
-                .iter()
-                .any(|status| awaiting_scan(status).contains_key(name))
-        };
-        if scope.is_none_or(|name| may_use(&repository, name, if has_backups(name) { None } else { labels }))
-        {
-            all.push(repository.try_into()?);
-        }
-    }
-    Ok((all, false))
 }
 
 /// Whether the namespace exists. A user who may not read it cannot create it either, so it then counts as existing.

@@ -55,7 +55,7 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
             }
         }
         for pvc in &plan.without_choice {
-            tally.fail(Subject::Pvc(namespace, pvc), describe::no_choice(namespace));
+            tally.fail(Subject::Pvc(namespace, pvc), describe::no_choice(plan, pvc));
         }
         if !plan.other_paths.is_empty() {
             let reason = format!(
