@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use holdfast_api::names;
 use holdfast_api::repository::CatalogStatus;
-use holdfast_api::{Repository, names};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
@@ -20,13 +20,6 @@ use crate::client::failure::is_forbidden;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
-
-/// Calls [`wait_for`] for a Repository.
-pub async fn wait(connection: &Connection, repository: Repository, deadline: Option<Instant>) -> Result<()> {
-    wait_for(connection, repository.try_into()?, deadline)
-        .await
-        .map(drop)
-}
 
 /// Waits until the first scan and any imminent one have ended or cannot start. Warns if backups may still lack their
 /// objects. Returns whether it had to wait.

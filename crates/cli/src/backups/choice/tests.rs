@@ -31,6 +31,7 @@ fn chosen(all: &[Snapshot], at: Option<&str>) -> Vec<String> {
                 Doubt::Retired => " retired".to_owned(),
                 Doubt::Ended(_) => " ended".to_owned(),
                 Doubt::OtherIdentity(other) => format!(" or {}", other.name_any()),
+                Doubt::Unreachable(_) => " unreachable".to_owned(),
                 Doubt::OtherHostname(_) => " foreign".to_owned(),
             });
             choice.snapshot.name_any() + &doubts.collect::<String>()
