@@ -29,8 +29,6 @@ pub struct UsableRepository {
     pub writable: bool,
     /// Whether its Jobs run in the operator's namespace.
     pub central_movers: bool,
-    /// Whether it allows copies of its Secrets.
-    pub credential_projection: bool,
     /// Whether the namespace's backups all have Snapshots.
     pub listing: Listing,
 }

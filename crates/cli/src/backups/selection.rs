@@ -559,7 +559,7 @@ pub async fn prefer_policy(connection: &Connection, source: &mut SelectedBackup)
         return Ok(());
     };
     let snapshot: Snapshot = objects::get(connection, &named.name).await?;
-    if snapshots::is_default_candidate(&snapshot) {
+    if snapshots::is_usable(&snapshot) {
         let selection = Selection {
             source: format!("policy/{}", policy.name_any()),
             at: Some(parse_at(&format!("{:.0}", choice::started(&snapshot)))?),

@@ -168,7 +168,7 @@ pub fn is_inconsistent(snapshot: &Snapshot) -> bool {
 }
 
 /// See [`SnapshotView::is_usable`].
-pub fn is_default_candidate(snapshot: &Snapshot) -> bool {
+pub fn is_usable(snapshot: &Snapshot) -> bool {
     view_of(snapshot).is_ok_and(|view| view.is_usable())
 }
 

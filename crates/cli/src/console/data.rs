@@ -194,7 +194,7 @@ impl Data {
         let live = self.listing.snapshots.iter().filter_map(|snapshot| {
             let stored = snapshot.status.as_ref()?.snapshot.as_ref()?;
             Some(Readable {
-                source: format!("snapshot/{}", snapshot.name_any()),
+                source: snapshots::argument(snapshot),
                 id: stored.kopia_snapshot_id.clone(),
                 started: snapshots::started(snapshot),
                 series: format!(

@@ -292,10 +292,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
                 .collect::<Vec<_>>(),
         )
     };
-    let newest = good
-        .iter()
-        .copied()
-        .find(|backup| snapshots::is_default_candidate(backup));
+    let newest = good.iter().copied().find(|backup| snapshots::is_usable(backup));
     let newest = pvc
         .and_then(|pvc| data.history(pvc).replacement(newest?, None))
         .or(newest);

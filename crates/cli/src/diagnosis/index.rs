@@ -31,19 +31,15 @@ impl<'a> Index<'a> {
             .objects
             .iter()
             .map(|object| (object.object_name(), object));
-        let unreachable = inventory.iter::<Snapshot>().filter_map(|snapshot| {
-            let cause = snapshots::unreachable(snapshot)?;
-            let namespace = snapshot.metadata.namespace.as_deref();
-            Some((
-                ObjectName::new::<PersistentVolumeClaim>(namespace, snapshots::pvc(snapshot)?),
-                cause,
-            ))
-        });
+        let mut unreachable = BTreeMap::new();
         let mut backups = BTreeMap::<_, Vec<_>>::new();
         for snapshot in inventory.iter::<Snapshot>() {
             if let Some(name) = snapshots::pvc(snapshot) {
                 let pvc =
                     ObjectName::new::<PersistentVolumeClaim>(snapshot.metadata.namespace.as_deref(), name);
+                if let Some(cause) = snapshots::unreachable(snapshot) {
+                    unreachable.insert(pvc.clone(), cause);
+                }
                 backups.entry(pvc).or_default().push(snapshot);
             }
         }
@@ -53,7 +49,7 @@ impl<'a> Index<'a> {
             .filter_map(|pvc| Some((ObjectName::of(pvc), ScheduledBackups::of(&pvc.metadata)?)));
         Self {
             scheduled: scheduled.collect(),
-            unreachable: unreachable.collect(),
+            unreachable,
             inventory,
             objects: objects.collect(),
             backups,

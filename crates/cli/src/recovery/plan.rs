@@ -313,7 +313,7 @@ impl<'a> Plan<'a> {
         let has_ended = |choice: &&Choice<'_>| {
             // After a loss, the backups went on although an earlier one was chosen.
             let backups = self.objects.snapshots.iter().filter(|snapshot| {
-                snapshots::pvc(snapshot) == Some(choice.pvc) && snapshots::is_default_candidate(snapshot)
+                snapshots::pvc(snapshot) == Some(choice.pvc) && snapshots::is_usable(snapshot)
             });
             let latest = backups
                 .filter_map(snapshots::started)

@@ -128,12 +128,28 @@ async fn restore_of_the_newer_data_leaves_the_loss_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn populator_takes_the_newer_data_and_leaves_the_loss_open() {
-    let env = reinstalled(&["data"]).await;
-    env.delete(DATA);
-    populate(&env, "data").await;
-    assert_eq!(files(&env, "data"), "fresh");
-    assert_loss_outlasts_retention(&env).await;
+async fn populator_takes_the_newer_data_and_leaves_the_loss_open_unless_it_is_accepted() {
+    for is_accepted in [false, true] {
+        let env = reinstalled(&["data"]).await;
+        if is_accepted {
+            env.ok("accept pvc/data").await;
+            env.settle().await;
+        }
+        env.delete(DATA);
+        populate(&env, "data").await;
+        assert_eq!(files(&env, "data"), "fresh");
+        let conditions = env.list("restores")[0]["status"]["conditions"].to_string();
+        assert_eq!(
+            conditions.contains("has earlier data"),
+            !is_accepted,
+            "{conditions}"
+        );
+        if is_accepted {
+            env.ok("doctor").await;
+        } else {
+            assert_loss_outlasts_retention(&env).await;
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

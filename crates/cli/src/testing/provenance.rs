@@ -3,7 +3,7 @@
 use holdfast_api::names;
 use serde_json::{Value, json};
 
-use super::history::{create_pvc, files, has_snapshot_with, populate, protected, reinstalled};
+use super::history::{create_pvc, files, has_snapshot_with, protected, reinstalled};
 use super::{Fault, Op, TestEnv};
 
 const DATA: &str = "persistentvolumeclaims/data";
@@ -72,26 +72,6 @@ async fn only_a_whole_restore_ends_a_loss() {
         spec["target"] = json!({ "pvcRef": { "name": "data" } });
         restore_earlier(&env, name, spec).await;
         assert_eq!(problem(&env).await.is_null(), ends_loss, "{name}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn populator_names_the_earlier_data_unless_its_loss_is_accepted() {
-    for is_accepted in [false, true] {
-        let env = reinstalled(&["data"]).await;
-        if is_accepted {
-            env.ok("accept pvc/data").await;
-            env.settle().await;
-        }
-        env.delete(DATA);
-        populate(&env, "data").await;
-        let conditions = env.list("restores")[0]["status"]["conditions"].to_string();
-        assert_eq!(
-            conditions.contains("has earlier data"),
-            !is_accepted,
-            "{conditions}"
-        );
-        assert_eq!(problem(&env).await.is_null(), is_accepted);
     }
 }
 

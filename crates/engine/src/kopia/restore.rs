@@ -7,7 +7,7 @@ use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::metadata_diff::Entry;
 use super::prefetch::Prefetcher;
 use super::resume::{self, Finished};
-use super::unchanged::KnownFiles;
+use super::unchanged::{KnownFiles, is_system_directory};
 use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
@@ -15,7 +15,7 @@ use crate::files::FileKind;
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable, set_access};
 use crate::{
     Attempt, EngineError, ErrorClass, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions,
-    RestorePlan, Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
+    RestorePlan, Restored, Skipped, SnapshotInfo,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
@@ -157,7 +157,7 @@ fn read_only_entries(to: &Path, files: bool) -> HashSet<PathBuf> {
             if (is_dir || files) && entry.metadata().is_ok_and(|meta| meta.mode() & 0o200 == 0) {
                 found.insert(path.clone());
             }
-            if is_dir && !SYSTEM_DIRECTORIES.iter().any(|name| path == Path::new(name)) {
+            if is_dir && !is_system_directory(&path) {
                 pending.push(path);
             }
         }

@@ -71,7 +71,7 @@ fn directory_state(root: &Path, directory: &Path) -> io::Result<(u128, Vec<PathB
     Ok((state, subdirectories))
 }
 
-fn is_system_directory(path: &Path) -> bool {
+pub(super) fn is_system_directory(path: &Path) -> bool {
     SYSTEM_DIRECTORIES.iter().any(|name| path == Path::new(name))
 }
 

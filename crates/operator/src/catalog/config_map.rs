@@ -61,7 +61,6 @@ fn describe(view: &RepositoryView, namespace: &str) -> UsableRepository {
         name: view.key.name().to_owned(),
         writable: !view.is_read_only(),
         central_movers: view.central,
-        credential_projection: view.allows_projection,
         listing: Listing::of(&view.status, namespace),
     }
 }

@@ -177,14 +177,14 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
             None => restore::choose(&backups, &[series.pvc], None, 0)?.pop()?,
         };
         let snapshot = chosen.backup.item;
-        let is_foreign = has_own_hostname(last) && !has_own_hostname(snapshot);
+        let has_other_hostname = has_own_hostname(last) && !has_own_hostname(snapshot);
         let doubts = [
             match snapshots::is_retired(snapshot) {
                 true => Some(Doubt::Retired),
                 false => (!is_current).then(|| Doubt::Ended(started(last))),
             },
             series.other_identity.map(Doubt::OtherIdentity),
-            is_foreign.then(|| Doubt::OtherHostname(owner(snapshot).1)),
+            has_other_hostname.then(|| Doubt::OtherHostname(owner(snapshot).1)),
         ];
         Some(Choice {
             pvc: series.pvc,

@@ -513,7 +513,7 @@ async fn in_former_repositories(
     };
     let mut all = selection.history(connection, policy).await.unwrap_or_default();
     all.retain(|snapshot| {
-        snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_default_candidate(snapshot)
+        snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_usable(snapshot)
     });
     let former = |snapshot| policy_runs::former_repository(snapshot, policy);
     let read = all

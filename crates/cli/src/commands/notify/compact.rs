@@ -53,7 +53,7 @@ fn group(object: &AnyObject) -> Option<String> {
         object.decoding_error().is_some(),
         (object.policy_name(), pvc_of(object), object.repository_ref()),
         snapshot.and_then(snapshots::path),
-        snapshot.map(|s| (snapshots::is_default_candidate(s), choice::has_own_hostname(s))),
+        snapshot.map(|s| (snapshots::is_usable(s), choice::has_own_hostname(s))),
         object.snapshot_phase(),
         object.meta().deletion_timestamp.is_some(),
         conditions

@@ -206,10 +206,7 @@ impl Backups {
         let unlisted = this.missing().into_iter().map(|namespace| namespace.start_time);
         this.newest = unlisted.max().unwrap_or_default();
         for (namespace, backups) in &this.snapshots {
-            for backup in backups
-                .iter()
-                .filter(|backup| snapshots::is_default_candidate(backup))
-            {
+            for backup in backups.iter().filter(|backup| snapshots::is_usable(backup)) {
                 let start = snapshots::started(backup).unwrap_or_default();
                 this.newest = this.newest.max(start);
                 if let Some(pvc) = snapshots::pvc(backup) {
