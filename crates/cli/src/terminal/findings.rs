@@ -45,14 +45,12 @@ pub fn affected(finding: &Finding, is_complete: bool) -> Option<String> {
     Some(format!("  Also affects: {names}"))
 }
 
-/// Groups findings by their reason and severity, in the order of each reason's first finding.
+/// Groups findings by their reason, cause and severity, in the order of each group's first finding.
 pub fn by_reason<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Vec<&'a Finding>> {
+    let key = |finding: &Finding| (finding.reason.clone(), finding.cause, finding.severity);
     let mut groups = Vec::<Vec<&Finding>>::new();
     for finding in findings {
-        match groups
-            .iter_mut()
-            .find(|group| (&group[0].reason, group[0].severity) == (&finding.reason, finding.severity))
-        {
+        match groups.iter_mut().find(|group| key(group[0]) == key(finding)) {
             Some(group) => group.push(finding),
             None => groups.push(vec![finding]),
         }

@@ -160,6 +160,10 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
     let mut finding = Finding::new(Warning, &first, Reason::PvcNotProtected, &message)
         .with((!has_repository).then(|| Step::new(init, init_note)))
         .with([protect.scope(scope).into(), accept(&first)]);
+    if pvcs.len() > NAMED {
+        let list = Command::new("status -o wide").scope(scope);
+        finding = finding.with([Step::new(list, "names them all")]);
+    }
     finding.similar = pvcs.len() - 1;
     Some(finding)
 }
