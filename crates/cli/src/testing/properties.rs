@@ -68,6 +68,8 @@ struct Model {
     is_half_restored: bool,
     last_backup_failed: bool,
     lacks_policy: bool,
+    /// A reinstalled application was backed up since the wanted data was.
+    has_unwanted_backup: bool,
     backups_are_deleted: bool,
 }
 
@@ -102,7 +104,12 @@ impl Model {
                 1,
                 self.volume != Volume::DeletedWithNamespace && can_lose,
             ),
-            (Event::Reinstall, 2, is_whole && can_lose),
+            // This model has one loss at a time. That of `losses` has several.
+            (
+                Event::Reinstall,
+                2,
+                is_whole && can_lose && !self.has_unwanted_backup,
+            ),
             (
                 Event::Restore,
                 if self.errors().is_empty() { 1 } else { 4 },
@@ -133,6 +140,7 @@ impl Model {
             }
             Event::Backup | Event::Night => {
                 self.lacks_policy = false;
+                self.has_unwanted_backup |= self.volume == Volume::Reinstalled;
                 self.last_backup_failed = self.is_half_restored;
             }
             Event::FailedBackup => self.last_backup_failed = true,
@@ -155,7 +163,7 @@ impl Model {
                 self.is_half_restored = false;
             }
             Event::FailedRestore => self.is_half_restored = true,
-            Event::Accept => self.is_accepted = true,
+            Event::Accept => (self.is_accepted, self.has_unwanted_backup) = (true, false),
             Event::DeleteBackups => self.backups_are_deleted = true,
             Event::Undelete => self.backups_are_deleted = false,
         }
@@ -326,27 +334,29 @@ fn reasons(findings: &Value) -> BTreeSet<String> {
         .collect()
 }
 
-async fn assert_reports(env: &TestEnv, expected: &BTreeSet<String>) {
+async fn assert_reports(env: &TestEnv, model: &Model) {
     let metrics = env.metrics();
     let series = metrics
         .lines()
         .filter(|line| line.starts_with("kopiur_pvc_problem{") && line.contains("level=\"error\""));
     let gauge = series.filter_map(|line| line.split_once("reason=\"")?.1.split('"').next());
-    assert_eq!(
-        gauge.map(str::to_owned).collect::<BTreeSet<_>>(),
-        *expected,
-        "the gauge"
-    );
+    let gauge: BTreeSet<_> = gauge.map(str::to_owned).collect();
+    // Stopped backups are a warning at first, and the model has no clock.
+    let is_stop =
+        |reason: &str| model.lacks_policy && model.exists() && reason == Reason::BackupsStopped.as_str();
+    let mut expected = model.errors();
+    expected.extend(gauge.iter().filter(|reason| is_stop(reason.as_str())).cloned());
+    assert_eq!(gauge, expected, "the gauge");
 
     let doctor = env.run("doctor -A -o json").await;
     let findings = &serde_json::from_str::<Value>(&doctor.stdout).unwrap()["findings"];
-    assert_eq!(reasons(findings), *expected, "doctor");
+    assert_eq!(reasons(findings), expected, "doctor");
     assert_eq!(doctor.code == 0, expected.is_empty(), "the exit code of doctor");
 
     let status: Value = serde_json::from_str(&env.ok("status -A -o json").await.stdout).unwrap();
-    assert_eq!(reasons(&status["problems"]), *expected, "status");
+    assert_eq!(reasons(&status["problems"]), expected, "status");
     for state in items(&status["pvcs"]).map(|row| text(&row["state"])) {
-        let is_fine = ["Healthy", "Retired"].contains(&state);
+        let is_fine = ["Healthy", "Retired"].contains(&state) || is_stop(state);
         assert!(
             expected.contains(state) || (is_fine && expected.is_empty()),
             "status shows {state}"
@@ -389,7 +399,7 @@ async fn check(history: &[(Event, Noise)]) {
         // The scan that follows a deletion or a restart starts after 45 seconds.
         tokio::time::sleep(std::time::Duration::from_mins(1)).await;
         env.settle().await;
-        assert_reports(&env, &model.errors()).await;
+        assert_reports(&env, &model).await;
     }
 }
 
@@ -429,7 +439,13 @@ fn pvc_that_was_emptied_days_before_its_deletion_is_not_taken_for_retired() {
 #[test]
 fn namespace_without_a_policy_is_missed_although_the_operator_restarts() {
     check_events(
-        &[Event::DeleteNamespace, Event::Reinstall, Event::DeleteNamespace],
+        &[
+            Event::DeleteNamespace,
+            Event::Reinstall,
+            Event::DeleteNamespace,
+            Event::Accept,
+            Event::Reinstall,
+        ],
         Noise::Restart,
     );
 }

@@ -3,7 +3,9 @@
 use holdfast_api::names;
 use serde_json::{Value, json};
 
-use super::history::{create_pvc, files, has_snapshot_with, protected, reinstalled};
+use super::history::{
+    EARLIER, create_pvc, files, has_snapshot_with, offered, populate, protected, reinstalled,
+};
 use super::{Fault, Op, TestEnv};
 
 const DATA: &str = "persistentvolumeclaims/data";
@@ -73,6 +75,44 @@ async fn only_a_whole_restore_ends_a_loss() {
         restore_earlier(&env, name, spec).await;
         assert_eq!(problem(&env).await.is_null(), ends_loss, "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_is_remembered_although_the_pvc_is_deleted_before_its_next_backup() {
+    for (line, deleted) in [
+        ("rollback wiki --yes --no-safety-backup", DATA),
+        ("rollback wiki --yes", "namespaces/shop"),
+    ] {
+        let env = reinstalled(&["data"]).await;
+        let spec = env.get("snapshotpolicies/wiki")["spec"].take();
+        let output = env.run(line).await;
+        env.ok(offered(&output, EARLIER)[0]).await;
+        env.settle().await;
+        env.delete(deleted);
+        env.advance("2m").await;
+        env.add_namespace("shop");
+        env.put("snapshotpolicies/wiki", json!({ "spec": spec }));
+        populate(&env, "data").await;
+        env.advance("5m").await;
+        assert_eq!(files(&env, "data"), "v1", "{line}");
+        assert_ne!(problem(&env).await, "PvcRecreated", "{line}");
+
+        env.delete(DATA);
+        env.ok("restore wiki").await;
+        assert_eq!(files(&env, "data"), "v1", "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepted_drop_in_size_is_remembered_although_the_pvc_is_deleted() {
+    let env = protected(&["data"]).await;
+    env.set_files("data", &[("small", 1 << 20)]);
+    env.ok("backup wiki").await;
+    env.settle().await;
+    env.ok("accept pvc/data --always").await;
+    env.delete(DATA);
+    env.ok("restore wiki").await;
+    assert_eq!(files(&env, "data"), "small");
 }
 
 #[tokio::test(start_paused = true)]

@@ -217,6 +217,39 @@ async fn populator_takes_the_newest_backup_of_a_policy_that_has_moved() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn populator_leaves_no_volume_empty_while_a_former_repository_is_being_listed() {
+    let env = TestEnv::protected().await;
+    connect(&env, NEW, bucket("other")).await;
+    point_policy_at(&env, NEW).await;
+    let spec = env.get("snapshotpolicies/wiki")["spec"].take();
+    env.set_fault(Op::List, Fault::Stall);
+    delete(&env, "snapshotpolicies/wiki").await;
+    assert!(env.names("snapshots").is_empty());
+    env.put("snapshotpolicies/wiki", json!({ "spec": spec }));
+    recreate_with_populator(&env).await;
+    env.clear_faults();
+    env.advance("20m").await;
+    assert!(env.files("data").contains_key("v1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sizes_of_pruned_backups_outlast_a_rename() {
+    let env = TestEnv::protected().await;
+    let first = env.names("snapshots").remove(0);
+    env.set_files("data", &[]);
+    env.ok("backup wiki").await;
+    env.ok("backup wiki").await;
+    keep_only_latest(&env).await;
+    let sizes = || env.get("snapshotpolicies/wiki")["status"]["retention"]["sizes"][0]["recent"].take();
+    let before = sizes();
+    connect(&env, NEW, json!({})).await;
+    point_policy_at(&env, NEW).await;
+    delete(&env, NAS).await;
+    assert_eq!(sizes(), before);
+    assert!(env.names("snapshots").contains(&first));
+}
+
+#[tokio::test(start_paused = true)]
 async fn populator_names_earlier_data_in_a_former_repository() {
     let env = TestEnv::protected().await;
     let lost = env.list("snapshots")[0]["status"]["timing"]["startTime"].clone();

@@ -50,10 +50,18 @@ enum Scan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Intent {
     Wanted,
-    /// A user has given up the data, and no backup has recorded that yet.
-    GivenUp,
-    /// The PVC was deleted in that state, so Holdfast may report the loss again.
+    /// A user has accepted the loss, and no backup has recorded that yet.
+    Accepted,
+    /// A user has replaced the data by lost data, and no regular backup has recorded that yet.
+    Replaced,
+    /// The objects with that decision were deleted, so Holdfast may report the loss again.
     Unrecorded,
+}
+
+impl Intent {
+    fn is_given_up(self) -> bool {
+        matches!(self, Self::Accepted | Self::Replaced)
+    }
 }
 
 /// The data that began with one installation. Its only file is named `INSTALLATION-VERSION`.
@@ -70,6 +78,8 @@ struct World {
     counter: u64,
     /// The installations of each PVC that have backups, by number.
     installations: BTreeMap<&'static str, BTreeMap<u64, Installation>>,
+    /// The installation whose data each PVC had after the last event in which it existed.
+    last_held: BTreeMap<&'static str, u64>,
 }
 
 impl World {
@@ -89,6 +99,7 @@ impl World {
             policy,
             counter: 0,
             installations: BTreeMap::new(),
+            last_held: BTreeMap::new(),
         };
         world.back_up().await;
         world
@@ -138,7 +149,7 @@ impl World {
             create_pvc(&self.env, pvc, json!({}));
             self.env.set_files(pvc, &[(&file, SIZE + self.counter)]);
             let installations = self.installations.entry(pvc).or_default();
-            installations.retain(|_, installation| installation.intent != Intent::GivenUp);
+            installations.retain(|_, installation| !installation.intent.is_given_up());
             installations.insert(
                 number,
                 Installation {
@@ -155,7 +166,7 @@ impl World {
         if self.exists(pvc) {
             self.env.delete(&format!("persistentvolumeclaims/{pvc}"));
         }
-        self.set_intents(pvc, Intent::Unrecorded, |_, intent| intent == Intent::GivenUp);
+        self.set_intents(pvc, Intent::Unrecorded, |_, intent| intent == Intent::Accepted);
     }
 
     async fn recreate_namespace(&mut self, scan: Scan) {
@@ -173,6 +184,7 @@ impl World {
         self.env.delete("namespaces/shop");
         for pvc in PVCS {
             self.delete(pvc);
+            self.set_intents(pvc, Intent::Unrecorded, |_, intent| intent == Intent::Replaced);
         }
         self.env.advance("2m").await;
         self.env.add_namespace("shop");
@@ -183,10 +195,13 @@ impl World {
     async fn restore(&mut self, line: &str, pvcs: &[&'static str], answer: Answer) {
         let output = self.env.run(&format!("{line} --timeout 3m")).await;
         if output.code == 0 {
-            assert!(
-                !pvcs.iter().any(|pvc| self.has_loss(pvc)),
-                "success despite a loss:\n{output}"
-            );
+            for pvc in pvcs {
+                let mut earlier = self.installations[pvc].range(..self.current(pvc).unwrap());
+                assert!(
+                    earlier.all(|(_, lost)| lost.intent != Intent::Wanted),
+                    "newer data was written despite a loss:\n{output}"
+                );
+            }
             return;
         }
         let commands = answer
@@ -198,9 +213,10 @@ impl World {
         }
         for pvc in pvcs {
             if let Some(restored) = self.current(pvc) {
-                // The data that replaced the restored data is given up. An earlier loss stays.
-                self.set_intents(pvc, Intent::GivenUp, |number, intent| {
-                    number > restored && intent == Intent::Wanted
+                // Only the data that the restore replaces is given up. Every other loss stays.
+                let replaced = self.last_held.get(pvc).copied();
+                self.set_intents(pvc, Intent::Replaced, |number, intent| {
+                    replaced == Some(number) && number != restored && intent == Intent::Wanted
                 });
             }
         }
@@ -229,7 +245,7 @@ impl World {
             Event::Accept(pvc) if self.exists(pvc) && self.has_loss(pvc) => {
                 self.env.ok(&format!("accept pvc/{pvc}")).await;
                 let current = self.current(pvc);
-                self.set_intents(pvc, Intent::GivenUp, |number, _| Some(number) != current);
+                self.set_intents(pvc, Intent::Accepted, |number, _| Some(number) != current);
             }
             Event::Rollback(_) | Event::Accept(_) => {}
             Event::Redeploy(scan) => {
@@ -256,6 +272,11 @@ impl World {
         self.env.server.on_write(|_, _| None);
         self.env.settle().await;
         self.env.advance("20m").await;
+        for pvc in PVCS {
+            if let Some(current) = self.current(pvc) {
+                self.last_held.insert(pvc, current);
+            }
+        }
     }
 
     async fn assert_losses_are_reported_and_kept(&self) {
@@ -266,7 +287,7 @@ impl World {
             let is_reported = reports_loss(&report["findings"], pvc);
             if self.has_loss(pvc) {
                 assert!(is_reported, "the loss of PVC {pvc} has ended: {lost:?}");
-            } else if lost.iter().all(|lost| lost.intent == Intent::GivenUp) {
+            } else if lost.iter().all(|lost| lost.intent.is_given_up()) {
                 assert!(!is_reported, "PVC {pvc} has no open loss");
             }
             // Sizes only grow, so the newest loss is also the largest.
@@ -320,6 +341,22 @@ async fn check(is_tenant: bool, history: &[Event]) {
 fn check_histories(cases: u32) {
     let histories = proptest::collection::vec(events(), 3..10);
     proptest!(config(cases), |(is_tenant in any::<bool>(), history in histories)| check(is_tenant, &history));
+}
+
+#[test]
+fn restore_of_the_oldest_loss_leaves_a_later_one_open() {
+    use Event::{Accept, Backup, Populate, Reinstall, Rollback};
+    check(
+        false,
+        &[
+            Reinstall("data"),
+            Reinstall("data"),
+            Rollback(Some(EARLIER)),
+            Populate("data"),
+            Backup,
+            Accept("data"),
+        ],
+    );
 }
 
 #[test]

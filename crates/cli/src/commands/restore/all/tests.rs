@@ -460,7 +460,6 @@ async fn last_good_backup_is_proposed_and_needs_no_question_after_a_rollback() {
         old.ok("backup wiki").await;
         if is_rolled_back {
             old.ok(&format!("rollback snapshot/{good} --yes")).await;
-            old.ok("backup wiki").await;
         }
         let env = rebuild(&old, "").await;
         let output = env.run(RECOVER).await;
