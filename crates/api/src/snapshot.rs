@@ -129,7 +129,7 @@ pub struct SnapshotStatus {
     pub source: Option<Box<crate::restore::RecordedSource>>,
     /// What the repository records about a discovered or adopted backup.
     pub discovered: Option<Discovered>,
-    /// Which data the backup holds, as `key=value` pairs: the UIDs of the source PVC and its PersistentVolume, the lineage
+    /// Which data the backup holds, as JSON: the UIDs of the source PVC and its PersistentVolume, the lineage
     /// (where the data began), and the data that was given up. Unset if another tool took the backup.
     pub provenance: Option<String>,
     /// Start and end of the backup.

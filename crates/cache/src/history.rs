@@ -6,8 +6,8 @@ use crate::health::{self, PvcState};
 use crate::keys::ObjectKey;
 use crate::retention;
 use crate::views::SnapshotView;
-use holdfast_api::SnapshotPolicy;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::history::{Backup, History, Provenance, Sizes};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -52,6 +52,24 @@ pub fn stored_sizes<'a>(
     sizes.unwrap_or_default()
 }
 
+/// The record of a PVC's last restore, according to the annotations and the safety backups among its `snapshots`.
+#[must_use]
+pub fn last_restore(snapshots: &[Arc<SnapshotView>]) -> Option<Provenance> {
+    let are_all_foreign = snapshots
+        .iter()
+        .all(|view| !view.is_usable() || view.is_foreign());
+    let relevant = snapshots
+        .iter()
+        .filter(|view| view.snapshot_id().is_some() && (are_all_foreign || !view.is_foreign()));
+    Provenance::last_restored(relevant.filter_map(|view| {
+        if view.is_safety_backup() {
+            view.provenance()?.after_rollback.map(|record| *record)
+        } else {
+            Provenance::parse(view.annotation(names::LAST_RESTORE)?)
+        }
+    }))
+}
+
 /// Converts a Snapshot, whether or not it [is usable](SnapshotView::is_usable). `None` if it has stored no backup.
 #[must_use]
 pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
@@ -84,21 +102,30 @@ impl SnapshotView {
         self.restarted_pod().is_some() || self.discovered().is_some_and(|recorded| recorded.inconsistent)
     }
 
+    /// Whether the backup has succeeded, and is neither missing nor possibly inconsistent.
+    fn is_intact(&self) -> bool {
+        self.snapshot_id().is_some()
+            && self.phase() != Some(SnapshotPhase::Failed)
+            && !self.is_vanished()
+            && !self.is_inconsistent()
+    }
+
     /// Whether the Snapshot has data that is neither missing, unreachable, possibly inconsistent nor being deleted.
     #[must_use]
     pub fn is_restore_point(&self) -> bool {
-        self.snapshot_id().is_some()
-            && self.phase() != Some(SnapshotPhase::Failed)
-            && self.metadata.deletion_timestamp.is_none()
-            && !self.is_vanished()
-            && !self.is_unreachable()
-            && !self.is_inconsistent()
+        self.is_intact() && self.metadata.deletion_timestamp.is_none() && !self.is_unreachable()
+    }
+
+    /// Whether the backup is usable, or would be if it were neither unreachable nor being deleted.
+    #[must_use]
+    pub fn is_regular(&self) -> bool {
+        self.is_intact() && !self.is_safety_backup()
     }
 
     /// Whether the backup may be chosen without being named.
     #[must_use]
     pub fn is_usable(&self) -> bool {
-        self.is_restore_point() && !self.is_safety_backup()
+        self.is_regular() && self.is_restore_point()
     }
 
     /// Whether another cluster, namespace or tool took the backup, and no policy has adopted it.

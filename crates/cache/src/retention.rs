@@ -117,14 +117,19 @@ pub fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
         && ended_at(view, now).is_some_and(|at| now.duration_since(at) < SAFETY_BACKUP_RETENTION)
 }
 
-/// Converts the entries of the policy's `status.retention.sizes` for one [`group`].
+/// Converts the entries of the policy's `status.retention.sizes` for one [`group`]. A renamed repository keeps the
+/// entries that were stored under its former name.
 #[must_use]
 pub fn stored_sizes(policy: &SnapshotPolicy, group: &str) -> Sizes {
     let retention = policy.status.iter().flat_map(|status| &status.retention);
-    let stored = retention
+    let mut stored: Vec<_> = retention
         .flat_map(|retention| &retention.sizes)
-        .filter(|sizes| sizes.source == group);
+        .filter(|sizes| sizes.source.split('|').skip(1).eq(group.split('|').skip(1)))
+        .collect();
+    // While both names exist, a lineage has two entries, of which the last counts.
+    stored.sort_by_key(|sizes| (!sizes.exempt.is_empty(), sizes.source == group));
     stored
+        .into_iter()
         .map(|sizes| (sizes.lineage.clone(), size_history(sizes)))
         .collect()
 }

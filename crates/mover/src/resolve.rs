@@ -217,6 +217,7 @@ pub(crate) fn resolve_in(
         offset: wanted.offset,
         as_of: wanted.as_of,
         cluster: cluster.to_owned(),
+        last_restore: wanted.last_restore.as_deref().and_then(Provenance::parse),
     };
     Ok(report(match search(&candidates, &wanted) {
         Choice::Found { snapshot, earlier } => RestoreResult::Resolved {
@@ -285,21 +286,20 @@ fn provenance(tag: &BackupMetadata) -> Option<Provenance> {
     Provenance::parse(tag.provenance.as_ref()?)
 }
 
-/// `None` for the safety backup of a rollback, which holds the data that a user discarded.
+/// `None` for a safety backup, which holds the data that a user discarded, unless it records a rollback.
 fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
     let metadata = BackupMetadata::from_tags(&info.tags);
-    metadata
-        .as_ref()
-        .is_none_or(|tag| !tag.safety)
-        .then(|| Candidate {
-            id: info.id.clone(),
-            username: info.source.username.clone(),
-            hostname: info.source.hostname.clone(),
-            path: info.source.path.clone(),
-            start: info.start,
-            size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
-            provenance: metadata.as_ref().and_then(provenance),
-            pvc: metadata.and_then(|tag| tag.pvc),
-            cluster: info.cluster.clone(),
-        })
+    let is_safety = metadata.as_ref().is_some_and(|tag| tag.safety);
+    let candidate = Candidate {
+        id: info.id.clone(),
+        username: info.source.username.clone(),
+        hostname: info.source.hostname.clone(),
+        path: info.source.path.clone(),
+        start: info.start,
+        size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
+        provenance: metadata.as_ref().and_then(provenance),
+        pvc: metadata.and_then(|tag| tag.pvc),
+        cluster: info.cluster.clone(),
+    };
+    (!is_safety || candidate.after_rollback().is_some()).then_some(candidate)
 }

@@ -696,6 +696,7 @@ mod tests {
             let wanted = SnapshotQuery {
                 binned: Vec::new(),
                 failed: Vec::new(),
+                last_restore: None,
                 selection: Vec::new(),
                 username: username.to_owned(),
                 hostname: "n".to_owned(),
@@ -741,6 +742,7 @@ mod tests {
         let wanted = |id: Option<&str>| SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
+            last_restore: None,
             selection: Vec::new(),
             username: "p".to_owned(),
             hostname: "n".to_owned(),

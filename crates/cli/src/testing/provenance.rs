@@ -150,7 +150,7 @@ async fn backup_whose_pvc_is_replaced_while_its_job_waits_records_the_new_volume
         status["provenance"]
             .as_str()
             .unwrap()
-            .starts_with(&format!("pvc={},", uid.as_str().unwrap())),
+            .contains(&format!("\"pvcUid\":{uid}")),
         "{status}"
     );
 }

@@ -32,6 +32,7 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
                 kind,
                 Evidence {
                     cause,
+                    snapshot: history.is_passed_over(loss).then(|| loss.backup.name.clone()),
                     ..Evidence::since(loss.since)
                 },
                 history.acceptance(),

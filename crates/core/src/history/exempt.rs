@@ -22,7 +22,11 @@ impl History {
     pub fn exemptions(&self) -> Exemptions<'_> {
         let lost = || self.losses.iter().map(|loss| &loss.backup);
         let largest = lost().max_by_key(|backup| backup.bytes);
-        let mut ranked: Vec<_> = [lost().next(), largest, lost().next_back()]
+        // Until the next backup, the policy's rules keep the data that a restore replaced instead of the restored data.
+        let restored = self
+            .newest_wanted()
+            .filter(|backup| self.newest() != Some(*backup));
+        let mut ranked: Vec<_> = [lost().next(), largest, lost().next_back(), restored]
             .into_iter()
             .flatten()
             .chain(lost())
@@ -57,19 +61,14 @@ impl History {
         }
     }
 
-    /// Accepting a loss deletes nothing. After a restore, both of its candidates stay for a week. A restore that gave up
-    /// several lineages counts as accepting their loss, because the user may have overlooked one.
+    /// Accepting a loss deletes nothing. After a restore, both of its candidates stay for a week.
     fn kept_after_loss<'a>(&'a self, lineage: &'a LineageBackups, sizes: &SizeHistory) -> Vec<&'a Backup> {
         let id = &lineage.lineage.id;
         let before_drops = lineage
             .backups
             .iter()
             .filter(|backup| sizes.is_exempt(&backup.id));
-        let given_up = &self.given_up.by_lineage;
-        let replaced_alone = self
-            .replaced_at(id)
-            .filter(|time| given_up.values().filter(|other| **other == *time).count() == 1);
-        match replaced_alone {
+        match self.replaced_at(id) {
             None if *id == self.current.id => before_drops.collect(),
             None => before_drops.chain(lineage.last_with_data()).collect(),
             Some(time) if self.now.duration_since(time) < RECOVERY => {

@@ -53,7 +53,8 @@ pub(super) struct LineageBackups {
     pub sizes: SizeHistory,
     /// The last restore of a backup of this lineage.
     restored: Option<Restored>,
-    given_up_before: Option<Timestamp>,
+    /// The backups that started before this time were given up, unless they were restored since.
+    pub given_up_before: Option<Timestamp>,
 }
 
 /// Returns the lineages in the order of their newest backups, and the current lineage. `backups` is oldest first.
@@ -70,10 +71,15 @@ pub(super) fn group(
     let records: Vec<_> = of_backups.chain(of_volume).collect();
     let assigned = assign(&records);
     let current = assigned.last().cloned().unwrap_or_else(Lineage::unrecorded);
-    if let Some(volume) = volume {
-        for lineage in replaced_by_rebinding(&backups, &assigned, volume) {
-            given_up.add(&lineage.id, volume.created_at);
-        }
+    // A recorded answer stays, because retention may have pruned the replaced lineage since.
+    if let Some(volume) = volume
+        && given_up
+            .by_lineage
+            .values()
+            .all(|time| *time != volume.created_at)
+        && let Some(lineage) = replaced_by_rebinding(&backups, &assigned, volume)
+    {
+        given_up.add(&lineage.id, volume.created_at);
     }
     let mut restores = BTreeMap::new();
     for ((_, record), lineage) in records.iter().zip(&assigned) {
@@ -99,20 +105,24 @@ pub(super) fn group(
     (groups, current)
 }
 
-/// The lineages that the PVC had while its present volume was away. Binding that volume again is as good as a restore.
+/// The last lineage that the PVC had while its present volume was away. Binding that volume again is as good as a restore.
 /// `assigned` has the lineage of each backup, and then that of the volume.
-fn replaced_by_rebinding<'a>(backups: &[Backup], assigned: &'a [Lineage], volume: &Volume) -> &'a [Lineage] {
+fn replaced_by_rebinding<'a>(
+    backups: &[Backup],
+    assigned: &'a [Lineage],
+    volume: &Volume,
+) -> Option<&'a Lineage> {
     if volume
         .provenance
         .restored
         .is_some_and(|restored| restored.at >= volume.created_at)
     {
-        return &[];
+        return None;
     }
     let current = &assigned[backups.len()];
     let earlier = &assigned[..backups.partition_point(|backup| backup.started_at < volume.created_at)];
-    let last_own = earlier.iter().rposition(|lineage| lineage.id == current.id);
-    last_own.map_or(&[], |position| &earlier[position + 1..])
+    let last_held = earlier.iter().rposition(|lineage| lineage.id == current.id)?;
+    earlier[last_held + 1..].last()
 }
 
 /// Returns the lineage of each record. The records are in the order of their times.

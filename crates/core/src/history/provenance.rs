@@ -1,8 +1,10 @@
 //! What a backup or a volume records about the origin of its data (`docs/design/history.md#what-is-recorded`).
 //!
-//! Tags, annotations and statuses all hold the same text: `key=value` pairs that are separated by commas.
+//! Tags, annotations and statuses all hold the same JSON text.
 
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -12,7 +14,8 @@ pub(super) const MAX_GIVEN_UP: usize = 16;
 const MAX_ID_LENGTH: usize = 63;
 
 /// Where a volume's data began. A new, empty volume starts a lineage, and a whole restore passes it on.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Lineage {
     /// The UID of the first volume, or of its PVC if the volume was not known.
     pub id: String,
@@ -31,7 +34,8 @@ impl Lineage {
 }
 
 /// A completed restore of a whole backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Restored {
     /// The end of the restore.
     pub at: Timestamp,
@@ -42,7 +46,9 @@ pub struct Restored {
 }
 
 /// The record of a backup or a volume. Tenants and other clients of a repository can forge it.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Provenance {
     /// The UID of the source PVC.
     pub pvc_uid: String,
@@ -51,56 +57,49 @@ pub struct Provenance {
     /// `None` if the data is of unknown origin, because a data source such as a VolumeSnapshot filled the volume.
     pub lineage: Option<Lineage>,
     /// The volume was not provisioned for the PVC, so it may have had data before its lineage began.
+    #[serde(rename = "preexisting", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_preexisting: bool,
     /// The last restore into the volume.
     pub restored: Option<Restored>,
     /// By lineage ID: the backups that started before this time were given up.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub given_up: BTreeMap<String, Timestamp>,
     /// A user has given up the backups of every lineage that started before this time.
     pub accepted_before: Option<Timestamp>,
     /// For a backup: the number of PVCs that its policy had.
     pub policy_pvcs: Option<usize>,
+    /// For the safety backup of a rollback: what the volume records once the rollback has succeeded.
+    pub after_rollback: Option<Box<Provenance>>,
 }
 
 impl Provenance {
     /// Reads the text that `to_string` returns. `None` if it is malformed or exceeds a limit. Unknown keys are ignored.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let id = |value: &str| {
-            let is_valid = value.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-            (is_valid && value.len() <= MAX_ID_LENGTH).then(|| value.to_owned())
+        serde_json::from_str::<Self>(text).ok().filter(Self::is_valid)
+    }
+
+    fn is_valid(&self) -> bool {
+        let is_uid = |id: &String| {
+            (1..=MAX_ID_LENGTH).contains(&id.len())
+                && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
         };
-        let id_and_time = |value: &str| {
-            let (name, time) = value.split_once('@')?;
-            Some((id(name)?, time.parse::<Timestamp>().ok()?))
-        };
-        let mut record = Self::default();
-        for pair in text.split(',') {
-            let (key, value) = pair.split_once('=')?;
-            match key {
-                "pvc" => record.pvc_uid = id(value)?,
-                "volume" => record.volume_uid = Some(id(value)?),
-                "lineage" => {
-                    let (id, began_at) = id_and_time(value)?;
-                    record.lineage = Some(Lineage { id, began_at });
-                }
-                "preexisting" => record.is_preexisting = value.parse().ok()?,
-                "restored" => {
-                    let (backup, at) = value.split_once('@')?;
-                    record.restored = Some(Restored {
-                        at: at.parse().ok()?,
-                        backup_started_at: backup.parse().ok()?,
-                        bytes: None,
-                    });
-                }
-                "restoredBytes" => record.restored.as_mut()?.bytes = Some(value.parse().ok()?),
-                "givenUp" => record.given_up.extend([id_and_time(value)?]),
-                "accepted" => record.accepted_before = Some(value.parse().ok()?),
-                "policyPvcs" => record.policy_pvcs = Some(value.parse().ok()?),
-                _ => {}
-            }
-        }
-        (!record.pvc_uid.is_empty() && record.given_up.len() <= MAX_GIVEN_UP).then_some(record)
+        let lineage_ids = self.lineage.iter().map(|lineage| &lineage.id);
+        self.uids()
+            .chain(lineage_ids)
+            .chain(self.given_up.keys())
+            .all(is_uid)
+            && self.given_up.len() <= MAX_GIVEN_UP
+            && self
+                .after_rollback
+                .as_ref()
+                .is_none_or(|after| after.after_rollback.is_none() && after.is_valid())
+    }
+
+    /// The record with the latest restore.
+    #[must_use]
+    pub fn last_restored(records: impl Iterator<Item = Self>) -> Option<Self> {
+        records.max_by_key(|record| record.restored.map(|restored| restored.at))
     }
 
     /// The part that a restore needs, which fits in the result of a Job.
@@ -127,31 +126,6 @@ impl Provenance {
 
 impl fmt::Display for Provenance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "pvc={}", self.pvc_uid)?;
-        if let Some(uid) = &self.volume_uid {
-            write!(f, ",volume={uid}")?;
-        }
-        if let Some(Lineage { id, began_at }) = &self.lineage {
-            write!(f, ",lineage={id}@{began_at}")?;
-        }
-        if self.is_preexisting {
-            f.write_str(",preexisting=true")?;
-        }
-        if let Some(restored) = self.restored {
-            write!(f, ",restored={}@{}", restored.backup_started_at, restored.at)?;
-            if let Some(bytes) = restored.bytes {
-                write!(f, ",restoredBytes={bytes}")?;
-            }
-        }
-        for (id, before) in &self.given_up {
-            write!(f, ",givenUp={id}@{before}")?;
-        }
-        if let Some(before) = self.accepted_before {
-            write!(f, ",accepted={before}")?;
-        }
-        if let Some(count) = self.policy_pvcs {
-            write!(f, ",policyPvcs={count}")?;
-        }
-        Ok(())
+        f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
     }
 }

@@ -5,7 +5,7 @@
 
 use super::lineages::GivenUp;
 use super::provenance::MAX_GIVEN_UP;
-use super::{History, Lineage, Provenance, Restored};
+use super::{Backup, History, Lineage, Provenance, Restored};
 use crate::retention::shrink::shrank;
 use jiff::Timestamp;
 use std::cmp::Reverse;
@@ -28,6 +28,7 @@ impl History {
             lineage: (!is_unknown).then(|| self.current.clone()),
             accepted_before: given_up.accepted_before,
             given_up: latest(given_up),
+            after_rollback: None,
             ..volume.provenance.clone()
         })
     }
@@ -44,24 +45,37 @@ impl History {
         let volume = self.volume.as_ref()?;
         let lineage = self.lineage_of_backup(restored.backup_started_at, source);
         let id = &lineage.as_ref().unwrap_or(&self.current).id;
-        let mut replaced = Vec::new();
-        if let Some(position) = self.losses.iter().rposition(|loss| loss.lineage_id == *id) {
-            // The user prefers the lost data to everything that came after it.
-            replaced.extend(self.losses[position..].iter().map(|loss| &loss.lineage_id));
-            replaced.push(&self.current.id);
-        } else if overwrites && self.replaced_at(id).is_none() {
-            // A restore of data that was itself replaced is an undo, which opens the loss again.
-            replaced.push(&self.current.id);
-        }
+        let returns_lost_data = self.losses.iter().any(|loss| loss.lineage_id == *id);
+        // A restore of data that was itself replaced is an undo, which opens the loss again.
+        let discards_files = overwrites && self.replaced_at(id).is_none();
         let mut given_up = self.given_up.clone();
-        for other in replaced.into_iter().filter(|other| *other != id) {
-            given_up.add(other, restored.at);
+        if *id != self.current.id && (returns_lost_data || discards_files) {
+            given_up.add(&self.current.id, restored.at);
         }
         Some(Provenance {
             lineage,
             restored: Some(restored),
             given_up: latest(given_up),
+            after_rollback: None,
             ..volume.provenance.clone()
+        })
+    }
+
+    /// The record for the safety backup of a rollback to `target` that a user requested at `requested_at`. It brings the
+    /// user's choice into the repository before the next regular backup does. `None` without a volume.
+    #[must_use]
+    pub fn record_safety_backup(&self, target: &Backup, requested_at: Timestamp) -> Option<Provenance> {
+        let restored = Restored {
+            at: requested_at,
+            backup_started_at: target.started_at,
+            bytes: target.bytes,
+        };
+        Some(Provenance {
+            volume_uid: self.volume.as_ref()?.provenance.volume_uid.clone(),
+            after_rollback: self
+                .record_restore(restored, target.provenance.as_ref(), true)
+                .map(Box::new),
+            ..self.record_backup()?.lineage_only()
         })
     }
 

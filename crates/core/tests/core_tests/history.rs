@@ -109,6 +109,7 @@ pub fn after(events: &[Event]) -> Facts {
                 *record = history
                     .record_restore(restored, backup.provenance.as_ref(), record.lineage.is_some())
                     .unwrap();
+                facts.last_restore = Some(record.clone());
             }
             Accept => facts.accepted_before = evaluate(&facts, now).problems[0].accept_with,
             AcceptAlways => facts.volume.as_mut().unwrap().size_varies = true,
@@ -197,7 +198,12 @@ fn loss_lasts_until_it_is_restored_or_accepted() {
         (&[full, Recreate, BeforeScan(900), LoseCluster], missing, 2),
         (&[Foreign(1000), Recreate, BeforeScan(900), Populate, Rollback(4), full, Prune(4)], recreated, 2),
         // Several losses.
-        (&[full, Recreate, full, Recreate, full, Rollback(2)], None, 2),
+        (&[full, Recreate, full, Recreate, full, Rollback(2)], recreated, 4),
+        (&[full, Recreate, full, Recreate, full, Rollback(2), Accept], None, 2),
+        (&[full, Recreate, full, Recreate, full, Rebind(1), full, Prune(6)], recreated, 4),
+        (&[full, Recreate, full, Rollback(2), Recreate, Rollback(2)], None, 2),
+        (&[full, Recreate, full, Rollback(2), Delete, Accept, Recreate], None, 4),
+        (&[full, Recreate, Accept, full, Rollback(2), Recreate], recreated, 5),
         (&[full, Recreate, full, Recreate, full, Rollback(4)], recreated, 2),
         (&[full, Recreate, Accept, full, Recreate, Rollback(2)], recreated, 5),
         (&[full, Recreate, Accept, full, Rollback(2)], None, 2),
@@ -254,6 +260,11 @@ fn backup_after_an_open_loss_is_one_of_two_candidates() {
         (&[Delete], None, true, "2 or 4"),
         (&[Accept], None, true, "4"),
         (&[Rollback(2)], None, true, "2"),
+        (&[Rollback(2), Delete], None, true, "2"),
+        (&[Rollback(2), Recreate], None, true, "2"),
+        (&[Rollback(2), Rollback(4), Delete], None, true, "2 or 4"),
+        (&[Recreate, Rollback(2)], None, true, "2"),
+        (&[Accept, Own(5), Rollback(4), Delete], None, true, "4"),
         (&[Rollback(2)], Some(4), true, "4"),
         (&[Prune(2)], None, false, "incomplete"),
     ] {
@@ -305,6 +316,8 @@ fn both_candidates_are_exempt_until_a_week_after_the_lost_data_is_restored() {
     assert_eq!(remaining(2, 2), [300, 200, 250]);
     assert_eq!(remaining(2, 3), [250]);
     assert_eq!(remaining(6, 20), [300, 250]);
+    let without_later_backup = [vec![Own(300), Recreate, Own(200), Rollback(2)], vec![Delete; 10]];
+    assert_eq!(retained(&without_later_backup.concat()), [300, 200]);
 }
 
 #[test]
@@ -324,18 +337,21 @@ fn forged_record_gives_up_no_later_backup() {
 
 #[test]
 fn malformed_or_oversized_record_is_not_read() {
-    let many: Vec<_> = (0..17)
-        .map(|id| format!("pvc=a,givenUp={id}@{}", at(1)))
-        .collect();
+    let many = Provenance {
+        pvc_uid: "a".to_owned(),
+        given_up: (0..17).map(|id: u8| (id.to_string(), at(1))).collect(),
+        ..Provenance::default()
+    };
     for text in [
         "",
-        "volume=a",
-        "pvc=$(reboot)",
-        "pvc=a,lineage=b",
-        &format!("pvc={:064}", 0),
-        &many.join(","),
+        r#"{"volumeUid":"a"}"#,
+        r#"{"pvcUid":"$(reboot)"}"#,
+        r#"{"pvcUid":"a","lineage":{"id":"b"}}"#,
+        r#"{"pvcUid":"a","afterRollback":{"pvcUid":"a","afterRollback":{"pvcUid":"a"}}}"#,
+        &format!(r#"{{"pvcUid":"{:064}"}}"#, 0),
+        &many.to_string(),
     ] {
         assert_eq!(Provenance::parse(text), None, "{text}");
     }
-    assert!(Provenance::parse("pvc=a,future=b").is_some());
+    assert!(Provenance::parse(r#"{"pvcUid":"a","future":1}"#).is_some());
 }

@@ -324,6 +324,7 @@ async fn start(
     if view.phase() != Some(SnapshotPhase::Running)
         || recorded != Some((Some(&resolved), &staged))
         || recorded_job.and_then(|job| job.namespace.as_ref()) != job.namespace.as_ref()
+        || provenance::is_of_other_pvc(view, provenance.as_deref())
     {
         cleanup_abandoned_start(ctx, view).await?;
         update(ctx, view, |status| {

@@ -1,11 +1,15 @@
 //! Collects what a backup records about the origin of its data (`docs/design/history.md#what-is-recorded`).
 
+use super::safety;
+use crate::cache::history;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
+use crate::jobs::BackupVolume;
 use crate::{provenance, targets};
 use holdfast_core::history::Provenance;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
 use std::collections::BTreeSet;
 
 /// The value of `status.provenance`. `pvc` is the workload's PVC, also if the Job reads a temporary copy.
@@ -14,6 +18,12 @@ pub async fn record(
     view: &SnapshotView,
     pvc: Option<&PersistentVolumeClaim>,
 ) -> Result<Option<String>, Error> {
+    // A VolumeSnapshot keeps its data, whatever has happened to the PVC since.
+    if let Some(recorded) = view.provenance()
+        && BackupVolume::is_volume_snapshot_taken(ctx, view).await?
+    {
+        return Ok(Some(recorded.to_string()));
+    }
     let Some(pvc) = pvc else {
         return Ok(None);
     };
@@ -26,7 +36,16 @@ pub async fn record(
             .collect::<BTreeSet<_>>()
             .len()
     });
-    let record = provenance::history(ctx, pvc, volume.as_ref(), policy.as_deref()).record_backup();
+    let rollback_target = safety::rollback_to(view).and_then(|id| {
+        let snapshots = ctx.cache.snapshots_of_pvc(&ObjectKey::of(pvc), &BTreeSet::new());
+        let target = snapshots.iter().find(|other| other.snapshot_id() == Some(id))?;
+        history::backup(target, ctx.clock.now())
+    });
+    let history = provenance::history(ctx, pvc, volume.as_ref(), policy.as_deref());
+    let record = match rollback_target.zip(view.creation_timestamp()) {
+        Some((target, requested_at)) => history.record_safety_backup(&target, requested_at.0),
+        None => history.record_backup(),
+    };
     Ok(record.map(|record| {
         Provenance {
             policy_pvcs,
@@ -36,14 +55,19 @@ pub async fn record(
     }))
 }
 
+/// Whether the new `record` is of another PVC than the Snapshot's status.
+pub fn is_of_other_pvc(view: &SnapshotView, record: Option<&str>) -> bool {
+    let records = view.provenance().zip(record.and_then(Provenance::parse));
+    records.is_some_and(|(old, new)| old.pvc_uid != new.pvc_uid)
+}
+
 /// Whether the Job would store a new PVC's data under the record of the earlier PVC. Only a scheduled pod keeps its PVC
-/// from being deleted.
+/// from being deleted, and a clone can be provisioned as late as that.
 pub fn is_outdated(ctx: &Context, view: &SnapshotView) -> bool {
-    let reads_copy = view.status.as_ref().is_some_and(|status| status.staged.is_some());
     let current = view
         .pvc()
         .and_then(|name| ctx.cache.pvc(&ObjectKey::new(view.key().namespace, name)));
-    !reads_copy
+    !BackupVolume::uses_volume_snapshot(view)
         && current
             .zip(view.provenance())
             .is_some_and(|(pvc, record)| pvc.uid != record.pvc_uid)

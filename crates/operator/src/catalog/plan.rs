@@ -106,9 +106,9 @@ fn essential(of_source: &[&ListedSnapshot]) -> Vec<String> {
 
 /// The history that the listed snapshots of one PVC show.
 pub(super) fn history_of(of_source: &[&ListedSnapshot]) -> History {
-    let usable = of_source.iter().filter(|listed| {
-        pvc_of(listed).is_some() && !listed.metadata.safety && !listed.metadata.inconsistent
-    });
+    let usable = of_source
+        .iter()
+        .filter(|listed| pvc_of(listed).is_some() && listed.metadata.is_regular());
     let backups = usable.map(|listed| Backup {
         id: listed.snapshot_id.clone(),
         started_at: listed.start_time,

@@ -35,9 +35,8 @@ pub fn find<'a>(
     let objects: HashMap<_, _> = objects
         .filter_map(|view| Some((view.snapshot_id()?, view)))
         .collect();
-    let is_regular = |listed: &ListedSnapshot| !listed.metadata.safety && !listed.metadata.inconsistent;
     let mut best_first: Vec<_> = scan.listing.iter().collect();
-    best_first.sort_by_key(|listed| Reverse((is_regular(listed), listed.start_time)));
+    best_first.sort_by_key(|listed| Reverse((listed.metadata.is_regular(), listed.start_time)));
     let mut found = BTreeMap::<_, Unplaced<'_>>::new();
     for listed in best_first {
         let (namespace, policy) = match (objects.get(listed.snapshot_id.as_str()), repository_namespace) {

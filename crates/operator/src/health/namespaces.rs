@@ -49,8 +49,7 @@ impl Scanned {
             pvcs.insert(pvc.to_string());
             if is_namespace_name(&namespace)
                 && listed.cluster.as_ref() == Some(&ctx.cluster)
-                && !listed.metadata.safety
-                && !listed.metadata.inconsistent
+                && listed.metadata.is_regular()
                 && is_gone(ctx, view, &namespace)
             {
                 let time = newest.entry(pvc).or_insert(listed.start_time);

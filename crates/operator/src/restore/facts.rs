@@ -82,6 +82,10 @@ pub struct Query {
     pub known: Option<Box<ResolvedRestore>>,
     /// The start of the last backup with lost data, if it is in a repository that the Job does not search.
     pub loss_elsewhere: Option<jiff::Timestamp>,
+    /// The unique ID of the repository to search. A scan or an edit of the policy can change it while the Job runs.
+    pub unique_id: Option<String>,
+    /// Why another repository may have the backup, if the Job finds none.
+    pub unlisted_elsewhere: Option<String>,
 }
 
 impl RestoreFacts {

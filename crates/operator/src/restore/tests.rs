@@ -69,6 +69,8 @@ fn repository(unique_id: &str) -> Arc<RepositoryView> {
 fn query() -> SourceLookup {
     SourceLookup::Query(Box::new(Query {
         loss_elsewhere: None,
+        unique_id: None,
+        unlisted_elsewhere: None,
         repository: Some(RepositoryKey::Repository {
             namespace: "a".into(),
             name: "r".into(),
@@ -76,6 +78,7 @@ fn query() -> SourceLookup {
         wanted: SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
+            last_restore: None,
             selection: Vec::new(),
             username: "p".into(),
             hostname: "a".into(),

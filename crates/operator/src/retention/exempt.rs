@@ -37,7 +37,7 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
     let mut groups: BTreeMap<String, Vec<Arc<SnapshotView>>> = BTreeMap::new();
     // A backup that cannot be restored at the moment stays exempt, because retention could still prune it.
     let counted = facts.snapshots.iter().filter(|view| counts(view));
-    for view in counted.filter(|view| !view.is_safety_backup() && !view.is_inconsistent()) {
+    for view in counted.filter(|view| view.is_regular()) {
         groups
             .entry(group(view).unwrap_or_default())
             .or_default()
@@ -91,6 +91,7 @@ fn history_of(facts: &PolicyFacts, source: &str, views: &[Arc<SnapshotView>], no
             .collect(),
         sizes: stored_sizes(&facts.policy, source),
         accepted_before: health::acceptance(pvc, views, now),
+        last_restore: history::last_restore(views),
     };
     History::new(inputs, now)
 }

@@ -15,6 +15,7 @@ use crate::jobs::MoverJob;
 use crate::jobs::volumes::recorded;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
+use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{Missing, OnMissing, RestoreReason, missing};
 use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
 use jiff::Timestamp;
@@ -66,6 +67,15 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     else {
         return RestoreStep::after_failure(job);
     };
+    let searched = job
+        .output
+        .outcome()
+        .ok()
+        .and_then(|outcome| outcome.unique_id.clone());
+    if searched.is_some() && query.unique_id.is_some() && searched != query.unique_id {
+        let message = "The backup is in another repository than the one that was searched.".to_owned();
+        return RestoreStep::Retry(RestoreReason::SnapshotNotFound, message, Some(now));
+    }
     match (query.known.clone(), found) {
         (Some(known), Some(found)) => {
             return RestoreStep::Select(known.with_source(recorded::source(&found)).into());
@@ -97,7 +107,17 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
             format!("The repository has {of_identity} backups of {user}@{host} {path}, and none matches")
         }
     };
-    no_snapshot(facts, &problem, of_identity, &others, now)
+    let step = no_snapshot(facts, &problem, of_identity, &others, now);
+    if let (RestoreStep::Select(_), Some(cause)) = (&step, &query.unlisted_elsewhere)
+        && !approval::allows_empty(facts)
+    {
+        let message = format!(
+            "{cause} To proceed without data, run: {}",
+            approval::command(facts)
+        );
+        return RestoreStep::Wait(Reason::RepositoryNotReady.into(), message, POLL_INTERVAL);
+    }
+    step
 }
 
 /// Converts the snapshot that a Job found into `status.resolved`.

@@ -9,9 +9,8 @@ use crate::context::Context;
 use crate::repository_state::storage::Address;
 use crate::restore::facts::RestoreFacts;
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::listing::Listing;
+use holdfast_api::listing::{Listing, awaiting_scan};
 use holdfast_api::restore::{FromPolicy, OnMissingSnapshot};
-use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
@@ -61,6 +60,7 @@ pub fn former(
     spec: &FromPolicy,
     current: &RepositoryView,
     source: &SourceId,
+    now: Timestamp,
 ) -> Option<Former> {
     if facts.restore.spec.repository.is_some() {
         return None;
@@ -68,6 +68,15 @@ pub fn former(
     let namespace = facts.source_namespace();
     let mut backups = cache.snapshots_in(namespace);
     backups.retain(|view| is_candidate(view, spec, source));
+    if spec.as_of.is_none() && spec.offset == 0 {
+        let history = history::of_pvc(None, &backups, std::iter::empty(), now);
+        let replaced = &history.backups()[history.candidates().len()..];
+        backups.retain(|view| {
+            replaced
+                .iter()
+                .all(|backup| view.snapshot_id() != Some(backup.id.as_str()))
+        });
+    }
     backups.sort_by_key(|view| Reverse(view.started_at()));
     let is_current = |view: &SnapshotView| {
         view.recorded_unique_id()
@@ -132,17 +141,46 @@ pub fn loss_elsewhere(
     (view.recorded_unique_id()? != searched.unique_id()?).then_some(lost.started_at)
 }
 
-/// Whether the Snapshot is a backup of the source that `spec` can select. Unlike [`SnapshotView::is_usable`], this
-/// includes unreachable and terminating Snapshots, whose data must also prevent an empty volume.
+/// The record of the last restore of the source's PVC, which the repository may lack.
+pub fn last_restore(cache: &Cache, namespace: &str, spec: &FromPolicy, source: &SourceId) -> Option<String> {
+    let mut snapshots = cache.snapshots_in(namespace);
+    snapshots.retain(|view| is_of_source(view, spec, source));
+    history::last_restore(&snapshots).map(|record| record.to_string())
+}
+
+/// Why a repository other than the `searched` one may have backups of the policy that no Snapshot shows yet. A repository
+/// that cannot be scanned counts only if it is known to have such backups, so that it does not block every new application.
+pub fn unlisted_elsewhere(cache: &Cache, facts: &RestoreFacts, searched: &RepositoryView) -> Option<String> {
+    let spec = &facts.restore.spec;
+    if spec.source.from_policy.is_none() || spec.repository.is_some() {
+        return None;
+    }
+    let namespace = facts.source_namespace();
+    let others = cache.repositories_matching(|other| {
+        other.unique_id() != searched.unique_id()
+            && other.key.namespace().is_none_or(|owner| owner == namespace)
+    });
+    others.iter().find_map(|other| {
+        let listing = Listing::of(&other.status, namespace);
+        let cause = listing.cause()?;
+        let may_have_backups =
+            listing == Listing::Pending || awaiting_scan(&other.status).contains_key(namespace);
+        (may_have_backups && !cache.excludes(&other.key, namespace))
+            .then(|| format!("{} may have earlier backups of the policy. {cause}", other.key))
+    })
+}
+
+/// Whether the Snapshot is a backup of the source that `spec` can select. This includes unreachable and terminating
+/// Snapshots, whose data must also prevent an empty volume.
 fn is_candidate(view: &SnapshotView, spec: &FromPolicy, source: &SourceId) -> bool {
-    let is_of_source = view.source().is_some_and(|recorded| match view.policy() {
+    is_of_source(view, spec, source)
+        && view.is_regular()
+        && spec.as_of.is_none_or(|time| view.started_at() <= time)
+}
+
+fn is_of_source(view: &SnapshotView, spec: &FromPolicy, source: &SourceId) -> bool {
+    view.source().is_some_and(|recorded| match view.policy() {
         Some(policy) => policy.name == spec.name && recorded.path == source.path,
         None => recorded == *source,
-    });
-    is_of_source
-        && view.phase() != Some(SnapshotPhase::Failed)
-        && !view.is_safety_backup()
-        && !view.is_vanished()
-        && !view.is_inconsistent()
-        && spec.as_of.is_none_or(|time| view.started_at() <= time)
+    })
 }

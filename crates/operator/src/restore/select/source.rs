@@ -158,6 +158,8 @@ fn complete_or_look_up(
         wanted,
         known: Some(Box::new(snapshot)),
         loss_elsewhere: None,
+        unique_id: None,
+        unlisted_elsewhere: None,
     }))
 }
 
@@ -260,7 +262,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     let mut offset = *offset;
     match view
         .as_ref()
-        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source))
+        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source, ctx.clock.now()))
     {
         Some(Former::Wait(reason, message)) => return SourceLookup::Pending(reason.into(), message),
         Some(Former::Search(former, former_source, former_offset)) => {
@@ -291,6 +293,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     let wanted = SnapshotQuery {
         binned: binned.collect(),
         failed: failed_ids(&ctx.cache, &key),
+        last_restore: repository::last_restore(&ctx.cache, namespace, spec, &source),
         offset,
         as_of: *as_of,
         // If the policy was renamed, its old snapshots must prevent an empty volume.
@@ -312,6 +315,7 @@ fn newest(username: String, hostname: String, path: Option<String>) -> SnapshotQ
         others: None,
         binned: Vec::new(),
         failed: Vec::new(),
+        last_restore: None,
         selection: Vec::new(),
     }
 }
@@ -398,7 +402,14 @@ fn authorize(
         let message = format!("{key} does not exist. Create it.");
         return SourceLookup::Pending(Reason::RepositoryNotFound.into(), message);
     }
+    let searched = repository.as_ref().and_then(|key| ctx.cache.repository(key));
     SourceLookup::Query(Box::new(Query {
+        unique_id: searched
+            .as_ref()
+            .and_then(|view| view.unique_id())
+            .map(str::to_owned),
+        unlisted_elsewhere: searched
+            .and_then(|view| repository::unlisted_elsewhere(&ctx.cache, facts, &view)),
         repository,
         wanted,
         known: None,
