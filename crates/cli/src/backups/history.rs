@@ -96,6 +96,19 @@ impl<'a> PvcHistory<'a> {
             .collect()
     }
 
+    /// The newest open loss that a user has not passed over by restoring still earlier data.
+    pub fn last_earlier_loss(&self) -> Option<Lost<'a>> {
+        let loss = self
+            .history
+            .losses()
+            .iter()
+            .rfind(|loss| !self.history.is_passed_over(loss))?;
+        Some(Lost {
+            kind: loss.kind,
+            snapshot: self.snapshot(&loss.backup)?,
+        })
+    }
+
     /// The open losses whose data `backup` lacks, oldest first.
     pub fn lost_before(&self, backup: &Snapshot) -> Vec<Lost<'a>> {
         match self.history.choose(started(backup), true) {
@@ -116,6 +129,38 @@ impl<'a> PvcHistory<'a> {
             return None;
         }
         self.snapshot(candidates.last()?)
+    }
+
+    /// The backup that the PVC was restored from in one run with the `replacements` of other PVCs, if no backup followed.
+    pub fn restored_with(&self, replacements: &[&Snapshot]) -> Option<&'a Snapshot> {
+        let restored = self.snapshot(self.history.restored_backup()?)?;
+        replacements
+            .iter()
+            .any(|other| is_same_run(restored, other))
+            .then_some(restored)
+    }
+
+    /// The backup before `lost`, if an interrupted run took `lost`, and left the PVC `peer` with the backup `peer_lost`.
+    pub fn before_interrupted_run(
+        &self,
+        lost: &Snapshot,
+        peer: &Self,
+        peer_lost: &Snapshot,
+    ) -> Option<&'a Snapshot> {
+        let backups = self.history.backups();
+        let position = backups.iter().position(|backup| backup.name == lost.name_any())?;
+        let previous = self.snapshot(backups[..position].last()?)?;
+        let is_interrupted = peer.in_run_of(lost).is_none() && self.lost_before(lost).is_empty();
+        (is_interrupted && is_same_run(previous, peer_lost)).then_some(previous)
+    }
+
+    fn in_run_of(&self, other: &Snapshot) -> Option<&'a Snapshot> {
+        let mut all = self
+            .history
+            .backups()
+            .iter()
+            .filter_map(|backup| self.snapshot(backup));
+        all.rfind(|backup| is_same_run(backup, other))
     }
 
     /// A sentence for a command that reads `backup`, if it lacks earlier data.
@@ -169,18 +214,17 @@ impl<'a> PvcHistory<'a> {
     /// The PVC's backup that goes with `other`, which may be of another PVC: that of the same run, or else the next of
     /// its own candidates, of which `newest` is the last.
     fn counterpart(&self, other: &Snapshot, newest: &'a Snapshot) -> &'a Snapshot {
-        let run = |snapshot| Some((snapshots::run(snapshot)?, snapshots::repository(snapshot)));
-        let mut all = self
-            .history
-            .backups()
-            .iter()
-            .filter_map(|backup| self.snapshot(backup));
-        let in_run = all.rfind(|backup| run(other).is_some() && run(backup) == run(other));
         let mut earlier = self.lost_before(newest).into_iter().map(|lost| lost.snapshot);
-        in_run
+        self.in_run_of(other)
             .or_else(|| earlier.find(|backup| started(backup) >= started(other)))
             .unwrap_or(newest)
     }
+}
+
+fn is_same_run(a: &Snapshot, b: &Snapshot) -> bool {
+    snapshots::run(a).is_some()
+        && snapshots::run(a) == snapshots::run(b)
+        && snapshots::repository(a) == snapshots::repository(b)
 }
 
 /// One backup of each PVC that is restored together with the others, by the name of the PVC.

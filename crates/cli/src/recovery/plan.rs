@@ -58,6 +58,8 @@ pub struct Step<'a> {
     history: PvcHistory<'a>,
     /// Whether the user has chosen between the earlier and the newer data.
     is_chosen: bool,
+    /// The backup that stands in for the newest one, whose data a restore has given up.
+    replacement: Option<&'a Snapshot>,
 }
 
 impl<'a> Step<'a> {
@@ -69,7 +71,8 @@ impl<'a> Step<'a> {
         at: Option<Timestamp>,
     ) -> Self {
         let history = PvcHistory::new(choice.pvc, &objects.snapshots, &objects.pvcs, &objects.policies);
-        if let Some(earlier) = history.replacement(choice.snapshot, at) {
+        let replacement = history.replacement(choice.snapshot, at);
+        if let Some(earlier) = replacement {
             choice.replace(earlier);
         }
         let mut step = Self {
@@ -77,6 +80,7 @@ impl<'a> Step<'a> {
             action,
             history,
             is_chosen: false,
+            replacement,
         };
         if let (Action::Keep | Action::AskToOverwrite, Some(pvc)) = (action, objects.pvc(step.choice.pvc)) {
             let state = PvcState::of(pvc);
@@ -98,7 +102,7 @@ impl<'a> Step<'a> {
             ) {
                 self.action = Action::AskToOverwrite;
             }
-        } else if let Some(lost) = self.history.losses().pop() {
+        } else if let Some(lost) = self.history.last_earlier_loss() {
             self.action = Action::AskToOverwrite;
             if choice::started(lost.snapshot) < self.choice.started {
                 self.choice.replace(lost.snapshot);
@@ -114,7 +118,7 @@ impl<'a> Step<'a> {
         };
         let state = PvcState::of(pvc);
         self.history.reopen_accepted_losses(&state);
-        match (state.volume.provenance.restored, self.history.losses().pop()) {
+        match (state.volume.provenance.restored, self.history.last_earlier_loss()) {
             (Some(_), None) => return,
             (Some(restored), Some(lost)) if restored.at > choice::started(lost.snapshot) => {}
             (Some(_), Some(_)) | (None, _) => self.offer_lost_data(&state),
@@ -198,6 +202,7 @@ impl<'a> Plan<'a> {
                 None => plan.without_choice.extend((!health.retired).then_some(name)),
             }
         }
+        plan.align_runs();
         let undecided = plan.candidates();
         for step in plan
             .steps
@@ -215,6 +220,30 @@ impl<'a> Plan<'a> {
         plan
     }
 
+    /// Keeps the PVCs of a policy in one run, after the history of each has changed its backup.
+    fn align_runs(&mut self) {
+        let replacements: Vec<_> = self.steps.iter().filter_map(|step| step.replacement).collect();
+        for index in 0..self.steps.len() {
+            let step = &self.steps[index];
+            if let Some(restored) = step.history.restored_with(&replacements) {
+                self.steps[index].choice.replace(restored);
+            } else if step.action.overwrites() {
+                let earlier = self.steps.iter().find_map(|peer| {
+                    let backup = if peer.action.overwrites() {
+                        peer.choice.snapshot
+                    } else {
+                        peer.replacement?
+                    };
+                    step.history
+                        .before_interrupted_run(step.choice.snapshot, &peer.history, backup)
+                });
+                if let Some(earlier) = earlier {
+                    self.steps[index].choice.return_to_run(earlier);
+                }
+            }
+        }
+    }
+
     /// The choices that the user has yet to make. The PVCs of a policy share one, so that they return to the same run.
     pub fn candidates(&self) -> Vec<Candidates<'a>> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
@@ -223,6 +252,7 @@ impl<'a> Plan<'a> {
             action,
             history,
             is_chosen,
+            ..
         } in &self.steps
         {
             if !is_chosen && (action.creates() || action.overwrites()) {

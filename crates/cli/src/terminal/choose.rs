@@ -115,6 +115,13 @@ pub async fn review(
         }
         histories.push((history, replacement.unwrap_or(newest)));
     }
+    let replacements: Vec<_> = chosen.values().copied().collect();
+    for (history, backup) in &mut histories {
+        if let Some(restored) = history.restored_with(&replacements) {
+            *backup = restored;
+            chosen.insert(history.pvc, restored);
+        }
+    }
     let proposed: Vec<_> = histories
         .iter()
         .map(|(history, backup)| (history, *backup))

@@ -235,6 +235,31 @@ async fn recovery_restores_the_other_applications_and_asks_once_for_the_pvcs_of_
     assert_eq!([files(&env, "data"), files(&env, "index")], ["v1", "v1"]);
     env.ok("doctor").await;
     insta::assert_snapshot!(format!("{output}\n{asked}"));
+
+    // Only one PVC has given up its newer data, and the other stays in the same run.
+    env.advance("5m").await;
+    env.ok("rollback wiki --yes").await;
+    assert_eq!([files(&env, "data"), files(&env, "index")], ["v1", "v1"]);
+    env.delete("namespaces/shop");
+    env.advance("2m").await;
+    env.ok(RECOVER).await;
+    assert_eq!([files(&env, "data"), files(&env, "index")], ["v1", "v1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_overwrites_from_the_run_before_an_interrupted_one() {
+    let pvcs = ["app", "db"];
+    let env = protected(&pvcs).await;
+    env.set_files("app", &[("v2", 1 << 30)]);
+    env.ok("backup pvc/app").await;
+    for pvc in pvcs {
+        reinstall(&env, pvc).await;
+    }
+    env.ok("backup wiki").await;
+    env.ok(&format!("{RECOVER} --overwrite-pvc app,db"))
+        .await
+        .assert_has("from a run that lacks other PVCs");
+    assert_eq!(pvcs.map(|pvc| files(&env, pvc)), ["v1", "v1"]);
 }
 
 /// Deletes PVC `data`, and binds a new one to its retained volume. `is_new_pv` also re-creates the PV, as a static one.

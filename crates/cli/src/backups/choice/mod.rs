@@ -42,6 +42,12 @@ impl<'a> Choice<'a> {
         self.started = started(snapshot);
     }
 
+    /// Takes the backup of an earlier run, because the chosen run lacks other PVCs.
+    pub fn return_to_run(&mut self, snapshot: &'a Snapshot) {
+        self.newer = Some(self.snapshot);
+        self.replace(snapshot);
+    }
+
     /// The doubts, and how the choice departs from the policy's newest run, as sentences.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks: Vec<_> = self.doubts.iter().map(Doubt::to_string).collect();
