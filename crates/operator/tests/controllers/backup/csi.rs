@@ -207,6 +207,29 @@ async fn default_backup_reads_a_volume_snapshot() {
 }
 
 #[tokio::test]
+async fn backup_records_the_pvc_of_its_copy_although_the_pvc_is_replaced() {
+    for (is_taken, expected) in [(true, "old-pvc"), (false, "new-pvc")] {
+        let fixture = csi(json!({}));
+        fixture
+            .server
+            .edit(SOURCE, |pvc| pvc["metadata"]["uid"] = json!("old-pvc"));
+        fixture.runs("a").await;
+        let copy = || fixture.server.get(SNAPSHOT).unwrap()["metadata"]["uid"].take();
+        let first = copy();
+        if is_taken {
+            run_driver(&fixture);
+        }
+        fixture
+            .server
+            .edit(SOURCE, |pvc| pvc["metadata"]["uid"] = json!("new-pvc"));
+        advance(&fixture).await;
+        let spec = work(&fixture.job_of("a").unwrap()).to_string();
+        assert!(spec.contains(expected), "{spec}");
+        assert_eq!(copy() == first, is_taken);
+    }
+}
+
+#[tokio::test]
 async fn finished_job_does_not_keep_its_copy() {
     for result in [crate::jobs::stuck_jobs::backup_result(), String::new()] {
         let fixture = csi(json!({}));
