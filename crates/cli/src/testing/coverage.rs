@@ -134,7 +134,13 @@ async fn policy_and_its_test_follow_the_workload_after_a_confirmation() {
     redeploy(&env, &["pages"]).await;
     let protect = env.run("doctor -A").await.command("protect deployment/wiki");
     assert_eq!(env.run(&protect).await.code, 4);
-    assert_eq!(env.answer(&protect, &["yes"]).await.code, 0);
+    assert_eq!(
+        env.answer(&protect, &["yes"])
+            .await
+            .assert_has("accept pvc/data")
+            .code,
+        0
+    );
     assert_eq!(sources(&env), ["pages"]);
     assert!(
         env.get("cronjobs/wiki-restore-test")

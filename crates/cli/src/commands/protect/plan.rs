@@ -143,7 +143,7 @@ pub fn for_groups(
         let Some(sources) = updates.remove(&policy.name_any()) else {
             continue;
         };
-        notes.extend(sources.describe(&policy.name_any(), &state.namespace));
+        notes.extend(sources.describe(policy, &state.namespace));
         let plan = update::plan(state, args, policy, sources)?;
         if args.copy_method.is_some() || !plan.sources.added.is_empty() {
             plan.check_readable(state)?;

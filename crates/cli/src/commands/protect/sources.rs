@@ -4,6 +4,7 @@ use anyhow::{Result, bail};
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec};
 use holdfast_core::command::Command;
+use kube::ResourceExt as _;
 
 use super::Args;
 use super::state::NamespaceState;
@@ -85,19 +86,31 @@ impl SourceChanges {
     }
 
     /// One line for each change, and for each PVC that stays although no workload uses it.
-    pub fn describe(&self, policy: &str, namespace: &str) -> Vec<String> {
+    pub fn describe(&self, policy: &SnapshotPolicy, namespace: &str) -> Vec<String> {
+        let name = policy.name_any();
+        let advice = |pvc: &str| {
+            if policy.is_retired(pvc) {
+                return String::new();
+            }
+            let accept = Command::new("accept")
+                .arg(format!("pvc/{pvc}"))
+                .namespace(namespace);
+            format!(" Once it is deleted, it is reported as lost until you run:\n    {accept}")
+        };
         let added = self
             .added
             .iter()
-            .map(|pvc| format!("Policy {policy} gains PVC {pvc}."));
-        let dropped = self
-            .dropped
-            .iter()
-            .map(|pvc| format!("Policy {policy} drops PVC {pvc}, whose backups stay."));
+            .map(|pvc| format!("Policy {name} gains PVC {pvc}."));
+        let dropped = self.dropped.iter().map(|pvc| {
+            format!(
+                "Policy {name} drops PVC {pvc}, whose backups stay.{}",
+                advice(pvc)
+            )
+        });
         let unused = self.unused.iter().map(|pvc| {
             format!(
-                "Policy {policy} keeps PVC {pvc}, which no workload uses. To retire it once it is deleted:\n    {}",
-                Command::new("accept").arg(format!("pvc/{pvc}")).namespace(namespace)
+                "Policy {name} keeps PVC {pvc}, which no workload uses.{}",
+                advice(pvc)
             )
         });
         added.chain(dropped).chain(unused).collect()

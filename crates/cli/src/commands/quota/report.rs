@@ -319,7 +319,6 @@ impl Namespace {
         };
         let size = used(Dimension::Size);
         let count = used(Dimension::Count);
-        self.used_bytes = size.unwrap_or(0);
         self.used_count = count.unwrap_or(0);
         if let Some(text) = quotas
             .iter()
@@ -328,6 +327,8 @@ impl Namespace {
         {
             self.read_breakdown(text, UsageSource::Breakdown);
         }
+        // A quota that limits only the count has the size in its breakdown.
+        self.used_bytes = size.unwrap_or(self.parts.attributed.saturating_add(self.parts.retained));
     }
 }
 

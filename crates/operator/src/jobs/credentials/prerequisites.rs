@@ -151,7 +151,12 @@ pub async fn require_pvc(
     if pvc.is_some_and(|pvc| pvc.metadata.deletion_timestamp.is_none()) {
         return Ok(());
     }
-    let message = format!("PersistentVolumeClaim {namespace}/{name} does not exist. Create it.");
+    let remedy = if reason == Reason::SourcePvcMissing {
+        "If it had data, restore it or accept its loss. Otherwise create it"
+    } else {
+        "Create it"
+    };
+    let message = format!("PersistentVolumeClaim {namespace}/{name} does not exist. {remedy}.");
     Err(blocked(reason, message))
 }
 
