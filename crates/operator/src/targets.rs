@@ -160,7 +160,7 @@ fn combine(policy: &Arc<SnapshotPolicy>, sources: &[Entry]) -> Vec<Target> {
 }
 
 /// The targets that match a Snapshot's `spec.pvc` and `spec.repository`. An unset field matches every target.
-/// A retired PVC is included only if no other matches, so that the Snapshot can report it as missing.
+/// A retired PVC is included only if no other matches, so that the Snapshot can report it.
 #[must_use]
 pub fn requested(cache: &Cache, policy: &Arc<SnapshotPolicy>, view: &SnapshotView) -> Vec<Target> {
     let mut targets = of(cache, policy);

@@ -112,7 +112,14 @@ async fn policy_whose_only_pvc_is_retired_is_idle_until_the_pvc_returns() {
 async fn recovery_takes_the_newest_run_of_the_pvc_that_was_not_retired() {
     let env = protected(&["cache", "data"]).await;
     redeploy(&env, &["data"]).await;
-    retire(&env, "cache").await;
+    env.delete("persistentvolumeclaims/cache");
+    env.advance("1h").await;
+    env.ok(&env.run("doctor").await.command("accept")).await;
+    env.advance("10m").await;
+    for snapshot in env.list("snapshots") {
+        assert_ne!(snapshot["status"]["phase"], "Pending", "{snapshot}");
+    }
+    assert_no_findings(&env).await;
     env.set_files("data", &[("v2", 1 << 30)]);
     let files = env.files("data");
     env.advance("1h").await;

@@ -266,6 +266,13 @@ fn select_target(
         );
         return Err(blocked(Reason::SourceNotInPolicy, message));
     };
+    if target.is_retired(&ctx.cache) {
+        let message = format!(
+            "PVC {} is retired: it is missing, and a user has accepted its loss.",
+            target.pvc_name()
+        );
+        return Err(blocked(Reason::SourceNotInPolicy, message));
+    }
     Ok(target.reduced())
 }
 
