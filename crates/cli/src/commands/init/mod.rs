@@ -40,7 +40,7 @@ use crate::diagnosis;
 use crate::protection::mover_resources;
 use crate::recovery;
 use crate::terminal::spinner;
-use crate::terminal::submit::Flags;
+use crate::terminal::submit::{DryRun, Flags};
 use target::Target;
 
 /// `protect --all` starts a backup of every PVC at once, and their schedules share one hour.
@@ -149,7 +149,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         Some(_) | None => None,
     };
 
-    if old.is_none() && flags.dry_run.as_deref() != Some("client") {
+    if old.is_none() && flags.dry_run != Some(DryRun::Client) {
         // Admission checks the Repository first, so that a rejection leaves no Secret behind.
         target.create(connection, &wanted, true).await?;
     }
