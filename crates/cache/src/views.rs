@@ -164,6 +164,12 @@ impl conditions::HasConditions for SnapshotView {
     }
 }
 
+/// The name in a source path of the form `/pvc/NAME` or `/pvc/NAMESPACE/NAME`, for a backup that records no PVC.
+#[must_use]
+pub fn pvc_of_path(path: &str) -> Option<&str> {
+    path.strip_prefix("/pvc/")?.rsplit('/').next()
+}
+
 impl SnapshotView {
     /// Whether this Snapshot has replaced the discovered Snapshot `name`. Adoption changes the name, but Restores and
     /// printed commands may still have the former one.
@@ -269,7 +275,7 @@ impl SnapshotView {
     pub fn pvc(&self) -> Option<&str> {
         let from_path = || {
             let identity = self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()?;
-            identity.source_path.strip_prefix("/pvc/")?.rsplit('/').next()
+            pvc_of_path(&identity.source_path)
         };
         self.recorded_pvc()
             .or_else(from_path)

@@ -188,14 +188,7 @@ pub fn pvc_of(entry: &DeletedSnapshot) -> Option<&str> {
     // Kopiur records `namespace/name`.
     let recorded = binned.pvc.as_deref().and_then(|pvc| pvc.rsplit('/').next());
     recorded
-        .or_else(|| {
-            binned
-                .identity
-                .source_path
-                .strip_prefix("/pvc/")?
-                .rsplit('/')
-                .next()
-        })
+        .or_else(|| holdfast_cache::views::pvc_of_path(&binned.identity.source_path))
         .filter(|name| is_name(name))
 }
 

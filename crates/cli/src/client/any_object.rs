@@ -305,6 +305,12 @@ impl AnyObject {
         namespaced().or_else(|| self.get::<ClusterRepository>()?.status.as_ref())
     }
 
+    /// Whether the object is a repository that has connected at least once.
+    pub fn has_connected(&self) -> bool {
+        self.repository_status()
+            .is_some_and(|status| status.unique_id.is_some())
+    }
+
     /// Whether the object is a ClusterRepository whose Secrets may be copied to the namespaces that use it.
     pub fn allows_projection(&self) -> bool {
         let grant = self

@@ -9,7 +9,7 @@ use super::adopt::{self, Adoptee, PolicyReport};
 use super::index::Index;
 use super::{discovered, pin_sync};
 use crate::cache::keys::ObjectKey;
-use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::views::{RepositoryView, SnapshotView, pvc_of_path};
 use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_lost_at};
 use holdfast_api::reference::is_name;
 use holdfast_api::repository::CatalogRetain;
@@ -122,7 +122,7 @@ pub(super) fn history_of(of_source: &[&ListedSnapshot]) -> History {
 
 /// The PVC of a snapshot. If another tool took it, the name comes from the recorded path.
 pub(super) fn pvc_of(listed: &ListedSnapshot) -> Option<&str> {
-    let from_path = || listed.source.path.strip_prefix("/pvc/")?.rsplit('/').next();
+    let from_path = || pvc_of_path(&listed.source.path);
     let name = listed.metadata.pvc.as_deref().or_else(from_path)?;
     is_name(name).then_some(name)
 }

@@ -298,10 +298,7 @@ async fn wait_for_earlier_backups(
     // A scan may have been requested or completed while the Snapshots were listed.
     let current = AnyObject::read(connection, seen.kind, &seen.name_any()).await?;
     // A repository that has never connected may not do so for long, and the policy can wait for it.
-    if current
-        .repository_status()
-        .is_none_or(|status| status.unique_id.is_none())
-    {
+    if !current.has_connected() {
         return Ok(false);
     }
     let has_changed = current.resource_version() != seen.resource_version();

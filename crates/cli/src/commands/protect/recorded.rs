@@ -39,12 +39,11 @@ pub async fn wait_for_records(
     args: &Args,
 ) -> Result<()> {
     // A repository that has never connected may not do so for long.
-    let is_connecting = state.inventory.all_objects().iter().any(|object| {
-        object.is_repository()
-            && object
-                .repository_status()
-                .is_none_or(|status| status.unique_id.is_none())
-    });
+    let is_connecting = state
+        .inventory
+        .all_objects()
+        .iter()
+        .any(|object| object.is_repository() && !object.has_connected());
     if is_connecting
         || (args.has_settings() && !args.all)
         || args.flags.dry_run.is_some()

@@ -113,7 +113,7 @@ fn with_reconnection(index: &Index<'_>, volume: &Volume<'_>, finding: Finding) -
     let has_reachable_backup = index
         .backups_of(&volume.pvc())
         .iter()
-        .any(|backup| snapshots::is_restore_point(backup) && snapshots::unreachable(backup).is_none());
+        .any(|backup| snapshots::is_restore_point(backup));
     if has_reachable_backup || listings.iter().any(|(name, _)| *name == repository.name) {
         return finding;
     }

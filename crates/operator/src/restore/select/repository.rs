@@ -156,17 +156,14 @@ pub fn unlisted_elsewhere(cache: &Cache, facts: &RestoreFacts, searched: &Reposi
         return None;
     }
     let namespace = facts.source_namespace();
-    let others = cache.repositories_matching(|other| {
-        other.unique_id() != searched.unique_id()
-            && other.key.namespace().is_none_or(|owner| owner == namespace)
-    });
+    let mut others = cache.usable_repositories(namespace);
+    others.retain(|other| other.unique_id() != searched.unique_id());
     others.iter().find_map(|other| {
         let listing = Listing::of(&other.status, namespace);
         let cause = listing.cause()?;
         let may_have_backups =
             listing == Listing::Pending || awaiting_scan(&other.status).contains_key(namespace);
-        (may_have_backups && !cache.excludes(&other.key, namespace))
-            .then(|| format!("{} may have earlier backups of the policy. {cause}", other.key))
+        may_have_backups.then(|| format!("{} may have earlier backups of the policy. {cause}", other.key))
     })
 }
 
