@@ -6,6 +6,7 @@ use anyhow::Result;
 use holdfast_api::Snapshot;
 use holdfast_api::listing::Listing;
 use holdfast_core::command::Command;
+use holdfast_core::history::Choice;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
@@ -97,9 +98,13 @@ pub async fn review(
         .filter_map(|newest| Some((snapshots::pvc(newest)?, &**newest)))
     {
         let history = PvcHistory::new(pvc, &all, &pvcs, &policies);
-        is_in_doubt |= lists
+        let is_listed = lists
             .iter()
-            .any(|list| snapshots::repository(newest) == Some(list.repository.as_str()));
+            .all(|list| snapshots::repository(newest) != Some(list.repository.as_str()));
+        is_in_doubt |= matches!(
+            history.history.choose(snapshots::started(newest), is_listed),
+            Choice::ListIncomplete(_)
+        );
         if let Some(newer) = snapshots::newer_unreachable(&all, pvc, Some(newest), at) {
             transcript::warn(&format!("the newer {}", snapshots::explain_unreachable(newer)));
             is_in_doubt = true;
