@@ -174,9 +174,10 @@ pub fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) ->
     let earlier = state.earlier_backups(pvcs);
     // With `--yes`, the user gets no chance to follow this advice.
     let advice = if args.yes {
-        ""
+        String::new()
     } else {
-        " If you are recovering from a disaster, restore first."
+        let restore = Command::new("restore --all").namespace(&state.namespace);
+        format!(" If you are recovering from a disaster, restore first: `{restore}`.")
     };
     (earlier > 0).then(|| {
         format!(
