@@ -216,6 +216,10 @@ fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
                     "central movers restore only into a new PVC; make the workload use it",
                 );
             }
+            // A recovery also brings back the policy and its schedules.
+            if kind == Kind::Recreated && volume.policy.is_none() {
+                return restore_all(Some(namespace));
+            }
             Step::new(
                 Command::new("rollback").object(&backup),
                 "saves the current files, then restores the last good backup",
