@@ -9,7 +9,7 @@ use crate::fake_api::path::ApiPath;
 use crate::sweep::model::Model;
 use crate::sweep::process::{Fault, Process, Trace};
 use crate::sweep::scenarios;
-use crate::sweep::setup::{Setup, delete, mark_pruned, repository_path, snapshot_path};
+use crate::sweep::setup::{Setup, Threshold, delete, mark_pruned, repository_path, snapshot_path};
 use axum::http::Method;
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
@@ -121,8 +121,8 @@ async fn play() {
             model: &mut cluster.model,
         };
         setup.base_objects();
-        setup.repository("nas", "id", 10);
-        setup.repository("other", "id2", 10);
+        setup.repository("nas", "id", Threshold(10));
+        setup.repository("other", "id2", Threshold(10));
         setup.kept();
         for n in 0..PRUNES {
             setup.snapshot(&format!("p{n:04}"), |o| {
