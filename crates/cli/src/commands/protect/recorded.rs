@@ -289,6 +289,7 @@ fn describe(namespace: &str, lost: &LostPolicy<'_>) -> String {
     }
     if lost.existing.is_none() {
         text += &protection::describe(&record, record.copy_method);
+        text += "The last backup recorded these settings. Repeat any change that you made after it.\n";
     } else {
         text.extend(
             record
