@@ -17,7 +17,7 @@ use kube::ResourceExt as _;
 
 pub use self::args::Args;
 use self::existing::{ExistingPvc, WriteMode};
-use crate::backups::runs;
+use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::{SelectedBackup, prefer_policy, prefer_snapshot};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};

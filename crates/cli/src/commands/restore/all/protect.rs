@@ -66,7 +66,7 @@ impl State {
                 how_to_allow_root()
             ),
             Self::Waiting => format!(
-                "No backup is scheduled. Once the PVCs are restored and the original is permanently gone, run:\n    {}",
+                "No backup is scheduled. Once the PVCs are restored, and unless the namespace that took the backups still runs elsewhere, run:\n    {}",
                 recovery.repeat(None, true)
             ),
         }
