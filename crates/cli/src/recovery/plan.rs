@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
+use holdfast_api::{Restore, Snapshot};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::reasons::Reason;
