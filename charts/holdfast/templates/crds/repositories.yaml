@@ -2700,6 +2700,13 @@ spec:
                     items:
                       description: The newest backup of a PVC that has no Snapshot objects.
                       properties:
+                        earlierDataTime:
+                          description: >-
+                            Start of the last backup whose data this one lacks, because the PVC was
+                            re-created or emptied.
+                          format: date-time
+                          nullable: true
+                          type: string
                         namespace:
                           description: Namespace that the backup belongs to.
                           type: string

@@ -218,6 +218,13 @@ spec:
             description: Observed state of a schedule.
             nullable: true
             properties:
+              activeSince:
+                description: >-
+                  Since when runs have been expected at the current times. Unset while they are
+                  suspended.
+                format: date-time
+                nullable: true
+                type: string
               conditions:
                 description: >-
                   Latest observations of the object's state, including Ready, Reconciling and
