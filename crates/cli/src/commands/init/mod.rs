@@ -63,7 +63,7 @@ const EXAMPLES: &str = "URLs, and the environment variables that hold their cred
   nfs://SERVER/PATH
   pvc://NAME[/PATH]
 
-The Repository is named `backups` by default. Give each namespace its own prefix, or use --cluster, which creates the
+The Repository is named `backups` by default. Give each namespace its own prefix, or use --cluster, which creates the \
 ClusterRepository `shared` for all namespaces.
 If connecting fails, correct the command and run it again. It never changes a password that is in use.
 
