@@ -275,7 +275,12 @@ async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
             "delete snapshotschedules/wiki snapshotpolicies/wiki clusterrepositories/nas",
             Some(STOPPED),
         ),
-        ("init --cluster --existing", None),
+        // The acceptance of the namespace was deleted with the ClusterRepository.
+        (
+            "init --cluster --existing",
+            Some("NamespaceMissing: namespace/blog"),
+        ),
+        ("accept namespace/blog", None),
         (PROTECT, None),
         ("delete snapshotpolicies/wiki", Some(STOPPED)),
         ("accept pvc/data", None),
