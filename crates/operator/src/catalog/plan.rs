@@ -81,8 +81,8 @@ impl Limits {
         }
         let mut excluded = HashSet::new();
         for mut same in of.into_values() {
-            // Break ties by ID so that every scan gives the same result.
-            same.sort_by(|a, b| (b.start_time, &a.snapshot_id).cmp(&(a.start_time, &b.snapshot_id)));
+            // Break ties by ID, as the history does, so that every scan gives the same result.
+            same.sort_by(|a, b| (b.start_time, &b.snapshot_id).cmp(&(a.start_time, &a.snapshot_id)));
             let essential = essential(&same);
             for (n, listed) in same.into_iter().enumerate() {
                 let one_too_many = self.per_identity.is_some_and(|limit| n >= limit);

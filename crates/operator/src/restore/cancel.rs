@@ -15,7 +15,7 @@ use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
-use kube::api::ListParams;
+use kube::api::{ListParams, Patch};
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::HashMap;
@@ -116,13 +116,17 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
             .and_then(|status| status.timing.as_ref()?.start_time);
         other.name_any() != key.name && start.is_some_and(|start| start >= last.record.time)
     });
-    let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(&key.namespace), &last.pvc).await?;
+    let api = ctx.api::<PersistentVolumeClaim>(&key.namespace);
+    let pvc = read::find(&api, &last.pvc).await?;
     if let Some(pvc) = pvc
         && !has_other_writer
         && UnfinishedRestore::of(&pvc.metadata) == Some(last.record)
     {
-        let patch = json!({ "metadata": { "annotations": { names::RESTORE_UNFINISHED: null } } });
-        ctx.writer.update(&pvc, patch).await?;
+        let patch =
+            json!({ "metadata": { "uid": pvc.uid(), "annotations": { names::RESTORE_UNFINISHED: null } } });
+        ctx.writer
+            .patch_unversioned(&api, &last.pvc, &Patch::Merge(patch))
+            .await?;
     }
     Ok(Next::AwaitChange)
 }
