@@ -226,8 +226,9 @@ fn new_policy(
     };
     if (args.yes || args.unattended.is_some()) && group.pvcs.iter().any(was_scheduled) {
         bail!(
-            "PVC {} had scheduled backups, whose settings are not known now. To choose new settings:\n    {}",
+            "PVC {} has earlier backups, so it gets no default settings. If it has lost data, run `{}`. Otherwise run `{}`",
             group.pvcs.join(", "),
+            Command::new("restore --all").namespace(&state.namespace),
             Command::new("protect")
                 .args(&group.pvcs)
                 .namespace(&state.namespace)
