@@ -61,13 +61,21 @@ pub fn last_restore(snapshots: &[Arc<SnapshotView>]) -> Option<Provenance> {
     let relevant = snapshots
         .iter()
         .filter(|view| view.snapshot_id().is_some() && (are_all_foreign || !view.is_foreign()));
-    Provenance::last_restored(relevant.filter_map(|view| {
+    let records = relevant.filter_map(|view| {
         if view.is_safety_backup() {
             view.provenance()?.after_rollback.map(|record| *record)
         } else {
             Provenance::parse(view.annotation(names::LAST_RESTORE)?)
         }
-    }))
+    });
+    let records: Vec<_> = records.collect();
+    let last = Provenance::last_restored(records.iter().cloned())?;
+    // A populator can repeat a restore before the scan, and then cannot know what the first restore gave up.
+    let backup_start = |record: &Provenance| record.restored.map(|restored| restored.backup_started_at);
+    records
+        .into_iter()
+        .filter(|record| backup_start(record) == backup_start(&last))
+        .max_by_key(|record| (record.given_up.len(), *record == last))
 }
 
 /// Converts a Snapshot, whether or not it [is usable](SnapshotView::is_usable). `None` if it has stored no backup.

@@ -280,7 +280,12 @@ async fn recreated_pvc_needs_a_restore_but_not_the_restore_object() {
     env.ok(&format!("rollback snapshot/{good} --yes")).await;
     delete_all(&env, "restores").await;
     scan_and_restart(&env).await;
+    // Only the data of the second installation is still lost.
+    assert_eq!(problems(&env).await, "data PvcRecreated");
+    env.run("doctor").await.assert_has("has its earlier data back");
+    accept(&env);
     assert_eq!(problems(&env).await, "");
+    assert_eq!(last_good(&env).snapshot, good);
 }
 
 #[tokio::test(start_paused = true)]
