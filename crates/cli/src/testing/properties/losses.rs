@@ -54,7 +54,7 @@ enum Intent {
     Accepted,
     /// A user has replaced the data by lost data, and no regular backup has recorded that yet.
     Replaced,
-    /// The objects with that decision were deleted, so Holdfast may report the loss again.
+    /// The objects with that decision were deleted, or a restore contradicts it, so Holdfast may report the loss again.
     Unrecorded,
 }
 
@@ -211,14 +211,29 @@ impl World {
         for command in commands.iter().take(1) {
             self.env.ok(command).await;
         }
-        for pvc in pvcs {
-            if let Some(restored) = self.current(pvc) {
-                // Only the data that the restore replaces is given up. Every other loss stays.
-                let replaced = self.last_held.get(pvc).copied();
-                self.set_intents(pvc, Intent::Replaced, |number, intent| {
-                    replaced == Some(number) && number != restored && intent == Intent::Wanted
-                });
+        for &pvc in pvcs {
+            let Some((restored, &replaced)) = self.current(pvc).zip(self.last_held.get(pvc)) else {
+                continue;
+            };
+            if restored == replaced || answer != Some(EARLIER) {
+                continue;
             }
+            // Only the data that the restore replaces is given up. Every other loss stays.
+            let installations = self.installations.get_mut(pvc).unwrap();
+            let intent = if installations
+                .get(&restored)
+                .is_some_and(|data| data.intent == Intent::Wanted)
+            {
+                Intent::Replaced
+            } else {
+                // The run of another PVC's loss has brought back data that this PVC had given up.
+                let (last_backup, intent) = (files(&self.env, pvc), Intent::Unrecorded);
+                installations.insert(restored, Installation { last_backup, intent });
+                intent
+            };
+            self.set_intents(pvc, intent, |number, old| {
+                number == replaced && old == Intent::Wanted
+            });
         }
     }
 
