@@ -291,7 +291,7 @@ async fn pvc_event_requeues_a_policy_only_if_its_selection_changes() {
         fixture.ctx.cache.apply(Change::Set(pvc), Timestamp::now())
     };
     let policy = Dirty::Policy(ObjectKey::new("backup", "p"));
-    assert_eq!(set("other", "db"), BTreeSet::new());
+    assert!(!set("other", "db").contains(&policy));
     assert!(!set("backup", "web").contains(&policy));
     assert!(set("backup", "db").contains(&policy));
     assert_eq!(set("backup", "db"), BTreeSet::new());

@@ -65,6 +65,7 @@ const RESTORE_LAYERS: &[&str] = &[
     "destination::populator",
     "destination",
     "record",
+    "cancel",
     "select::access",
     "select::approval",
     "select::repository",
