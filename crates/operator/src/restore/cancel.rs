@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// A waiting Restore is observed more often than this. In a longer gap, a pod may have run unnoticed.
 const MAX_AGE: SignedDuration = SignedDuration::from_secs(15);
+/// How often the pods of a deleted Restore are listed. A finalizer or an unreachable node can keep a pod forever.
+const MAX_POLLS: u32 = 120;
 
 /// The Restores that have marked their PVC, but whose pod has not started.
 #[derive(Default)]
@@ -33,6 +35,7 @@ struct Observation {
     pvc: String,
     record: UnfinishedRestore,
     time: Timestamp,
+    polls: u32,
 }
 
 impl Observation {
@@ -65,6 +68,7 @@ impl Observation {
             pvc: pvc.name.clone(),
             record: UnfinishedRestore::of(&pvc.object.metadata)?,
             time,
+            polls: 0,
         })
     }
 }
@@ -97,7 +101,8 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
         &ListParams::default().labels(&selector),
     )
     .await?;
-    if pods.iter().any(has_started) {
+    last.polls += 1;
+    if pods.iter().any(has_started) || last.polls >= MAX_POLLS {
         return Ok(Next::AwaitChange);
     }
     if !pods.is_empty() {
