@@ -74,6 +74,8 @@ pub struct Context {
     pub hooks: crate::backup::exec::HookRunner,
     /// The Restores that can be deleted without leaving their PVC half restored.
     pub unstarted_restores: crate::restore::cancel::UnstartedRestores,
+    /// The workloads that were last listed for a PVC whose backups have stopped.
+    pub last_workloads: Mutex<Option<Arc<crate::health::WorkloadListing>>>,
     /// Notified whenever a backup uses a VolumeSnapshot, which shows that the optional CRD is installed.
     pub volume_snapshot_used: tokio::sync::Notify,
 }
@@ -111,6 +113,7 @@ impl Context {
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),
             health: Mutex::default(),
+            last_workloads: Mutex::default(),
             hooks: Default::default(),
             unstarted_restores: Default::default(),
             volume_snapshot_used: Default::default(),

@@ -54,7 +54,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     };
     let snapshots = ctx.cache.snapshots_of_policy(key);
     let mut current = of_targets(ctx, policy, &snapshots, now);
-    let mut stops = stopped::Checker::new(ctx, now);
+    let stops = stopped::Checker::new(ctx, now);
     for Evaluated { health, entry, .. } in &mut current {
         health.recheck_by(stops.with_policy(policy, entry).await);
     }

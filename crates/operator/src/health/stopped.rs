@@ -18,9 +18,12 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt as _;
 use kube::api::ListParams;
+use std::sync::Arc;
 
 /// How often the workloads of a stopped PVC are listed. The operator does not watch them.
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
+/// How long other PVCs of the namespace reuse such a listing.
+const LISTING_LIFETIME: SignedDuration = SignedDuration::from_secs(30);
 
 /// The value of the policy's `status.health.schedules`. `pvcs` is the new health of its PVCs.
 pub fn schedules(cache: &Cache, policy: &SnapshotPolicy, pvcs: &[PvcHealth]) -> Vec<RecordedSchedule> {
@@ -89,25 +92,27 @@ fn cause(cache: &Cache, policy: &SnapshotPolicy, key: &ObjectKey, entry: &PvcHea
     had_scheduled_backups.then_some(Cause::NoSchedule)
 }
 
-/// Checks the PVCs of one reconcile. Consecutive PVCs of a namespace share one listing of its workloads.
+/// A listing of a namespace's workloads, which consecutive checks share.
+pub struct WorkloadListing {
+    namespace: String,
+    time: Timestamp,
+    /// `None` if the listing failed.
+    workloads: Option<Workloads>,
+}
+
+/// Checks the PVCs of one reconcile.
 pub struct Checker<'a> {
     ctx: &'a Context,
     now: Timestamp,
-    /// The namespace that was listed last, and its workloads unless the listing failed.
-    listed: Option<(String, Option<Workloads>)>,
 }
 
 impl<'a> Checker<'a> {
     pub fn new(ctx: &'a Context, now: Timestamp) -> Self {
-        Self {
-            ctx,
-            now,
-            listed: None,
-        }
+        Self { ctx, now }
     }
 
     /// Updates the entry of a PVC that the policy names or selects. Returns when to check again.
-    pub async fn with_policy(&mut self, policy: &SnapshotPolicy, entry: &mut PvcHealth) -> Option<Timestamp> {
+    pub async fn with_policy(&self, policy: &SnapshotPolicy, entry: &mut PvcHealth) -> Option<Timestamp> {
         let cache = &*self.ctx.cache;
         // An entry that awaits a scan is a copy of the previous one.
         entry
@@ -146,7 +151,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Adds the stop to the entry, unless it is intended or the PVC lacks its data. Returns when to check again.
-    pub async fn report(&mut self, stop: Stop, entry: &mut PvcHealth) -> Option<Timestamp> {
+    pub async fn report(&self, stop: Stop, entry: &mut PvcHealth) -> Option<Timestamp> {
         let key = ObjectKey::new(&entry.namespace, &entry.pvc);
         let pvc = self.ctx.cache.pvc(&key)?;
         if !is_reportable(stop.cause, &pvc, entry) {
@@ -165,21 +170,26 @@ impl<'a> Checker<'a> {
     }
 
     /// True if the workloads cannot be listed, so that a failure hides no error.
-    async fn is_used(&mut self, pvc: &ObjectKey) -> bool {
-        let (namespace, workloads) = match self.listed.take() {
-            Some(listed) if listed.0 == pvc.namespace => listed,
+    async fn is_used(&self, pvc: &ObjectKey) -> bool {
+        let last = self.ctx.last_workloads.lock().clone();
+        let listing = match last {
+            Some(last) if last.namespace == pvc.namespace && self.now < last.time + LISTING_LIFETIME => last,
             Some(_) | None => {
                 let listed = Box::pin(Workloads::list(self.ctx, &pvc.namespace)).await;
                 let listed =
                     listed.inspect_err(|error| tracing::warn!(%pvc, %error, "cannot list the workloads"));
-                (pvc.namespace.clone(), listed.ok())
+                Arc::new(WorkloadListing {
+                    namespace: pvc.namespace.clone(),
+                    time: self.now,
+                    workloads: listed.ok(),
+                })
             }
         };
-        let is_used = workloads
+        *self.ctx.last_workloads.lock() = Some(Arc::clone(&listing));
+        listing
+            .workloads
             .as_ref()
-            .is_none_or(|workloads| workloads.use_pvc(&pvc.name));
-        self.listed = Some((namespace, workloads));
-        is_used
+            .is_none_or(|workloads| workloads.use_pvc(&pvc.name))
     }
 }
 

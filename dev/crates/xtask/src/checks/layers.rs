@@ -92,6 +92,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "recycle_bin::Review"),
     ("context", "restore::cancel::UnstartedRestores"),
     ("context", "health::Tracker"),
+    ("context", "health::WorkloadListing"),
     // The bin and the delete Jobs are stages of one reconcile, whose state is in `deletion`.
     ("deletion", "purge"),
     ("deletion", "recycle_bin"),
