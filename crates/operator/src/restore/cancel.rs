@@ -82,13 +82,18 @@ pub(super) fn remember(ctx: &Context, facts: &RestoreFacts, now: Timestamp) {
     };
 }
 
-/// Follows the pods of a deleted Restore until they are gone, and removes the PVC's record if none has started.
+/// Follows the Job and pods of a deleted Restore until they are gone, and removes the PVC's record if no pod has started.
 pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let last = ctx.unstarted_restores.0.lock().remove(key);
     let Some(mut last) = last.filter(|last| now.duration_since(last.time) <= MAX_AGE) else {
         return Ok(Next::AwaitChange);
     };
+    // The Job can start a pod until garbage collection has deleted it.
+    let has_job = ctx
+        .cache
+        .job(&ObjectKey::new(&key.namespace, &last.record.job))
+        .is_some();
     let selector = format!(
         "{}={},{}={}",
         names::OP_LABEL,
@@ -105,7 +110,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     if pods.iter().any(has_started) || last.polls >= MAX_POLLS {
         return Ok(Next::AwaitChange);
     }
-    if !pods.is_empty() {
+    if has_job || !pods.is_empty() {
         last.time = now;
         ctx.unstarted_restores.0.lock().insert(key.clone(), last);
         return Ok(Next::After(Duration::from_secs(1)));

@@ -242,6 +242,9 @@ async fn requeued_or_deleted_restore_marks_its_pvc_only_if_a_pod_has_run() {
             fixture.reconcile_restore().await;
             fixture.server.remove(&restore_path());
             fixture.reconcile_restore().await;
+            assert!(is_marked(), "the Job can still start a pod");
+            fixture.server.remove(&job);
+            fixture.reconcile_restore().await;
             assert_eq!(is_marked(), failed_pods > 0);
             continue;
         }
