@@ -3,6 +3,8 @@
 use crate::{EngineError, ErrorClass, SnapshotInfo};
 pub use holdfast_protocol::restore::Existing;
 use jiff::Timestamp;
+use rustix::process::{getegid, geteuid, getgroups};
+use rustix::thread::{CapabilitySet, capabilities};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -260,6 +262,14 @@ impl Attribute {
 pub(crate) fn whole_seconds(time: Timestamp) -> i64 {
     let seconds = time.as_nanosecond().div_euclid(1_000_000_000);
     i64::try_from(seconds).unwrap_or(time.as_second())
+}
+
+/// Whether this process can give a file this owner and group. Otherwise a restored file belongs to the Job's user, which
+/// `--user` relies on.
+pub(crate) fn can_set_owner(uid: u32, gid: u32) -> bool {
+    let mut groups = getgroups().into_iter().flatten().chain([getegid()]);
+    (uid == geteuid().as_raw() && groups.any(|group| group.as_raw() == gid))
+        || capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::CHOWN))
 }
 
 /// Setuid, setgid and sticky bits as (Go, POSIX) pairs.

@@ -6,11 +6,10 @@
 use super::Connection;
 use super::metadata_diff::Entry;
 use crate::extra::NeededRoom;
+use crate::restore::can_set_owner;
 use crate::selection::Selectable as _;
 use crate::{Attempt, BackupRequest, EngineError, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE};
 use rayon::prelude::*;
-use rustix::process::{getegid, geteuid, getgroups};
-use rustix::thread::{CapabilitySet, capabilities};
 use sha2::{Digest as _, Sha256};
 use std::collections::HashSet;
 use std::ffi::OsStr;
@@ -178,13 +177,6 @@ fn equals_restored_file(path: &Path, entry: &Entry, options: &RestoreOptions) ->
         && !may_have_attribute(path.parent().unwrap_or(path), |name| {
             name == "system.posix_acl_default"
         })
-}
-
-/// If this process cannot set the owner, a restored file belongs to the Job's user, which `--user` relies on.
-fn can_set_owner(uid: u32, gid: u32) -> bool {
-    let mut groups = getgroups().into_iter().flatten().chain([getegid()]);
-    (uid == geteuid().as_raw() && groups.any(|group| group.as_raw() == gid))
-        || capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::CHOWN))
 }
 
 fn may_have_attribute(path: &Path, matches: impl Fn(&OsStr) -> bool) -> bool {

@@ -13,7 +13,7 @@ use crate::error::DAMAGED_ADVICE;
 use crate::extra::{Extra, NeededRoom};
 use crate::restore::{
     Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
-    Restored, Skipped, posix_mode, whole_seconds,
+    Restored, Skipped, can_set_owner, posix_mode, whole_seconds,
 };
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable};
 use crate::{EngineError, ErrorClass};
@@ -178,10 +178,14 @@ impl Connection {
     ) -> Result<(Reader<'_>, Changes), EngineError> {
         let name = super::hex(id);
         self.check_unique_id(CONTEXT)?;
-        let Ok(file) = self.opened.get_file::<SnapshotFile>(&id) else {
-            return Err(EngineError::not_restored(format!(
-                "there is no readable backup `{name}`"
-            )));
+        let file = match self.opened.get_file::<SnapshotFile>(&id) {
+            Ok(file) => file,
+            Err(error) if self.storage.may_exist(&name) => return Err(failed(CONTEXT, &error)),
+            Err(_) => {
+                return Err(EngineError::not_restored(format!(
+                    "there is no readable backup `{name}`"
+                )));
+            }
         };
         let reader = Reader::open(self, options, progress).map_err(|e| failed(CONTEXT, &e))?;
         let root = Root::find(&reader.indexed, &file, to).map_err(|e| reader.error(Path::new("/"), &e))?;
@@ -653,8 +657,10 @@ fn remove_conflicts(
         } else if is_written_in_place {
             fs::OpenOptions::new().write(true).open(&path).is_ok() || is_unchanged()
         } else {
-            // Only one name of a file stays, and rustic creates the links that the snapshot has.
+            // Only one name of a file stays, and rustic creates the links that the snapshot has. Linux can refuse a link
+            // to another user's file (`fs.protected_hardlinks`).
             node.access() == (found.uid(), found.gid(), found.mode() & 0o7777)
+                && (node.meta.links <= 1 || can_set_owner(found.uid(), found.gid()))
                 && is_unchanged()
                 && (found.nlink() == 1 || (replaces_volume && kept_inodes.insert(found.ino())))
         };
