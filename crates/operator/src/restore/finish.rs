@@ -178,6 +178,14 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     } else {
         units::count(progress.files_restored, "file")
     };
+    // The engines also count the files that a rollback did not need to write.
+    let options = facts.restore.spec.options.as_ref();
+    let is_rollback = options.is_some_and(|options| options.enable_file_deletion);
+    let unchanged = if is_rollback && !facts.targets_block_volume() {
+        ", counting any that were unchanged"
+    } else {
+        ""
+    };
     let earlier = status
         .resolved
         .as_ref()
@@ -191,7 +199,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
         .map_or_else(String::new, |sentence| format!(" {sentence}"));
     let caveat = metadata_caveat(facts, status.not_restored.as_ref());
     format!(
-        "Restored {restored} ({}).{loss}{owners}{caveat}",
+        "Restored {restored} ({}){unchanged}.{loss}{owners}{caveat}",
         units::bytes(progress.bytes_restored)
     )
 }
