@@ -25,15 +25,18 @@ pub struct RetentionOutcome {
     pub kept_by: Vec<&'static str>,
 }
 
+/// A rule as `protect --keep` spells it: `daily` for `keepDaily`. The name of an exemption is unchanged.
+pub fn short_name(rule: &str) -> String {
+    rule.strip_prefix("keep")
+        .map_or_else(|| rule.to_owned(), str::to_lowercase)
+}
+
 /// The rules in words, such as `3 latest, 14 daily`.
 pub fn describe(retention: &Retention) -> String {
-    let rules = retention.counts().into_iter().filter_map(|(field, count)| {
-        Some(format!(
-            "{} {}",
-            count?,
-            field.trim_start_matches("keep").to_lowercase()
-        ))
-    });
+    let rules = retention
+        .counts()
+        .into_iter()
+        .filter_map(|(field, count)| Some(format!("{} {}", count?, short_name(field))));
     rules.collect::<Vec<_>>().join(", ")
 }
 

@@ -98,6 +98,12 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
         }));
     }
     let rows = outcomes.into_iter().map(|outcome| {
+        let reasons: Vec<_> = outcome
+            .kept_by
+            .iter()
+            .copied()
+            .map(retention::short_name)
+            .collect();
         [
             outcome.snapshot,
             cell(outcome.pvc),
@@ -108,7 +114,7 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
                 "kept"
             }
             .to_owned(),
-            outcome.kept_by.join(", "),
+            reasons.join(", "),
         ]
     });
     let columns = ["SNAPSHOT", "PVC", "ENDED", "OUTCOME", "KEPT BY"].map(|heading| (heading, true));
@@ -119,7 +125,7 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
     };
     Ok(format!(
         "{}\nRetention would keep {kept} and prune {pruned}{when}. Nothing was changed.\n",
-        fitted_table(columns, &["PVC"], output == Output::Wide, rows)
+        fitted_table(columns, &["PVC", "ENDED"], output == Output::Wide, rows)
     ))
 }
 
@@ -127,6 +133,7 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
 mod tests {
     use super::*;
     use crate::fixtures::{lines, now, policy, snapshot};
+    use crate::terminal::output::fits;
     use holdfast_api::names;
 
     #[test]
@@ -153,8 +160,8 @@ mod tests {
             lines(&render(&target, &snapshots, Output::Table, now()).unwrap()),
             [
                 "SNAPSHOT PVC ENDED OUTCOME KEPT BY",
-                "s31 - 2025-12-31T02:00:00Z kept keepLatest, keepDaily",
-                "s30 - 2025-12-30T02:00:00Z kept keepDaily",
+                "s31 - 2025-12-31T02:00:00Z kept latest, daily",
+                "s30 - 2025-12-30T02:00:00Z kept daily",
                 "s29 - 2025-12-29T02:00:00Z pruned",
                 "s28 - 2025-12-28T02:00:00Z kept safetyBackup",
                 "s27 - 2025-12-27T02:00:00Z kept sourceShrank",
@@ -164,6 +171,13 @@ mod tests {
                 "Retention would keep 5 and prune 2. Nothing was changed.",
             ]
         );
+
+        let name = "home-assistant-config-rollback-251231-020000123-0-safety";
+        let long = snapshot(name, |s| {
+            s["status"]["timing"]["endTime"] = json!("2025-12-31T02:00:00Z")
+        });
+        let text = render(&target, &[long], Output::Table, now()).unwrap();
+        assert!(text.contains(name) && fits(&text), "{text}");
 
         target.policy.spec.retention = None;
         let text = render(&target, &snapshots, Output::Table, now()).unwrap();

@@ -112,7 +112,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     // The longest names, those of safety backups and of a run's further PVCs, contain the PVC's name.
     Ok(fitted_table(
         columns(true),
-        &["ID", "DURATION", "POLICY", "PVC"],
+        &["ID", "DURATION", "POLICY", "PVC", "SIZE"],
         false,
         rows,
     ))
