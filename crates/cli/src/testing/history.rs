@@ -240,10 +240,14 @@ async fn recovery_restores_the_other_applications_and_asks_once_for_the_pvcs_of_
     env.advance("5m").await;
     env.ok("rollback wiki --yes").await;
     assert_eq!([files(&env, "data"), files(&env, "index")], ["v1", "v1"]);
-    env.delete("namespaces/shop");
-    env.advance("2m").await;
-    env.ok(RECOVER).await;
-    assert_eq!([files(&env, "data"), files(&env, "index")], ["v1", "v1"]);
+
+    // No backup has followed, so populators take the newest run for both PVCs, and the loss is open again.
+    for pvc in ["data", "index"] {
+        env.delete(&format!("persistentvolumeclaims/{pvc}"));
+        populate(&env, pvc).await;
+    }
+    assert_eq!([files(&env, "data"), files(&env, "index")], ["fresh", "v2"]);
+    env.run("doctor").await.assert_has("PvcRecreated");
 }
 
 #[tokio::test(start_paused = true)]

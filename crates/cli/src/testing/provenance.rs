@@ -1,10 +1,11 @@
 //! Tests what the operator records about volumes, and what it concludes from those records.
 
 use holdfast_api::names;
+use holdfast_protocol::outcome::FailureClass;
 use serde_json::{Value, json};
 
 use super::history::{
-    EARLIER, create_pvc, files, has_snapshot_with, offered, populate, protected, reinstalled,
+    EARLIER, RECOVER, create_pvc, files, has_snapshot_with, offered, protected, reinstalled,
 };
 use super::{Fault, Op, TestEnv};
 
@@ -78,28 +79,27 @@ async fn only_a_whole_restore_ends_a_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rollback_is_remembered_although_the_pvc_is_deleted_before_its_next_backup() {
-    for (line, deleted) in [
-        ("rollback wiki --yes --no-safety-backup", DATA),
-        ("rollback wiki --yes", "namespaces/shop"),
-    ] {
+async fn loss_is_open_after_a_recovery_unless_a_backup_has_followed_the_rollback() {
+    for is_completed in [false, true] {
         let env = reinstalled(&["data"]).await;
-        let spec = env.get("snapshotpolicies/wiki")["spec"].take();
-        let output = env.run(line).await;
-        env.ok(offered(&output, EARLIER)[0]).await;
-        env.settle().await;
-        env.delete(deleted);
+        let output = env.run("rollback wiki --yes").await;
+        let rollback = offered(&output, EARLIER)[0];
+        if is_completed {
+            env.ok(rollback).await;
+            env.ok("backup wiki").await;
+        } else {
+            env.set_fault(Op::Restore, Fault::Fail(FailureClass::OperationFailed, "failed"));
+            assert_ne!(env.run(rollback).await.code, 0);
+            env.clear_faults();
+        }
+        env.delete("namespaces/shop");
         env.advance("2m").await;
-        env.add_namespace("shop");
-        env.put("snapshotpolicies/wiki", json!({ "spec": spec }));
-        populate(&env, "data").await;
-        env.advance("5m").await;
-        assert_eq!(files(&env, "data"), "v1", "{line}");
-        assert_ne!(problem(&env).await, "PvcRecreated", "{line}");
-
-        env.delete(DATA);
-        env.ok("restore wiki").await;
-        assert_eq!(files(&env, "data"), "v1", "{line}");
+        if is_completed {
+            env.ok(RECOVER).await;
+            assert_eq!(files(&env, "data"), "v1");
+        } else {
+            assert_eq!(env.run(RECOVER).await.assert_has(EARLIER).code, 5);
+        }
     }
 }
 
