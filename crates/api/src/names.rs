@@ -176,8 +176,6 @@ pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-rest
 pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
 /// Annotation on a PVC or PersistentVolume: where its data began (`docs/design/history.md#what-is-recorded`).
 pub const PROVENANCE: &str = "kopiur.home-operations.com/provenance";
-/// Annotation on a PVC's newest Snapshot: a copy of the [`PROVENANCE`] that a later restore recorded on the PVC.
-pub const LAST_RESTORE: &str = "kopiur.home-operations.com/last-restore";
 /// Annotation on a PVC: the JSON of its [`crate::health::UnfinishedRestore`], until a restore completes.
 pub const RESTORE_UNFINISHED: &str = "kopiur.home-operations.com/restore-unfinished";
 /// Annotation on a PVC: the JSON of its [`crate::health::ScheduledBackups`].

@@ -118,7 +118,6 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
     Facts {
         volume: pvc.map(|pvc| pvc.volume.clone()),
         accepted_before: acceptance(pvc, snapshots, now),
-        last_restore: history::last_restore(snapshots),
         // A Snapshot is discovered when its policy is gone, so this needs no stored time, which a tenant could not read.
         missing_since: newest
             .filter(|(_, view)| view.is_discovered())

@@ -6,8 +6,8 @@ use crate::health::{self, PvcState};
 use crate::keys::ObjectKey;
 use crate::retention;
 use crate::views::SnapshotView;
+use holdfast_api::SnapshotPolicy;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::history::{Backup, History, Provenance, Sizes};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -50,32 +50,6 @@ pub fn stored_sizes<'a>(
         Some(retention::stored_sizes(policy, &retention::group(view)?))
     });
     sizes.unwrap_or_default()
-}
-
-/// The record of a PVC's last restore, according to the annotations and the safety backups among its `snapshots`.
-#[must_use]
-pub fn last_restore(snapshots: &[Arc<SnapshotView>]) -> Option<Provenance> {
-    let are_all_foreign = snapshots
-        .iter()
-        .all(|view| !view.is_usable() || view.is_foreign());
-    let relevant = snapshots
-        .iter()
-        .filter(|view| view.snapshot_id().is_some() && (are_all_foreign || !view.is_foreign()));
-    let records = relevant.filter_map(|view| {
-        if view.is_safety_backup() {
-            view.provenance()?.after_rollback.map(|record| *record)
-        } else {
-            Provenance::parse(view.annotation(names::LAST_RESTORE)?)
-        }
-    });
-    let records: Vec<_> = records.collect();
-    let last = Provenance::last_restored(records.iter().cloned())?;
-    // A populator can repeat a restore before the scan, and then cannot know what the first restore gave up.
-    let backup_start = |record: &Provenance| record.restored.map(|restored| restored.backup_started_at);
-    records
-        .into_iter()
-        .filter(|record| backup_start(record) == backup_start(&last))
-        .max_by_key(|record| (record.given_up.len(), *record == last))
 }
 
 /// Converts a Snapshot, whether or not it [is usable](SnapshotView::is_usable). `None` if it has stored no backup.

@@ -217,7 +217,6 @@ pub(crate) fn resolve_in(
         offset: wanted.offset,
         as_of: wanted.as_of,
         cluster: cluster.to_owned(),
-        last_restore: wanted.last_restore.as_deref().and_then(Provenance::parse),
     };
     Ok(report(match search(&candidates, &wanted) {
         Choice::Found { snapshot, earlier } => RestoreResult::Resolved {
@@ -286,20 +285,21 @@ fn provenance(tag: &BackupMetadata) -> Option<Provenance> {
     Provenance::parse(tag.provenance.as_ref()?)
 }
 
-/// `None` for a safety backup, which holds the data that a user discarded, unless it records a rollback.
+/// `None` for the safety backup of a rollback, which holds the data that a user discarded.
 fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
     let metadata = BackupMetadata::from_tags(&info.tags);
-    let is_safety = metadata.as_ref().is_some_and(|tag| tag.safety);
-    let candidate = Candidate {
-        id: info.id.clone(),
-        username: info.source.username.clone(),
-        hostname: info.source.hostname.clone(),
-        path: info.source.path.clone(),
-        start: info.start,
-        size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
-        provenance: metadata.as_ref().and_then(provenance),
-        pvc: metadata.and_then(|tag| tag.pvc),
-        cluster: info.cluster.clone(),
-    };
-    (!is_safety || candidate.after_rollback().is_some()).then_some(candidate)
+    metadata
+        .as_ref()
+        .is_none_or(|tag| !tag.safety)
+        .then(|| Candidate {
+            id: info.id.clone(),
+            username: info.source.username.clone(),
+            hostname: info.source.hostname.clone(),
+            path: info.source.path.clone(),
+            start: info.start,
+            size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
+            provenance: metadata.as_ref().and_then(provenance),
+            pvc: metadata.and_then(|tag| tag.pvc),
+            cluster: info.cluster.clone(),
+        })
 }

@@ -696,7 +696,6 @@ mod tests {
             let wanted = SnapshotQuery {
                 binned: Vec::new(),
                 failed: Vec::new(),
-                last_restore: None,
                 selection: Vec::new(),
                 username: username.to_owned(),
                 hostname: "n".to_owned(),
@@ -742,7 +741,6 @@ mod tests {
         let wanted = |id: Option<&str>| SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
-            last_restore: None,
             selection: Vec::new(),
             username: "p".to_owned(),
             hostname: "n".to_owned(),

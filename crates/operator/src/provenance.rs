@@ -3,10 +3,8 @@
 use crate::cache::health::{PvcState, acceptance, facts};
 use crate::cache::history::stored_sizes;
 use crate::cache::keys::ObjectKey;
-use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use holdfast_api::{SnapshotPolicy, names, provenance};
-use holdfast_core::health::Facts;
 use holdfast_core::history::{Backup, History, Provenance};
 use holdfast_runtime::read;
 use jiff::Timestamp;
@@ -15,7 +13,6 @@ use kube::api::Patch;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Reads the PersistentVolume that is bound to the PVC. `None` if there is none, or the operator may not read it.
 pub async fn read_volume(
@@ -98,32 +95,6 @@ pub async fn identify_volume(ctx: &Context, key: &ObjectKey, newest: Option<&Bac
     {
         let patch = annotation_patch(&provenance::of(&pvc, Some(&volume)));
         unless_rejected(ctx.writer.update(&pvc, patch).await)?;
-    }
-    Ok(())
-}
-
-/// Copies the record of a restore that no backup has followed to the PVC's newest Snapshot, where it outlasts the PVC.
-/// `facts` are those of the PVC's `snapshots` in one repository.
-pub async fn copy_last_restore(
-    ctx: &Context,
-    snapshots: &[Arc<SnapshotView>],
-    facts: &Facts,
-) -> Result<(), Error> {
-    let newest = facts.backups.iter().max_by_key(|backup| !backup.is_foreign);
-    let Some((volume, newest)) = facts.volume.as_ref().zip(newest) else {
-        return Ok(());
-    };
-    // A restore of the newest backup matters only if it undoes another restore.
-    let is_needed = volume.provenance.restored.is_some_and(|restored| {
-        restored.at > newest.started_at
-            && (restored.backup_started_at != newest.started_at || facts.last_restore.is_some())
-    });
-    if is_needed && let Some(view) = snapshots.iter().find(|view| view.name_any() == newest.name) {
-        let text = volume.provenance.to_string();
-        if view.annotation(names::LAST_RESTORE) != Some(text.as_str()) {
-            let patch = json!({ "metadata": { "annotations": { names::LAST_RESTORE: text } } });
-            unless_rejected(ctx.writer.update(&**view, patch).await)?;
-        }
     }
     Ok(())
 }

@@ -44,8 +44,6 @@ pub struct SnapshotQuery {
     /// Shortened IDs of snapshots whose backup failed after storing them. These are not selected either.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed: Vec<String>,
-    /// The provenance that the last restore recorded on the PVC (`docs/design/history.md#giving-up-data`).
-    pub last_restore: Option<String>,
     /// The paths whose owners the result has, or `/` for the whole snapshot. If empty, only the tag is read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub selection: Vec<String>,

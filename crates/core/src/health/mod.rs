@@ -7,7 +7,7 @@ pub mod stopped;
 
 pub use crate::history::{Backup, Volume, covering};
 
-use crate::history::{self, History, Provenance, Sizes};
+use crate::history::{self, History, Sizes};
 use crate::reasons::{Reason, Severity};
 use crate::schedule::Timetable;
 use crate::schedule::status::overdue_at;
@@ -49,8 +49,6 @@ pub struct Facts {
     pub sizes: Sizes,
     /// The PVC may lack the data of the backups that started before this time.
     pub accepted_before: Option<Timestamp>,
-    /// See [`history::Facts::last_restore`].
-    pub last_restore: Option<Provenance>,
     /// When the PVC was first missed, if that is known.
     pub missing_since: Option<Timestamp>,
     /// A restore that has left the volume partly written, or that is being retried without progress.
@@ -70,7 +68,6 @@ impl Facts {
             backups: self.backups.clone(),
             sizes: self.sizes.clone(),
             accepted_before: self.accepted_before,
-            last_restore: self.last_restore.clone(),
         };
         History::new(facts, now)
     }

@@ -68,8 +68,6 @@ pub struct Facts {
     pub sizes: Sizes,
     /// A user has accepted that the PVC lacks the data of the backups that started before this time.
     pub accepted_before: Option<Timestamp>,
-    /// A copy of what the last restore recorded on the PVC. It counts from that PVC's deletion until the next backup.
-    pub last_restore: Option<Provenance>,
 }
 
 /// Data that the PVC lacks, and that nobody has given up.
@@ -116,11 +114,9 @@ pub struct History {
     backups: Vec<Backup>,
     /// In the order of their newest backups.
     lineages: Vec<LineageBackups>,
-    /// The lineage of the volume or, without one, of the last restore or the newest backup.
+    /// The lineage of the volume or, without one, of the newest backup.
     current: Lineage,
     given_up: GivenUp,
-    /// The restore of a deleted PVC that no backup followed.
-    last_restore: Option<Restored>,
     /// Oldest first.
     losses: Vec<Loss>,
     now: Timestamp,
@@ -135,7 +131,6 @@ impl History {
             mut backups,
             sizes,
             accepted_before,
-            last_restore,
         } = facts;
         backups.sort_by(|a, b| (a.started_at, &a.id).cmp(&(b.started_at, &b.id)));
         let related = separate_foreign(&mut backups, volume.as_ref());
@@ -147,11 +142,9 @@ impl History {
             lineages,
             current,
             given_up,
-            last_restore: None,
             losses: Vec::new(),
             now,
         };
-        history.last_restore = last_restore.and_then(|record| history.apply_last_restore(&record));
         history.losses = history
             .lineages
             .iter()
@@ -159,33 +152,6 @@ impl History {
             .collect();
         history.losses.sort_by_key(|loss| loss.backup.started_at);
         history
-    }
-
-    /// Continues the history with the `record` of a deleted PVC. Returns its restore, unless the record does not count.
-    fn apply_last_restore(&mut self, record: &Provenance) -> Option<Restored> {
-        let restored = record.restored?;
-        let lineage = self.lineage(&record.lineage.as_ref()?.id)?;
-        let id = lineage.lineage.id.clone();
-        let is_given_up = lineage.is_given_up(lineage.last_with_data()?);
-        let of_volume = self.volume.as_ref().map(|volume| &volume.provenance);
-        let is_same_volume = of_volume
-            .is_some_and(|present| present.uids().any(|uid| record.uids().any(|other| other == uid)));
-        if is_same_volume || restored.at < self.newest()?.started_at {
-            return None;
-        }
-        if of_volume.is_none_or(|present| present.lineage.is_none()) {
-            self.current = lineage.lineage.clone();
-        } else if is_given_up && self.current.id != id {
-            // Otherwise no loss would show that the PVC was re-created.
-            return None;
-        }
-        for other in self.lineages.iter_mut().filter(|other| other.lineage.id != id) {
-            if let Some(&before) = record.given_up.get(&other.lineage.id) {
-                self.given_up.add(&other.lineage.id, before);
-                other.given_up_before = other.given_up_before.max(Some(before));
-            }
-        }
-        Some(restored)
     }
 
     /// The history that a repository's listing shows on its own, at the time of its newest backup.
@@ -251,11 +217,9 @@ impl History {
     /// The backup that the PVC was last restored from, unless a backup has followed that restore.
     #[must_use]
     pub fn restored_backup(&self) -> Option<&Backup> {
-        let of_volume = self.volume.as_ref().and_then(|volume| volume.provenance.restored);
         let newest = self.newest()?;
-        let restored = of_volume
-            .or(self.last_restore)
-            .filter(|restored| restored.at > newest.started_at)?;
+        let restored = self.volume.as_ref()?.provenance.restored;
+        let restored = restored.filter(|restored| restored.at > newest.started_at)?;
         self.backups
             .iter()
             .rfind(|backup| backup.started_at == restored.backup_started_at)
@@ -310,14 +274,7 @@ impl History {
 
     /// The newest backup of the data that the PVC has, or last had.
     fn newest_wanted(&self) -> Option<&Backup> {
-        let previous = self
-            .lineages
-            .iter()
-            .rfind(|lineage| self.replaced_at(&lineage.lineage.id).is_none());
-        let lineage = self
-            .lineage(&self.current.id)
-            .or(previous)
-            .or(self.lineages.last())?;
+        let lineage = self.lineage(&self.current.id).or(self.lineages.last())?;
         let newest = lineage.backups.last()?;
         if lineage.lineage.id != self.current.id || lineage.is_given_up(newest) {
             // Accepting that all data is gone does not make an empty backup good.
@@ -373,20 +330,17 @@ impl History {
 
     /// Whether the volume got the data of `lost` back after the newest backup of its lineage.
     fn was_refilled(&self, lineage: &LineageBackups, lost: &Backup) -> bool {
-        let Some(newest) = lineage.backups.last() else {
+        let Some((volume, newest)) = self.volume.as_ref().zip(lineage.backups.last()) else {
             return false;
         };
-        let volume = self.volume.as_ref();
-        let is_filled = match volume.map_or(self.last_restore, |volume| volume.provenance.restored) {
+        let is_filled = match volume.provenance.restored {
             // A restore of a backup that already shows the loss brings nothing back.
             Some(restored) => {
                 restored.at > newest.started_at
                     && (restored.backup_started_at <= lost.started_at
                         || lineages::is_as_large(restored.bytes, lost.bytes))
             }
-            None => volume.is_some_and(|volume| {
-                volume.provenance.lineage.is_none() && volume.created_at > newest.started_at
-            }),
+            None => volume.provenance.lineage.is_none() && volume.created_at > newest.started_at,
         };
         is_filled && lineage.lineage.id == self.current.id
     }

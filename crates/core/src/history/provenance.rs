@@ -68,8 +68,6 @@ pub struct Provenance {
     pub accepted_before: Option<Timestamp>,
     /// For a backup: the number of PVCs that its policy had.
     pub policy_pvcs: Option<usize>,
-    /// For the safety backup of a rollback: what the volume records once the rollback has succeeded.
-    pub after_rollback: Option<Box<Provenance>>,
 }
 
 impl Provenance {
@@ -90,16 +88,6 @@ impl Provenance {
             .chain(self.given_up.keys())
             .all(is_uid)
             && self.given_up.len() <= MAX_GIVEN_UP
-            && self
-                .after_rollback
-                .as_ref()
-                .is_none_or(|after| after.after_rollback.is_none() && after.is_valid())
-    }
-
-    /// The record with the latest restore.
-    #[must_use]
-    pub fn last_restored(records: impl Iterator<Item = Self>) -> Option<Self> {
-        records.max_by_key(|record| record.restored.map(|restored| restored.at))
     }
 
     /// The part that a restore needs, which fits in the result of a Job.

@@ -5,7 +5,7 @@
 
 use super::lineages::GivenUp;
 use super::provenance::MAX_GIVEN_UP;
-use super::{Backup, History, Lineage, Provenance, Restored};
+use super::{History, Lineage, Provenance, Restored};
 use crate::retention::shrink::shrank;
 use jiff::Timestamp;
 use std::cmp::Reverse;
@@ -28,7 +28,6 @@ impl History {
             lineage: (!is_unknown).then(|| self.current.clone()),
             accepted_before: given_up.accepted_before,
             given_up: latest(given_up),
-            after_rollback: None,
             ..volume.provenance.clone()
         })
     }
@@ -56,26 +55,7 @@ impl History {
             lineage,
             restored: Some(restored),
             given_up: latest(given_up),
-            after_rollback: None,
             ..volume.provenance.clone()
-        })
-    }
-
-    /// The record for the safety backup of a rollback to `target` that a user requested at `requested_at`. It brings the
-    /// user's choice into the repository before the next regular backup does. `None` without a volume.
-    #[must_use]
-    pub fn record_safety_backup(&self, target: &Backup, requested_at: Timestamp) -> Option<Provenance> {
-        let restored = Restored {
-            at: requested_at,
-            backup_started_at: target.started_at,
-            bytes: target.bytes,
-        };
-        Some(Provenance {
-            volume_uid: self.volume.as_ref()?.provenance.volume_uid.clone(),
-            after_rollback: self
-                .record_restore(restored, target.provenance.as_ref(), true)
-                .map(Box::new),
-            ..self.record_backup()?.lineage_only()
         })
     }
 

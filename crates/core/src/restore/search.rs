@@ -1,7 +1,7 @@
 //! Finds the snapshots of one source in a repository listing, by username, hostname and path, and selects one of
 //! them for a Restore (`docs/design/history.md#choosing-a-backup`).
 
-use crate::history::{self, Backup, Facts, History, Provenance};
+use crate::history::{self, Backup, History, Provenance};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 
@@ -23,14 +23,6 @@ pub struct Candidate {
     pub provenance: Option<Provenance>,
 }
 
-impl Candidate {
-    /// Set for the safety backup of a rollback. [`search`] reads such a backup's record, and never selects it.
-    #[must_use]
-    pub fn after_rollback(&self) -> Option<&Provenance> {
-        self.provenance.as_ref()?.after_rollback.as_deref()
-    }
-}
-
 /// Selection criteria.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
@@ -44,8 +36,6 @@ pub struct Wanted {
     pub as_of: Option<Timestamp>,
     /// UID of this cluster.
     pub cluster: String,
-    /// What the cluster knows as [`Facts::last_restore`].
-    pub last_restore: Option<Provenance>,
 }
 
 /// Result of the selection.
@@ -69,21 +59,14 @@ pub enum Choice<'a> {
 }
 
 /// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
-/// newer. A Restore cannot ask, so it takes the newer of two candidates. Without a time or an offset, it skips the
-/// data that a user has replaced by lost data.
+/// newer. A Restore cannot ask, so it takes the newer of two candidates.
 #[must_use]
 pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
-    let (rollbacks, of_identity): (Vec<&Candidate>, Vec<&Candidate>) = candidates
+    let of_identity: Vec<&Candidate> = candidates
         .iter()
         .filter(|c| c.username == wanted.username && c.hostname == wanted.hostname)
         .filter(|c| wanted.path.as_ref().is_none_or(|path| *path == c.path))
-        .partition(|candidate| candidate.after_rollback().is_some());
-    let is_foreign = |candidate: &Candidate| candidate.cluster.as_ref() != Some(&wanted.cluster);
-    let are_all_foreign = of_identity.iter().copied().all(is_foreign);
-    let restores = rollbacks
-        .into_iter()
-        .filter(|&rollback| are_all_foreign || !is_foreign(rollback))
-        .filter_map(Candidate::after_rollback);
+        .collect();
     let backups = of_identity
         .iter()
         .enumerate()
@@ -95,16 +78,10 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
             started_at: candidate.start,
             ended_at: candidate.start,
             bytes: candidate.size_bytes,
-            is_foreign: is_foreign(candidate),
+            is_foreign: candidate.cluster.as_ref() != Some(&wanted.cluster),
             provenance: candidate.provenance.clone(),
         });
-    let facts = Facts {
-        backups: backups.collect(),
-        last_restore: Provenance::last_restored(restores.chain(&wanted.last_restore).cloned()),
-        ..Facts::default()
-    };
-    let newest_start = of_identity.iter().map(|candidate| candidate.start).max();
-    let history = History::new(facts, newest_start.unwrap_or_default());
+    let history = History::of_listing(backups.collect());
     let paths: BTreeSet<&str> = history
         .backups()
         .iter()
@@ -113,14 +90,8 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
     if paths.len() > 1 {
         return Choice::Ambiguous(paths.into_iter().map(str::to_owned).collect());
     }
-    let selectable = if wanted.as_of.is_none() && wanted.offset == 0 {
-        history.candidates()
-    } else {
-        history.backups()
-    };
-    let selected = selectable
-        .iter()
-        .rev()
+    let newest_first = history.backups().iter().rev();
+    let selected = newest_first
         .filter(|backup| wanted.as_of.is_none_or(|time| backup.started_at <= time))
         .nth(usize::try_from(wanted.offset).unwrap_or(usize::MAX));
     let found = selected.and_then(|backup| of_identity.get(backup.name.parse::<usize>().ok()?).copied());

@@ -109,7 +109,6 @@ pub fn after(events: &[Event]) -> Facts {
                 *record = history
                     .record_restore(restored, backup.provenance.as_ref(), record.lineage.is_some())
                     .unwrap();
-                facts.last_restore = Some(record.clone());
             }
             Accept => facts.accepted_before = evaluate(&facts, now).problems[0].accept_with,
             AcceptAlways => facts.volume.as_mut().unwrap().size_varies = true,
@@ -201,7 +200,7 @@ fn loss_lasts_until_it_is_restored_or_accepted() {
         (&[full, Recreate, full, Recreate, full, Rollback(2)], recreated, 4),
         (&[full, Recreate, full, Recreate, full, Rollback(2), Accept], None, 2),
         (&[full, Recreate, full, Recreate, full, Rebind(1), full, Prune(6)], recreated, 4),
-        (&[full, Recreate, full, Rollback(2), Recreate, Rollback(2)], None, 2),
+        (&[full, Recreate, full, Rollback(2), Recreate, Rollback(2)], recreated, 4),
         (&[full, Recreate, full, Rollback(2), Delete, Accept, Recreate], None, 4),
         (&[full, Recreate, Accept, full, Rollback(2), Recreate], recreated, 5),
         (&[full, Recreate, full, Recreate, full, Rollback(4)], recreated, 2),
@@ -260,11 +259,10 @@ fn backup_after_an_open_loss_is_one_of_two_candidates() {
         (&[Delete], None, true, "2 or 4"),
         (&[Accept], None, true, "4"),
         (&[Rollback(2)], None, true, "2"),
-        (&[Rollback(2), Delete], None, true, "2"),
-        (&[Rollback(2), Recreate], None, true, "2"),
-        (&[Rollback(2), Rollback(4), Delete], None, true, "2 or 4"),
+        (&[Rollback(2), Delete], None, true, "2 or 4"),
+        (&[Rollback(2), Own(300), Delete], None, true, "6"),
         (&[Recreate, Rollback(2)], None, true, "2"),
-        (&[Accept, Own(5), Rollback(4), Delete], None, true, "4"),
+        (&[Accept, Own(5), Rollback(4)], None, true, "4"),
         (&[Rollback(2)], Some(4), true, "4"),
         (&[Prune(2)], None, false, "incomplete"),
     ] {
@@ -316,7 +314,7 @@ fn both_candidates_are_exempt_until_a_week_after_the_lost_data_is_restored() {
     assert_eq!(remaining(2, 2), [300, 200, 250]);
     assert_eq!(remaining(2, 3), [250]);
     assert_eq!(remaining(6, 20), [300, 250]);
-    let without_later_backup = [vec![Own(300), Recreate, Own(200), Rollback(2)], vec![Delete; 10]];
+    let without_later_backup = [vec![Own(300), Recreate, Own(200), Rollback(2)], vec![Retain; 10]];
     assert_eq!(retained(&without_later_backup.concat()), [300, 200]);
 }
 
@@ -347,7 +345,6 @@ fn malformed_or_oversized_record_is_not_read() {
         r#"{"volumeUid":"a"}"#,
         r#"{"pvcUid":"$(reboot)"}"#,
         r#"{"pvcUid":"a","lineage":{"id":"b"}}"#,
-        r#"{"pvcUid":"a","afterRollback":{"pvcUid":"a","afterRollback":{"pvcUid":"a"}}}"#,
         &format!(r#"{{"pvcUid":"{:064}"}}"#, 0),
         &many.to_string(),
     ] {

@@ -35,7 +35,6 @@ fn wanted(offset: u32, as_of: Option<i64>) -> Wanted {
         offset,
         as_of: as_of.map(at),
         cluster: "here".into(),
-        last_restore: None,
     }
 }
 

@@ -82,7 +82,6 @@ fn session() -> Operation {
             others: None,
             binned: Vec::new(),
             failed: Vec::new(),
-            last_restore: None,
             selection: Vec::new(),
         },
         session: Session {

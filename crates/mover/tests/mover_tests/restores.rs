@@ -23,7 +23,6 @@ pub fn wanted(offset: u32) -> Operation {
         wanted: SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
-            last_restore: None,
             selection: Vec::new(),
             username: source.username,
             hostname: source.hostname,

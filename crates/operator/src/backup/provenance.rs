@@ -1,7 +1,5 @@
 //! Collects what a backup records about the origin of its data (`docs/design/history.md#what-is-recorded`).
 
-use super::safety;
-use crate::cache::history;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
@@ -9,7 +7,6 @@ use crate::jobs::BackupVolume;
 use crate::{provenance, targets};
 use holdfast_core::history::Provenance;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt as _;
 use std::collections::BTreeSet;
 
 /// The value of `status.provenance`. `pvc` is the workload's PVC, also if the Job reads a temporary copy.
@@ -36,17 +33,8 @@ pub async fn record(
             .collect::<BTreeSet<_>>()
             .len()
     });
-    let rollback_target = safety::rollback_to(view).and_then(|id| {
-        let snapshots = ctx.cache.snapshots_of_pvc(&ObjectKey::of(pvc), &BTreeSet::new());
-        let target = snapshots.iter().find(|other| other.snapshot_id() == Some(id))?;
-        history::backup(target, ctx.clock.now())
-    });
     let history = provenance::history(ctx, pvc, volume.as_ref(), policy.as_deref());
-    let record = match rollback_target.zip(view.creation_timestamp()) {
-        Some((target, requested_at)) => history.record_safety_backup(&target, requested_at.0),
-        None => history.record_backup(),
-    };
-    Ok(record.map(|record| {
+    Ok(history.record_backup().map(|record| {
         Provenance {
             policy_pvcs,
             ..record
@@ -55,7 +43,7 @@ pub async fn record(
     }))
 }
 
-/// Whether the new `record` is of another PVC than the Snapshot's status.
+/// Whether the PVC was re-created since the Snapshot stored its provenance. `record` is the current result of [`record`].
 pub fn is_of_other_pvc(view: &SnapshotView, record: Option<&str>) -> bool {
     let records = view.provenance().zip(record.and_then(Provenance::parse));
     records.is_some_and(|(old, new)| old.pvc_uid != new.pvc_uid)

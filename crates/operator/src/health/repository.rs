@@ -150,7 +150,6 @@ impl Tracker {
             Err(error) => Err(error),
         };
         let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last())).await;
-        let recorded = Box::pin(provenance::copy_last_restore(ctx, &pvc.snapshots, &facts)).await;
         self.problems.remove(&key);
         self.rechecks.remove(&key);
         if !is_protected && pvc.former_policy(&ctx.cache).is_none() {
@@ -165,7 +164,7 @@ impl Tracker {
                 self.problems.insert(key.clone(), entry);
             }
         }
-        match identified.and(recorded).and(copied) {
+        match identified.and(copied) {
             Ok(value) => self.accepted.extend(value.map(|value| (key, value))),
             // One namespace must not keep the problems of the others from being published.
             Err(error) => {

@@ -78,7 +78,6 @@ fn query() -> SourceLookup {
         wanted: SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
-            last_restore: None,
             selection: Vec::new(),
             username: "p".into(),
             hostname: "a".into(),

@@ -91,7 +91,6 @@ fn history_of(facts: &PolicyFacts, source: &str, views: &[Arc<SnapshotView>], no
             .collect(),
         sizes: stored_sizes(&facts.policy, source),
         accepted_before: health::acceptance(pvc, views, now),
-        last_restore: history::last_restore(views),
     };
     History::new(inputs, now)
 }

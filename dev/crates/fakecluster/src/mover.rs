@@ -316,12 +316,9 @@ impl Mover<'_> {
             return success("restore", found(id, None));
         }
         let is_eligible = |backup: &&StoredBackup| {
-            let records_rollback = backup
-                .provenance()
-                .is_some_and(|record| record.after_rollback.is_some());
             backup
                 .metadata()
-                .is_none_or(|tag| (records_rollback || !tag.safety) && !tag.inconsistent)
+                .is_none_or(|tag| !tag.safety && !tag.inconsistent)
                 && query
                     .binned
                     .iter()
@@ -346,7 +343,6 @@ impl Mover<'_> {
             offset: query.offset,
             as_of: query.as_of,
             cluster: self.spec.cluster.clone(),
-            last_restore: query.last_restore.as_deref().and_then(Provenance::parse),
         };
         let result = match search(&candidates.collect::<Vec<_>>(), &wanted) {
             Choice::Found { snapshot, earlier } => found(&snapshot.id, earlier),

@@ -166,7 +166,7 @@ impl World {
         if self.exists(pvc) {
             self.env.delete(&format!("persistentvolumeclaims/{pvc}"));
         }
-        self.set_intents(pvc, Intent::Unrecorded, |_, intent| intent == Intent::Accepted);
+        self.set_intents(pvc, Intent::Unrecorded, |_, intent| intent.is_given_up());
     }
 
     async fn recreate_namespace(&mut self, scan: Scan) {
@@ -184,7 +184,6 @@ impl World {
         self.env.delete("namespaces/shop");
         for pvc in PVCS {
             self.delete(pvc);
-            self.set_intents(pvc, Intent::Unrecorded, |_, intent| intent == Intent::Replaced);
         }
         self.env.advance("2m").await;
         self.env.add_namespace("shop");
@@ -367,8 +366,8 @@ fn restore_of_the_oldest_loss_leaves_a_later_one_open() {
             Reinstall("data"),
             Reinstall("data"),
             Rollback(Some(EARLIER)),
-            Populate("data"),
             Backup,
+            Populate("data"),
             Accept("data"),
         ],
     );

@@ -60,7 +60,6 @@ pub fn former(
     spec: &FromPolicy,
     current: &RepositoryView,
     source: &SourceId,
-    now: Timestamp,
 ) -> Option<Former> {
     if facts.restore.spec.repository.is_some() {
         return None;
@@ -68,15 +67,6 @@ pub fn former(
     let namespace = facts.source_namespace();
     let mut backups = cache.snapshots_in(namespace);
     backups.retain(|view| is_candidate(view, spec, source));
-    if spec.as_of.is_none() && spec.offset == 0 {
-        let history = history::of_pvc(None, &backups, std::iter::empty(), now);
-        let replaced = &history.backups()[history.candidates().len()..];
-        backups.retain(|view| {
-            replaced
-                .iter()
-                .all(|backup| view.snapshot_id() != Some(backup.id.as_str()))
-        });
-    }
     backups.sort_by_key(|view| Reverse(view.started_at()));
     let is_current = |view: &SnapshotView| {
         view.recorded_unique_id()
@@ -139,13 +129,6 @@ pub fn loss_elsewhere(
     let lost = &history.losses().first()?.backup;
     let view = backups.iter().find(|view| view.key().name == lost.name)?;
     (view.recorded_unique_id()? != searched.unique_id()?).then_some(lost.started_at)
-}
-
-/// The record of the last restore of the source's PVC, which the repository may lack.
-pub fn last_restore(cache: &Cache, namespace: &str, spec: &FromPolicy, source: &SourceId) -> Option<String> {
-    let mut snapshots = cache.snapshots_in(namespace);
-    snapshots.retain(|view| is_of_source(view, spec, source));
-    history::last_restore(&snapshots).map(|record| record.to_string())
 }
 
 /// Why a repository other than the `searched` one may have backups of the policy that no Snapshot shows yet. A repository

@@ -262,7 +262,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     let mut offset = *offset;
     match view
         .as_ref()
-        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source, ctx.clock.now()))
+        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source))
     {
         Some(Former::Wait(reason, message)) => return SourceLookup::Pending(reason.into(), message),
         Some(Former::Search(former, former_source, former_offset)) => {
@@ -293,7 +293,6 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     let wanted = SnapshotQuery {
         binned: binned.collect(),
         failed: failed_ids(&ctx.cache, &key),
-        last_restore: repository::last_restore(&ctx.cache, namespace, spec, &source),
         offset,
         as_of: *as_of,
         // If the policy was renamed, its old snapshots must prevent an empty volume.
@@ -315,7 +314,6 @@ fn newest(username: String, hostname: String, path: Option<String>) -> SnapshotQ
         others: None,
         binned: Vec::new(),
         failed: Vec::new(),
-        last_restore: None,
         selection: Vec::new(),
     }
 }
