@@ -215,6 +215,23 @@ async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn loss_that_no_snapshot_shows_is_found_before_anything_is_written() {
+    let env = redeployed_before_the_scan().await;
+    let spec = env.get("snapshotpolicies/wiki")["spec"].take();
+    env.delete("namespaces/shop");
+    env.settle().await;
+    env.add_namespace("shop");
+    env.put("snapshotpolicies/wiki", json!({ "spec": spec }));
+    let output = env.run("restore wiki").await;
+    assert_eq!((output.code, env.get(DATA)), (4, Value::Null), "{output}");
+    for (comment, file) in [(EARLIER, "v1"), (NEWER, "fresh")] {
+        let flag = offered(&output, comment)[0].replace(comment, "");
+        env.ok(&format!("restore wiki --to {file} {}", flag.trim())).await;
+        assert_eq!(files(&env, file), file);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn recovery_restores_the_other_applications_and_asks_once_for_the_pvcs_of_a_run() {
     let env = protected(&["data", "index"]).await;
     reinstall(&env, "data").await;
