@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use holdfast_api::Snapshot;
 use holdfast_api::listing::Listing;
+use holdfast_api::restore::ResolvedRestore;
 use holdfast_core::command::Command;
 use holdfast_core::history::Choice;
 use jiff::Timestamp;
@@ -174,6 +175,30 @@ pub async fn review(
         }
     }
     Ok(())
+}
+
+/// Checks the backup that a dry run has `found` for the `source`, because a repository can show a loss before a scan has
+/// created its Snapshots. A user names a backup that has no Snapshot by its exact start.
+///
+/// # Errors
+/// With [`Code::NotConfirmed`] and both start times, if the backup lacks earlier data and the user has not named it.
+pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore) -> Result<()> {
+    let (Some(from), Some(earlier), Some(newer)) = (
+        &source.spec.source.from_policy,
+        found.earlier_data_time,
+        found.start_time,
+    ) else {
+        return Ok(());
+    };
+    if from.as_of.is_some_and(|at| at.as_second() == newer.as_second()) {
+        return Ok(());
+    }
+    let message = format!(
+        "nothing was changed, because {} lacks earlier data. Repeat the command with one of these flags:\n    \
+         --at {earlier:.0}  # the earlier data\n    --at {newer:.0}  # the newer data",
+        source.description
+    );
+    Err(failure(Code::NotConfirmed, message))
 }
 
 /// An unlisted or unreachable backup may be the right one, so the user chooses these `backups` by an answer, or by the

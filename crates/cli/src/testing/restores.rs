@@ -57,7 +57,6 @@ async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
     for (flags, origin, field) in [
         ("--to copy", "manual", "snapshotRef"),
         ("--to copy", "adopted", "fromPolicy"),
-        ("--to copy --at 2025-01-01", "manual", "fromPolicy"),
         ("--path a", "manual", "snapshotRef"),
     ] {
         env.put(

@@ -7,7 +7,7 @@ mod args;
 mod existing;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_api::restore::{self, NewPvc};
+use holdfast_api::restore::{self, NewPvc, ResolvedRestore};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{Repository, Restore, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
@@ -20,11 +20,10 @@ use self::existing::{ExistingPvc, WriteMode};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::{SelectedBackup, prefer_policy, prefer_snapshot};
 use crate::client::connect::Connection;
-use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::terminal::choose::{self, Access};
 use crate::terminal::submit::{self, Deleted};
-use crate::terminal::{interrupt, output, restore_check};
+use crate::terminal::{interrupt, restore_check};
 
 /// Resolves the backup and the target, asks before writing to an existing PVC, creates the Restore and waits for it.
 ///
@@ -77,25 +76,19 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if args.flags.dry_run.is_some() {
         return args.flags.preview(connection, &[manifest]).await;
     }
+    // If no Snapshot matches, only the repository can show a loss.
+    if source.proposed.is_none() && !source.is_named() {
+        let found = Box::pin(look_up(connection, args, &manifest, target)).await?;
+        choose::review_lookup(&source, &found)?;
+    }
     let mut restore: Restore = runs::create(connection, &manifest, false).await?;
     if args.flags.wait {
         restore = wait(connection, args, restore).await?;
         fail_if_refused(connection, &restore, target, existing.as_ref()).await?;
     }
-    let earlier = restore
-        .status
-        .as_ref()
-        .and_then(|status| status.resolved.as_ref()?.earlier_data_time);
     let text = report(args, restore, target)?;
     if let Some(existing) = existing {
         existing.warn_about_sub_paths().await;
-    }
-    // No backup had a Snapshot, so only the Restore's own lookup could find the loss.
-    if let (Some(earlier), None, None) = (earlier, &source.proposed, &source.id) {
-        output::print(&text)?;
-        let message =
-            format!("the restored backup lacks earlier data. To restore that data, use --at {earlier:.0}");
-        return Err(failure(Code::Partial, message));
     }
     Ok(text)
 }
@@ -142,6 +135,21 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
         prefer_snapshot(&mut source);
     }
     Ok(source)
+}
+
+/// The backup that a dry run of the `manifest` selects. Fails with the operator's message if it selects none.
+async fn look_up(
+    connection: &Connection,
+    args: &Args,
+    manifest: &Restore,
+    target: &str,
+) -> Result<ResolvedRestore> {
+    let request = restore_check::dry_run_of(connection, manifest);
+    let mut checks = restore_check::run(connection, vec![request], args.flags.deadline()).await?;
+    let check = checks.pop().context("the dry run has no result")?;
+    let refusal = restore_check::refusal(&check, target).unwrap_or_default();
+    let found = check.status.and_then(|status| status.resolved);
+    found.with_context(|| format!("{refusal}\nNothing was changed."))
 }
 
 /// Waits until the Restore ends or needs another user, also through the operator's retries.

@@ -16,10 +16,9 @@ use super::Options;
 use super::select::Volume;
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::failure::{Code, failure};
 use crate::client::objects;
-use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
+use crate::terminal::{choose, restore_check};
 
 /// What a rollback does with one PVC.
 pub struct VolumePlan {
@@ -138,14 +137,7 @@ impl VolumePlan {
             container.run_as_group = user.gid;
         }
         let resolved = status.resolved.context("the Restore selected no backup")?;
-        // The repository can show a loss before a scan has created its Snapshots.
-        if let (Some(earlier), Some(_)) = (resolved.earlier_data_time, &source.spec.source.from_policy) {
-            let message = format!(
-                "the selected backup of PVC {pvc} lacks data that the backup of {earlier:.0} has. Nothing was changed: add \
-                 --at {earlier:.0} for the earlier data, or name a Snapshot for the newer data"
-            );
-            return Err(failure(Code::NotConfirmed, message));
-        }
+        choose::review_lookup(source, &resolved)?;
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
         if let (Some(snapshot), Some(id)) = (&mut self.safety_backup, &resolved.kopia_snapshot_id) {
             // The safety backup reads back the data that this snapshot lacks.
