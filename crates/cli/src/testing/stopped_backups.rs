@@ -202,7 +202,7 @@ async fn unused_pvc_is_a_warning_that_its_label_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn schedule_whose_runs_never_start_is_an_error() {
+async fn schedule_whose_runs_never_start_is_one_error() {
     let env = protected().await;
     env.server.on_write(|write, _| {
         write
@@ -216,11 +216,7 @@ async fn schedule_whose_runs_never_start_is_an_error() {
         SCHEDULE,
         json!({ "spec": { "schedule": { "startingDeadlineSeconds": 0 } } }),
     );
-    assert_eq!(
-        env.findings("").await,
-        ["Error BackupsOverdue"; 2],
-        "one for each PVC"
-    );
+    assert_eq!(env.findings("").await, ["Error BackupsOverdue"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -232,7 +232,8 @@ async fn sent(env: &TestEnv, state: &mut State) -> Vec<String> {
     env.settle().await;
     for _ in 0..3 {
         // Omitting the confirming check also counts short-lived errors.
-        let changes = Changes::between(&state.errors, &Box::pin(Check::run(&connection)).await);
+        let check = Box::pin(Check::run(&connection)).await;
+        let changes = Changes::between(&state.errors, &check);
         changes.apply(&mut state.errors);
         titles.extend(changes.new.into_iter().map(|key| key.title));
         env.advance("10m").await;
@@ -247,7 +248,7 @@ async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
     let env = TestEnv::new().await;
     env.init_shared().await;
     env.add_application("shop", "wiki", &["data", "index"]).await;
-    for namespace in ["blog", "preview"] {
+    for namespace in ["blog", "preview", "docs"] {
         env.add_application(namespace, "web", &["cache", "files"]).await;
     }
     let label = json!({ "metadata": { "labels": { names::UNPROTECTED_LABEL: "true" } } });
@@ -264,6 +265,11 @@ async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
         ("accept pvc/cache -n blog", None),
         ("delete namespaces/blog", Some("NamespaceMissing: namespace/blog")),
         ("accept namespace/blog", None),
+        ("delete namespaces/docs", Some("NamespaceMissing: namespace/docs")),
+        ("deploy cache", None),
+        ("deploy files", None),
+        ("delete namespaces/docs", Some("NamespaceMissing: namespace/docs")),
+        ("accept namespace/docs", None),
         ("delete snapshotschedules/wiki", Some(STOPPED)),
         ("delete snapshotpolicies/wiki", None),
         (PROTECT, None),
@@ -275,12 +281,7 @@ async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
             "delete snapshotschedules/wiki snapshotpolicies/wiki clusterrepositories/nas",
             Some(STOPPED),
         ),
-        // The acceptance of the namespace was deleted with the ClusterRepository.
-        (
-            "init --cluster --existing",
-            Some("NamespaceMissing: namespace/blog"),
-        ),
-        ("accept namespace/blog", None),
+        ("init --cluster --existing", None),
         (PROTECT, None),
         ("delete snapshotpolicies/wiki", Some(STOPPED)),
         ("accept pvc/data", None),
@@ -288,6 +289,7 @@ async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
     ] {
         match step.split_once(' ').unwrap() {
             ("delete", objects) => objects.split(' ').for_each(|object| env.delete(object)),
+            ("deploy", pvc) => env.add_application("docs", pvc, &[pvc]).await,
             ("wait", time) => env.advance(time).await,
             ("init", flags) => _ = env.init(flags).await,
             _ => _ = env.ok(step).await,
