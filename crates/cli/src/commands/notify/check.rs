@@ -1,18 +1,21 @@
 //! Runs the checks of `doctor` in all namespaces, and keeps the errors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_api::Snapshot;
 use holdfast_core::command::Operand as _;
 use holdfast_core::reasons::Reason;
+use k8s_openapi::api::core::v1::Namespace;
 use serde::{Deserialize, Serialize};
 
 use super::compact::Compactor;
 use crate::client::budget::{Budget, Cost};
 use crate::client::clock;
 use crate::client::connect::Connection;
+use crate::client::object_name::ObjectName;
 use crate::client::objects::Scope;
 use crate::client::text::printable;
 use crate::diagnosis::inventory::Inventory;
@@ -56,8 +59,29 @@ impl ErrorKey {
         } else {
             object
         };
+        Self::new(namespace, reason, subject)
+    }
+
+    fn new(namespace: Option<String>, reason: impl Display, subject: &ObjectName) -> Self {
         let title = line(&format!("{reason}: {}", subject.kind_and_name()));
         Self { namespace, title }
+    }
+
+    /// The errors that the same loss had before its namespace or its PVC was created again.
+    fn earlier_stages(finding: &Finding) -> Vec<Self> {
+        let Some(name) = finding.namespace() else {
+            return Vec::new();
+        };
+        let namespace = ObjectName::new::<Namespace>(None, name);
+        let of_namespace = Self::new(None, Reason::NamespaceMissing, &namespace);
+        if finding.reason.is(Reason::PvcRecreated) {
+            let of_pvc = Self::new(Some(name.to_owned()), Reason::PvcMissing, &finding.object);
+            vec![of_namespace, of_pvc]
+        } else if finding.reason.is(Reason::PvcMissing) {
+            vec![of_namespace]
+        } else {
+            Vec::new()
+        }
     }
 }
 
@@ -70,6 +94,8 @@ pub struct Check {
     pub affected: BTreeMap<ErrorKey, usize>,
     /// The errors that another one explains. They are not sent, but are not resolved either.
     pub explained: BTreeSet<ErrorKey>,
+    /// Pairs of an earlier stage of a loss and its current error.
+    stages: Vec<(ErrorKey, ErrorKey)>,
     /// The namespaces that could not be checked. `None` stands for all.
     unchecked: BTreeSet<Option<String>>,
 }
@@ -138,8 +164,22 @@ impl Check {
     /// Records an error, if its namespace was read completely.
     pub fn add(&mut self, namespace: Option<String>, error: &Finding) {
         if self.covers(&namespace) {
-            self.errors
-                .insert(ErrorKey::of(namespace, error), line(&error.message));
+            let key = ErrorKey::of(namespace, error);
+            for earlier in ErrorKey::earlier_stages(error) {
+                self.stages.push((earlier, key.clone()));
+            }
+            self.errors.insert(key, line(&error.message));
+        }
+    }
+
+    /// Replaces each `reported` loss with its current errors, so that it is neither resolved nor new.
+    pub fn follow_losses(&self, reported: &mut BTreeSet<ErrorKey>) {
+        let before = reported.clone();
+        for (earlier, current) in self.stages.iter().filter(|(earlier, _)| before.contains(earlier)) {
+            reported.insert(current.clone());
+            if !self.errors.contains_key(earlier) {
+                reported.remove(earlier);
+            }
         }
     }
 

@@ -51,11 +51,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             return Err(error);
         }
     };
+    let stored = state.errors.clone();
     let mut check = Check::run(connection).await;
+    check.follow_losses(&mut state.errors);
     let mut changes = Changes::between(&state.errors, &check);
     if !changes.is_empty() {
         tokio::time::sleep(Duration::from_secs(args.confirm_after)).await;
         check = Check::run(connection).await;
+        check.follow_losses(&mut state.errors);
         changes.confirm(&Changes::between(&state.errors, &check));
     }
     let now = clock::now();
@@ -65,6 +68,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         // The state is written only after the delivery, so the next run repeats a message that was not delivered.
         endpoints.send(&text).await?;
         state.sent_at = Some(now);
+        state.write(connection).await?;
+    } else if state.errors != stored {
         state.write(connection).await?;
     }
     if check.errors.is_empty() {

@@ -233,6 +233,7 @@ async fn sent(env: &TestEnv, state: &mut State) -> Vec<String> {
     for _ in 0..3 {
         // Omitting the confirming check also counts short-lived errors.
         let check = Box::pin(Check::run(&connection)).await;
+        check.follow_losses(&mut state.errors);
         let changes = Changes::between(&state.errors, &check);
         changes.apply(&mut state.errors);
         titles.extend(changes.new.into_iter().map(|key| key.title));
