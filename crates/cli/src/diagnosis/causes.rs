@@ -91,6 +91,7 @@ const ORIGINS: [(Origin, &[Reason]); 4] = [
         Origin::Policy,
         &[
             Reason::PolicyNotReady,
+            Reason::BackupsOverdue,
             Reason::SourcePvcMissing,
             Reason::SnapshotsDamaged,
             Reason::IdentityInvalid,

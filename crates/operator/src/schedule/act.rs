@@ -50,7 +50,11 @@ pub async fn apply(
         // `runOnCreate`: record the time first, since it determines the name. The write triggers another
         // reconcile.
         let recorded = slot_of(observed, slot);
-        write_status(ctx, observed, |status| status.next_schedule = Some(recorded)).await?;
+        write_status(ctx, observed, |status| {
+            status.next_schedule = Some(recorded);
+            status.active_since.get_or_insert(now);
+        })
+        .await?;
         return Ok(Next::AwaitChange);
     }
     // With a stale cache, this run may already have happened and its Snapshots been deleted deliberately.
