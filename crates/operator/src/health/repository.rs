@@ -3,7 +3,7 @@
 
 use super::acceptance::{self, StatefulSets};
 use super::observe::Pvc;
-use super::{bounds, metrics, namespaces};
+use super::{bounds, inheritance, metrics, namespaces};
 use crate::cache::CachedNamespace;
 use crate::cache::health::accept_if_retired;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
@@ -40,6 +40,8 @@ pub struct Tracker {
     rechecks: BTreeMap<ObjectKey, Timestamp>,
     /// Acceptances that the status does not have yet.
     accepted: BTreeMap<ObjectKey, Timestamp>,
+    /// The acceptances that were last stored outside the repository object.
+    stored: inheritance::Acceptances,
     /// Whether this process has written the status.
     has_published: bool,
 }
@@ -64,6 +66,13 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let tracker = Arc::clone(ctx.health.lock().entry(key.clone()).or_default());
     let mut tracker = tracker.lock().await;
     let now = ctx.clock.now();
+    let inherited = Box::pin(inheritance::sync(ctx, &view, &mut tracker.stored)).await;
+    if let Ok(inherited) = &inherited {
+        for (pvc, time) in inherited {
+            tracker.accepted.insert(pvc.clone(), *time);
+            tracker.rechecks.insert(pvc.clone(), now);
+        }
+    }
     let mut sets = StatefulSets::default();
     for pvc in tracker.due(ctx, &view, now) {
         tracker.update(ctx, &view, pvc, &mut sets, now).await;
@@ -72,6 +81,8 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     }
     let view = tracker.publish(ctx, &view, now).await?;
     tracker.end_namespace_acceptances(ctx, &view).await?;
+    // A failure of the store must not keep the problems from being published.
+    inherited?;
     let namespaces = view
         .status
         .pvc_health
