@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
@@ -46,56 +46,73 @@ impl SelectedPolicy {
     /// # Errors
     /// If several policies match, or none backs up a PVC or workload that is given with its kind.
     pub async fn through_pvcs(connection: &Connection, argument: &str) -> Result<Option<Self>> {
+        Self::only(argument, Self::all_through_pvcs(connection, argument).await?)
+    }
+
+    /// Like [`Self::through_pvcs`], but returns every policy that matches. A workload has several if automatic protection
+    /// has created one for a later PVC.
+    pub async fn all_through_pvcs(connection: &Connection, argument: &str) -> Result<Vec<Self>> {
         let namespace = connection.namespace.as_str();
         let pvcs = match argument.split_once('/') {
             None => vec![argument.to_owned()],
-            Some((kind, _)) if Kind::named(kind).is_ok() => return Ok(None),
+            Some((kind, _)) if Kind::named(kind).is_ok() => return Ok(Vec::new()),
             Some((kind, name)) => {
                 let all = objects::list(connection, Some(namespace), None).await?;
                 let Some(group) = pvc_group::find_group(connection, kind, name, &all).await? else {
-                    return Ok(None);
+                    return Ok(Vec::new());
                 };
                 group.pvcs
             }
         };
         let policies = objects::list(connection, Some(namespace), None).await?;
-        let found = Self::choose(argument, &pvcs, policies)?;
+        let found = Self::matching(&pvcs, policies);
         ensure!(
-            found.is_some() || !argument.contains('/'),
+            !found.is_empty() || !argument.contains('/'),
             "no SnapshotPolicy backs up {argument}: create one with `{}`",
             Command::new("protect").arg(argument).namespace(namespace)
         );
         Ok(found)
     }
 
-    fn choose(argument: &str, pvcs: &[String], mut policies: Vec<SnapshotPolicy>) -> Result<Option<Self>> {
-        let is_named = |pvc: &str| pvcs.iter().any(|named| named == pvc);
-        policies.retain(|policy| policy.reported_pvcs().into_iter().any(is_named));
-        if policies.len() > 1 {
-            let names: Vec<String> = policies
-                .iter()
-                .map(|policy| format!("policy/{}", policy.name_any()))
-                .collect();
-            bail!(
-                "several policies back up {argument}: name one of {}",
-                names.join(", ")
-            );
-        }
-        let Some(policy) = policies.pop() else {
-            return Ok(None);
-        };
-        let policy_pvcs: BTreeSet<&str> = policy
-            .reported_pvcs()
-            .into_iter()
-            .filter(|pvc| is_named(pvc) || !policy.is_retired(pvc))
-            .collect();
-        let selected: Vec<String> = policy_pvcs
+    /// The only policy among those `found` for the argument. Fails if there are several.
+    pub fn only(argument: &str, mut found: Vec<Self>) -> Result<Option<Self>> {
+        ensure!(
+            found.len() <= 1,
+            "several policies back up {argument}: name one of {}",
+            Self::names(&found)
+        );
+        Ok(found.pop())
+    }
+
+    /// For example, `policy/wiki, policy/wiki-2`.
+    pub fn names(all: &[Self]) -> String {
+        let names: Vec<String> = all
             .iter()
-            .filter(|pvc| is_named(pvc))
-            .map(|pvc| (*pvc).to_owned())
+            .map(|target| format!("policy/{}", target.policy.name_any()))
             .collect();
-        let pvcs = (selected.len() < policy_pvcs.len()).then_some(selected);
-        Ok(Some(Self { policy, pvcs }))
+        names.join(", ")
+    }
+
+    fn matching(pvcs: &[String], policies: Vec<SnapshotPolicy>) -> Vec<Self> {
+        let is_named = |pvc: &str| pvcs.iter().any(|named| named == pvc);
+        let mut found = Vec::new();
+        for policy in policies {
+            let policy_pvcs: BTreeSet<&str> = policy
+                .reported_pvcs()
+                .into_iter()
+                .filter(|pvc| is_named(pvc) || !policy.is_retired(pvc))
+                .collect();
+            let selected: Vec<String> = policy_pvcs
+                .iter()
+                .filter(|pvc| is_named(pvc))
+                .map(|pvc| (*pvc).to_owned())
+                .collect();
+            if !selected.is_empty() {
+                let pvcs = (selected.len() < policy_pvcs.len()).then_some(selected);
+                found.push(Self { policy, pvcs });
+            }
+        }
+        found
     }
 
     /// The policy, for a command that changes all its PVCs. Fails if only some of them are selected.
@@ -184,7 +201,7 @@ mod tests {
             SnapshotPolicy::new(name, serde_json::from_value(spec).unwrap())
         });
         let pvcs: Vec<String> = pvcs.iter().map(|pvc| (*pvc).to_owned()).collect();
-        SelectedPolicy::choose("x", &pvcs, policies.into())
+        SelectedPolicy::only("x", SelectedPolicy::matching(&pvcs, policies.into()))
     }
 
     #[test]

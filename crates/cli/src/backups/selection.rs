@@ -148,14 +148,26 @@ impl Selection {
         }
     }
 
-    /// The same selection, with a workload replaced by its policy. Fails if the policy also backs up other PVCs, unless
-    /// the workload has only one or `--pvc` names one.
-    pub async fn without_workload(&self, connection: &Connection) -> Result<Self> {
+    /// The policies of the workload that the selection names. Of several, `--pvc` selects those that back up that PVC.
+    /// Empty if the selection names no workload.
+    pub async fn policies_of_workload(&self, connection: &Connection) -> Result<Vec<SelectedPolicy>> {
         // The backups of a PVC need no policy.
         if !self.source.contains('/') || self.source.starts_with("pvc/") {
-            return Ok(self.clone());
+            return Ok(Vec::new());
         }
-        let Some(target) = SelectedPolicy::through_pvcs(connection, &self.source).await? else {
+        let all = SelectedPolicy::all_through_pvcs(connection, &self.source).await?;
+        match &self.pvc {
+            Some(pvc) if all.len() > 1 => {
+                SelectedPolicy::all_through_pvcs(connection, &format!("pvc/{pvc}")).await
+            }
+            Some(_) | None => Ok(all),
+        }
+    }
+
+    /// The same selection, with a workload replaced by the only one of its `policies`. Fails if the policy also backs up
+    /// other PVCs, unless the workload has only one or `--pvc` names one.
+    pub fn without_workload(&self, policies: Vec<SelectedPolicy>) -> Result<Self> {
+        let Some(target) = SelectedPolicy::only(&self.source, policies)? else {
             return Ok(self.clone());
         };
         let pvc = self.pvc.clone().or(target.single_pvc().map(str::to_owned));
@@ -176,7 +188,8 @@ impl Selection {
     /// # Errors
     /// Fails if nothing has the name, or if the flags do not select one backup.
     pub async fn resolve(&self, connection: &Connection) -> Result<SelectedBackup> {
-        self.without_workload(connection).await?.look_up(connection).await
+        let policies = self.policies_of_workload(connection).await?;
+        self.without_workload(policies)?.look_up(connection).await
     }
 
     async fn look_up(&self, connection: &Connection) -> Result<SelectedBackup> {

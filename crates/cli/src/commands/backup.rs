@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicy;
 
 use crate::backups::selected_policy::SelectedPolicy;
+use crate::backups::selection::Selection;
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
 use crate::terminal::backup::{BackupOptions, back_up};
@@ -36,13 +37,9 @@ pub struct Args {
 
 /// Succeeds only if every source was backed up to every repository.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let target = match &args.policy {
-        Some(argument) => Some(SelectedPolicy::get(connection, argument).await?),
-        None => None,
-    };
-    let policies: Vec<SnapshotPolicy> = match &target {
-        Some(target) => vec![target.policy.clone()],
-        None => args.scope.list(connection).await?,
+    let (policies, pvc) = match &args.policy {
+        Some(argument) => select(connection, argument).await?,
+        None => (args.scope.list(connection).await?, None),
     };
     ensure!(
         !policies.is_empty(),
@@ -50,10 +47,23 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         args.scope.describe(connection)
     );
     let options = BackupOptions {
-        pvc: target.as_ref().and_then(SelectedPolicy::single_pvc),
+        pvc: pvc.as_deref(),
         pin: args.pin,
         description: args.description.as_deref(),
     };
     quota::warn_before_backups(connection, &policies).await;
     back_up(connection, &policies, &options, &args.flags).await
+}
+
+/// The policies that the argument names, and the PVC if it names only one of a policy's PVCs.
+async fn select(connection: &Connection, argument: &str) -> Result<(Vec<SnapshotPolicy>, Option<String>)> {
+    let all = Selection::named(argument)
+        .policies_of_workload(connection)
+        .await?;
+    if all.len() > 1 {
+        return Ok((all.into_iter().map(|target| target.policy).collect(), None));
+    }
+    let target = SelectedPolicy::get(connection, argument).await?;
+    let pvc = target.single_pvc().map(str::to_owned);
+    Ok((vec![target.policy], pvc))
 }

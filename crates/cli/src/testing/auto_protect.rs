@@ -136,7 +136,7 @@ async fn failing_cron_job_is_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_pvc_of_a_protected_workload_gets_its_schedule_and_retention() {
+async fn new_pvc_of_a_protected_workload_gets_its_settings_and_is_rolled_back_with_it() {
     let env = enabled().await;
     env.ok("protect data --schedule @hourly --keep latest=9").await;
     let before = env.get("snapshotpolicies/data")["spec"].take();
@@ -152,6 +152,39 @@ async fn new_pvc_of_a_protected_workload_gets_its_schedule_and_retention() {
         env.get("snapshotschedules/wiki")["spec"]["schedule"]["cron"],
         "@hourly"
     );
+
+    let pvcs = ["data", "pages"];
+    let write = |file| {
+        for pvc in pvcs {
+            env.set_files(pvc, &[(file, 1 << 30)]);
+        }
+        pvcs.map(|pvc| env.files(pvc))
+    };
+    let good = write("good");
+    env.ok("backup deployment/wiki").await;
+    let broken = write("broken");
+    let output = env.ok("rollback deployment/wiki --yes").await;
+    assert_eq!(pvcs.map(|pvc| env.files(pvc)), good);
+    env.ok(&format!("{} --yes", output.command("rollback snapshot/")))
+        .await;
+    assert_eq!(pvcs.map(|pvc| env.files(pvc)), broken);
+    env.ok("restore deployment/wiki --pvc pages --to copy").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_pvc_of_a_workload_with_hooks_is_left_to_the_user() {
+    let env = enabled().await;
+    env.ok("protect deployment/wiki").await;
+    let hook = json!({ "podSelector": { "matchLabels": { "app": "wiki" } }, "command": ["true"] });
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "hooks": { "beforeSnapshot": [{ "workloadExec": hook }] } } }),
+    );
+    env.delete("deployments/wiki");
+    env.add_application("shop", "wiki", &["data", "pages"]).await;
+    run_after(&env, "1h").await.assert_has("has hooks");
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+    env.run("doctor").await.assert_has("protect deployment/wiki");
 }
 
 #[tokio::test(start_paused = true)]

@@ -276,10 +276,12 @@ fn reject_dump(volume: &Volume) -> Result<()> {
     ))
 }
 
-/// The PVCs of the policy that are not rolled back.
+/// The PVCs of the policies that are not rolled back.
 fn other_pvcs(plans: &[VolumePlan]) -> Vec<&str> {
-    let policy = plans.first().and_then(|plan| plan.volume.source.policy.as_ref());
-    let mut others = policy.map(|policy| policy.active_pvcs()).unwrap_or_default();
+    let policies = plans.iter().filter_map(|plan| plan.volume.source.policy.as_ref());
+    let mut others: Vec<&str> = policies.flat_map(|policy| policy.active_pvcs()).collect();
+    others.sort_unstable();
+    others.dedup();
     others.retain(|pvc| plans.iter().all(|plan| plan.volume.pvc != *pvc));
     others
 }

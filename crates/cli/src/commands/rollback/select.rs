@@ -15,6 +15,7 @@ use kube::ResourceExt as _;
 use super::Args;
 use crate::backups::policy_runs;
 use crate::backups::runs::Run as _;
+use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::selection::{SelectedBackup, Selection, prefer_snapshot};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
@@ -32,8 +33,8 @@ pub struct Volume {
     pub source: SelectedBackup,
 }
 
-/// A policy selects all its current PVCs, unless `--pvc` names one. A Snapshot selects its own PVC, and a safety backup
-/// all PVCs of its rollback.
+/// A policy selects all its current PVCs, unless `--pvc` names one, and a workload those of all its policies. A Snapshot
+/// selects its own PVC, and a safety backup all PVCs of its rollback.
 ///
 /// # Errors
 /// If no run of the policy covers its PVCs, a PVC is missing or being deleted, or the user does not choose
@@ -132,7 +133,20 @@ pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<V
 }
 
 async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<SelectedBackup>> {
-    let selection = &selection.without_workload(connection).await?;
+    let policies = selection.policies_of_workload(connection).await?;
+    if policies.len() > 1 && selection.pvc.is_none() {
+        transcript::warn(&format!(
+            "several policies back up {}, so its backups can be of different times. To use only one, name one of {}.",
+            selection.source,
+            SelectedPolicy::names(&policies)
+        ));
+        let mut sources = Vec::new();
+        for target in policies {
+            sources.extend(of_one_run(connection, &target.whole()?, selection).await?);
+        }
+        return Ok(sources);
+    }
+    let selection = &selection.without_workload(policies)?;
     let policy = match arguments::policy(&selection.source) {
         Ok(name) if selection.pvc.is_none() => objects::find::<SnapshotPolicy>(connection, &name).await?,
         Ok(_) | Err(_) => None,

@@ -100,7 +100,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
             .into()
     };
     let severity = if overdue.is_some() { Error } else { Warning };
-    let cause = overdue.map(|_| "It was not protected automatically, for example because it may need root or has earlier backups.");
+    let cause = overdue.map(|_| "It was not protected automatically, for example because it may need root or hooks, or has earlier backups.");
     let message = format!("No policy backs up PVC {}.", object.name);
     Some(
         Finding::new(severity, &object, Reason::PvcNotProtected, &message)

@@ -178,6 +178,14 @@ fn check(state: &NamespaceState, planned: &PolicyPlan, settings: &AutoProtect, n
         !planned.requests_root || state.allows_root,
         "its backups may need root, which the namespace does not allow"
     );
+    let mut policies_of_workload = planned.pvcs.iter().filter_map(|pvc| {
+        let workload = state.inventory.workload_of(&state.namespace, pvc)?;
+        state.inventory.policy_to_extend(&state.namespace, &workload.name)
+    });
+    ensure!(
+        policies_of_workload.all(|policy| policy.spec.hooks.is_none()),
+        "its workload's policy has hooks, which a second policy would lack"
+    );
     Ok(())
 }
 
