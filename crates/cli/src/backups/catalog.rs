@@ -1,13 +1,14 @@
 //! Reads the state of a repository's scans, and tells whether a namespace's list of backups is complete
 //! (`docs/design/history.md#complete-lists`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::Result;
 use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
 use holdfast_api::names::{REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY};
 use holdfast_api::repository::CatalogStatus;
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository};
 use holdfast_cache::views::allows;
 use jiff::{SignedDuration, Timestamp};
@@ -68,6 +69,33 @@ pub async fn usable_repositories(connection: &Connection) -> Result<Option<Vec<U
         found => found?,
     };
     Ok(found.and_then(|found| serde_json::from_str(found.data?.get(REPOSITORIES_KEY)?).ok()))
+}
+
+/// Those of the `repositories` that are known to have central movers, which restore only into a new PVC.
+pub async fn with_central_movers(
+    connection: &Connection,
+    mut repositories: BTreeSet<&RepositoryRef>,
+) -> Vec<RepositoryRef> {
+    repositories.retain(|repository| repository.kind == RepositoryKind::ClusterRepository);
+    let mut central = Vec::new();
+    for repository in repositories {
+        let is_central =
+            match AnyObject::named(connection, &format!("clusterrepository/{}", repository.name)).await {
+                Ok(object) => object.has_central_movers(),
+                Err(error) if failure::is_forbidden(&error) => {
+                    let recorded = usable_repositories(connection).await.unwrap_or_default();
+                    recorded
+                        .iter()
+                        .flatten()
+                        .any(|usable| usable.name == repository.name && usable.central_movers)
+                }
+                Err(_) => false,
+            };
+        if is_central {
+            central.push(repository.clone());
+        }
+    }
+    central
 }
 
 /// The repositories that a namespace can use and that the user may list. For `None`, all repositories. Also returns

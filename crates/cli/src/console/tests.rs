@@ -683,6 +683,14 @@ async fn tenant_of_central_movers_is_offered_only_a_restore_into_a_new_pvc() {
     );
     env.settle().await;
     env.confine_to("shop");
+    let refusal = env.run(&format!("restore {source}")).await;
+    assert!(
+        !refusal
+            .assert_has("--to NEW-PVC")
+            .text
+            .contains("holdfast rollback"),
+        "{refusal}"
+    );
     let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
     let browser = Browser { console, env };
     for (page, offered) in [

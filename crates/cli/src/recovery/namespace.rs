@@ -1,12 +1,15 @@
 //! Reads the objects of one namespace from which its recovery is planned.
 
 use anyhow::Result;
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, workload};
 use holdfast_cache::health::PvcState;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use crate::backups::catalog::with_central_movers;
 use crate::backups::restore_user::allows_root;
+use crate::backups::snapshots::repository_ref;
 use crate::client::connect::Connection;
 use crate::client::objects;
 
@@ -19,12 +22,16 @@ pub struct NamespaceObjects {
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
     pub allows_root: bool,
+    /// The repositories of the Snapshots that have central movers.
+    pub central_repositories: Vec<RepositoryRef>,
 }
 
 impl NamespaceObjects {
     /// Reads the other objects of the connection's namespace, which has these Snapshots.
     pub async fn read(connection: &Connection, snapshots: Vec<Snapshot>) -> Result<Self> {
         let namespace = Some(connection.namespace.as_str());
+        let repositories = snapshots.iter().filter_map(repository_ref).collect();
+        let central_repositories = with_central_movers(connection, repositories).await;
         Ok(Self {
             namespace: connection.namespace.clone(),
             snapshots,
@@ -34,6 +41,7 @@ impl NamespaceObjects {
             policies: objects::list(connection, namespace, None).await?,
             schedules: objects::list(connection, namespace, None).await?,
             allows_root: allows_root(connection).await,
+            central_repositories,
         })
     }
 

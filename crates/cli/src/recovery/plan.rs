@@ -90,6 +90,14 @@ impl<'a> Step<'a> {
                 step.offer_lost_data(&state);
             }
         }
+        let is_central = snapshots::repository_ref(step.choice.snapshot)
+            .is_some_and(|repository| objects.central_repositories.contains(repository));
+        if is_central && step.action.overwrites() {
+            step.action = Action::Blocked(
+                "It may lack the data of its backups, but central movers cannot overwrite a PVC. Use the restore command \
+                 with --to NEW-PVC or, if you do not need the current files, delete the PVC and repeat this command.",
+            );
+        }
         step
     }
 

@@ -304,3 +304,21 @@ async fn protecting_everything_keeps_the_settings_of_a_workload() {
     env.ok("protect --all --yes").await;
     assert_settings("wiki-2");
 }
+
+#[tokio::test(start_paused = true)]
+async fn recovery_with_central_movers_does_not_offer_to_overwrite() {
+    let env = protected(&["data"]).await;
+    env.delete("deployments/wiki");
+    env.delete("persistentvolumeclaims/data");
+    env.settle().await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "execution": { "mode": "Central" }, "credentialProjection": null } }),
+    );
+    let output = env.run("restore --all --yes --timeout 1m").await;
+    assert!(
+        !output.assert_has("--to NEW-PVC").text.contains("--overwrite-pvc"),
+        "{output}"
+    );
+}

@@ -3,15 +3,17 @@
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use holdfast_api::Restore;
 use holdfast_api::restore::{PvcRef, RestoreOptions};
 use holdfast_api::workload::{is_block, volumes_of};
+use holdfast_api::{Restore, Snapshot};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
 use super::args::Args;
 use crate::backups::selection::SelectedBackup;
+use crate::backups::{catalog, snapshots};
 use crate::client::connect::Connection;
+use crate::client::objects;
 use crate::client::text::printable;
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::terminal::transcript::{self, tell};
@@ -76,7 +78,8 @@ impl ExistingPvc<'_> {
     /// Completes the Restore's manifest, and asks before files are overwritten.
     ///
     /// # Errors
-    /// If the PVC is being deleted, a pod uses a volume that is restored whole, the dry run fails, or the user declines.
+    /// If the PVC is being deleted, the movers are central, a pod uses a volume that is restored whole,
+    /// the dry run fails, or the user declines.
     pub async fn prepare(&self, manifest: &mut Restore) -> Result<()> {
         let Self {
             connection,
@@ -92,6 +95,10 @@ impl ExistingPvc<'_> {
         ensure!(
             args.size.is_none() && args.storage.storage_class.is_none(),
             "--size and --storage-class apply to a new PVC, but {name} exists: choose another name with --to"
+        );
+        ensure!(
+            !self.has_central_movers().await,
+            "PVC {name} exists, but the repository's central movers restore only into a new PVC: add --to NEW-PVC"
         );
         let pods = self.pods().await;
         if args.path.is_empty()
@@ -138,6 +145,20 @@ impl ExistingPvc<'_> {
             }
         }
         prompt::confirm(&format!("Write to PVC {name}?"), false)
+    }
+
+    /// False if the backup's repository is unknown. The operator makes the same check.
+    async fn has_central_movers(&self) -> bool {
+        let snapshot = match &self.source.spec.source.snapshot_ref {
+            Some(named) if self.is_original => {
+                objects::get::<Snapshot>(self.connection, &named.name).await.ok()
+            }
+            Some(_) | None => self.source.proposed.as_deref().cloned(),
+        };
+        let repositories = snapshot.iter().filter_map(snapshots::repository_ref).collect();
+        !catalog::with_central_movers(self.connection, repositories)
+            .await
+            .is_empty()
     }
 
     /// The user need not be allowed to list pods, because the operator never restores a whole volume that is in use.
