@@ -15,7 +15,7 @@ use super::leftovers::Leftovers;
 use super::lock::{Lock, Superseded};
 use super::plan::VolumePlan;
 use crate::backups::runs::{self, Run as _};
-use crate::backups::snapshots;
+use crate::backups::{quota, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::rollbacks::rollback_state::{RollbackRun, RollbackState};
@@ -120,7 +120,13 @@ impl<'a> Rollback<'a> {
                 self.connection.namespace
             );
         }
-        Ok(text + &self.offer_undo())
+        let undo = self.offer_undo();
+        text += &undo;
+        let limits = quota::limits(self.connection, Some(&self.connection.namespace)).await;
+        if !undo.is_empty() && limits.iter().flatten().any(quota::Limit::is_reached) {
+            text += "The backup quota is full, so the undo may need --no-safety-backup.\n";
+        }
+        Ok(text)
     }
 
     async fn steps(&self) -> Result<(), Halt> {
