@@ -268,7 +268,11 @@ async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
         ("accept namespace/blog", None),
         ("delete namespaces/docs", Some("NamespaceMissing: namespace/docs")),
         ("deploy cache", None),
-        ("deploy files", None),
+        ("deploy cache files", None),
+        (
+            "restore --all -n docs --yes --original-gone --overwrite-pvc cache --overwrite-pvc files",
+            None,
+        ),
         ("delete namespaces/docs", Some("NamespaceMissing: namespace/docs")),
         ("accept namespace/docs", None),
         ("delete snapshotschedules/wiki", Some(STOPPED)),
@@ -290,7 +294,10 @@ async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
     ] {
         match step.split_once(' ').unwrap() {
             ("delete", objects) => objects.split(' ').for_each(|object| env.delete(object)),
-            ("deploy", pvc) => env.add_application("docs", pvc, &[pvc]).await,
+            ("deploy", pvcs) => {
+                let pvcs: Vec<_> = pvcs.split(' ').collect();
+                env.add_application("docs", "web", &pvcs).await;
+            }
             ("wait", time) => env.advance(time).await,
             ("init", flags) => _ = env.init(flags).await,
             _ => _ = env.ok(step).await,
