@@ -79,28 +79,16 @@ async fn only_a_whole_restore_ends_a_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_is_open_after_a_recovery_unless_a_backup_has_followed_the_rollback() {
-    for is_completed in [false, true] {
-        let env = reinstalled(&["data"]).await;
-        let output = env.run("rollback wiki --yes").await;
-        let rollback = offered(&output, EARLIER)[0];
-        if is_completed {
-            env.ok(rollback).await;
-            env.ok("backup wiki").await;
-        } else {
-            env.set_fault(Op::Restore, Fault::Fail(FailureClass::OperationFailed, "failed"));
-            assert_ne!(env.run(rollback).await.code, 0);
-            env.clear_faults();
-        }
-        env.delete("namespaces/shop");
-        env.advance("2m").await;
-        if is_completed {
-            env.ok(RECOVER).await;
-            assert_eq!(files(&env, "data"), "v1");
-        } else {
-            assert_eq!(env.run(RECOVER).await.assert_has(EARLIER).code, 5);
-        }
-    }
+async fn safety_backup_of_a_failed_rollback_ends_no_loss() {
+    let env = reinstalled(&["data"]).await;
+    let output = env.run("rollback wiki --yes").await;
+    env.set_fault(Op::Restore, Fault::Fail(FailureClass::OperationFailed, "failed"));
+    assert_ne!(env.run(offered(&output, EARLIER)[0]).await.code, 0);
+    env.clear_faults();
+    env.ok("snapshots").await.assert_has("SafetyBackup");
+    env.delete("namespaces/shop");
+    env.advance("2m").await;
+    assert_eq!(env.run(RECOVER).await.assert_has(EARLIER).code, 5);
 }
 
 #[tokio::test(start_paused = true)]

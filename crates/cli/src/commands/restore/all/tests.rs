@@ -452,7 +452,7 @@ async fn retain_and_suspension_come_back_and_restic_is_maintained_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_good_backup_is_proposed_and_needs_no_question_after_a_rollback() {
+async fn last_good_backup_is_proposed_and_needs_no_question_once_a_rollback_is_backed_up() {
     for is_rolled_back in [true, false] {
         let old = TestEnv::protected().await;
         let good = old.names("snapshots").remove(0);
@@ -460,6 +460,7 @@ async fn last_good_backup_is_proposed_and_needs_no_question_after_a_rollback() {
         old.ok("backup wiki").await;
         if is_rolled_back {
             old.ok(&format!("rollback snapshot/{good} --yes")).await;
+            old.ok("backup wiki").await;
         }
         let env = rebuild(&old, "").await;
         let output = env.run(RECOVER).await;
