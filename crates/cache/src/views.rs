@@ -3,7 +3,7 @@
 
 use super::keys::{self, ObjectKey, RepositoryKey};
 use holdfast_api::backend::Storage;
-use holdfast_api::mover::MoverDefaults;
+use holdfast_api::mover::{MoverCache, MoverDefaults};
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::repository::{
     AllowedNamespaces, ClusterRepository, DeletionProtectionStatus, Engine, ExecutionMode, Mode, Repository,
@@ -20,8 +20,9 @@ use holdfast_api::{SnapshotSchedule, conditions, names};
 use holdfast_core::catalog::discovered_name;
 use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
+use holdfast_core::identity::pvc_of_path;
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::work::SourceId;
+use holdfast_protocol::work::{CacheSizes, SourceId};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::Resource;
@@ -164,10 +165,13 @@ impl conditions::HasConditions for SnapshotView {
     }
 }
 
-/// The name in a source path of the form `/pvc/NAME` or `/pvc/NAMESPACE/NAME`, for a backup that records no PVC.
+/// The size of a mover's cache PVC, as a Kubernetes quantity: the configured capacity, or else room for the cache limits.
 #[must_use]
-pub fn pvc_of_path(path: &str) -> Option<&str> {
-    path.strip_prefix("/pvc/")?.rsplit('/').next()
+pub fn cache_pvc_size(cache: &MoverCache) -> String {
+    cache
+        .capacity
+        .clone()
+        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_mib(), cache.metadata_mib()))
 }
 
 impl SnapshotView {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Parser as _;
 use clap::error::ErrorKind;
+use holdfast_core::command::Command;
 use holdfast_core::reasons::{Reason, Remedy};
 
 use crate::Cli;
@@ -118,6 +119,8 @@ fn every_printed_command_parses() {
     let mut lines: Vec<String> = chains.flat_map(built_commands).collect();
     assert!(lines.len() > 50);
     lines.extend(literal_commands(&code).map(str::to_owned));
+    let init = Command::init_existing(Some("nas"), None).to_string();
+    lines.extend(literal_commands(&init).map(str::to_owned));
     for reason in Reason::ALL {
         if let Remedy::Run(templates) = reason.remedy() {
             let commands = templates.iter().flat_map(|template| literal_commands(template));

@@ -53,6 +53,16 @@ impl Command {
         }
     }
 
+    /// The command that connects to existing storage. It creates a Repository in `namespace`, or a ClusterRepository for
+    /// `None`. Without a `name`, the object gets the default name.
+    pub fn init_existing(name: Option<&str>, namespace: Option<&str>) -> Self {
+        let init = Self::new("init URL --existing --password-file FILE").options("--name", name);
+        match namespace {
+            Some(namespace) => init.namespace(namespace),
+            None => init.flag("--cluster"),
+        }
+    }
+
     /// Adds a positional argument. A value that starts with `-` gets the prefix `./`, so that it is not read as a flag.
     pub fn arg(self, value: impl Display) -> Self {
         let value = value.to_string();

@@ -123,7 +123,7 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
         if !writes.is_empty()
             && let Some(wait) = remaining_backoff(ctx, view)
         {
-            next = sooner(next, wait);
+            next = next.sooner(Next::After(wait));
             continue;
         }
         for write in &writes {
@@ -131,7 +131,7 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
                 Ok(()) => {}
                 Err(WriteError::NotLeader | WriteError::Conflict | WriteError::Gone) => {}
                 Err(WriteError::Api(error)) if is_forbidden(&error) => {
-                    next = sooner(next, denied(ctx, view, &error).await);
+                    next = next.sooner(Next::After(denied(ctx, view, &error).await));
                     continue;
                 }
                 Err(error) => return Err(error.into()),
@@ -144,13 +144,6 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
         }
     }
     Ok(next)
-}
-
-fn sooner(next: Next, wait: Duration) -> Next {
-    match next {
-        Next::After(other) => Next::After(other.min(wait)),
-        Next::AwaitChange | Next::Failed => Next::After(wait),
-    }
 }
 
 fn remaining_backoff(ctx: &QuotaContext, view: &QuotaView) -> Option<Duration> {

@@ -188,7 +188,7 @@ pub fn pvc_of(entry: &DeletedSnapshot) -> Option<&str> {
     // Kopiur records `namespace/name`.
     let recorded = binned.pvc.as_deref().and_then(|pvc| pvc.rsplit('/').next());
     recorded
-        .or_else(|| holdfast_cache::views::pvc_of_path(&binned.identity.source_path))
+        .or_else(|| holdfast_core::identity::pvc_of_path(&binned.identity.source_path))
         .filter(|name| is_name(name))
 }
 

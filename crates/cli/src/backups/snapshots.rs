@@ -30,7 +30,7 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
     // Kopiur records `namespace/name`.
     recorded
         .and_then(|source| source.pvc.rsplit('/').next())
-        .or_else(|| holdfast_cache::views::pvc_of_path(path(snapshot)?))
+        .or_else(|| holdfast_core::identity::pvc_of_path(path(snapshot)?))
         .filter(|name| is_name(name))
 }
 

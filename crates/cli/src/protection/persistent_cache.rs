@@ -5,7 +5,7 @@ use holdfast_api::SnapshotPolicySpec;
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::repository::Engine;
 use holdfast_api::shared::RepositoryRef;
-use holdfast_protocol::work::CacheSizes;
+use holdfast_cache::views::cache_pvc_size;
 use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use kube::ResourceExt as _;
@@ -66,7 +66,7 @@ pub fn choose(
         .filter(|pvc| backs_up(spec, pvc))
         .filter_map(requested_bytes)
         .max();
-    if largest.is_some() && largest < amount::units(&size).ok() {
+    if largest.is_some_and(|largest| amount::units(&size).is_ok_and(|bytes| largest < bytes)) {
         return none(format!("its PVC of {size} would be larger than the volume"));
     }
     let mover = spec.mover.get_or_insert_default();
@@ -89,11 +89,7 @@ pub fn size(spec: &SnapshotPolicySpec, objects: &[&AnyObject]) -> String {
         .clone()
         .unwrap_or_default()
         .over(&defaults().unwrap_or_default());
-    let cache = settings.cache.unwrap_or_default();
-    cache
-        .capacity
-        .clone()
-        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_mib(), cache.metadata_mib()))
+    cache_pvc_size(&settings.cache.unwrap_or_default())
 }
 
 fn find<'a>(objects: &[&'a AnyObject], reference: &RepositoryRef) -> Option<&'a AnyObject> {

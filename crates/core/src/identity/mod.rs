@@ -20,6 +20,14 @@ pub struct SourceIdentity {
     pub hostname: String,
 }
 
+/// The PVC that a source path of the form `/pvc/NAME` or `/pvc/NAMESPACE/NAME` names. `None` for any other path.
+#[must_use]
+pub fn pvc_of_path(path: &str) -> Option<&str> {
+    let rest = path.strip_prefix("/pvc/")?;
+    let pvc = rest.split_once('/').map_or(rest, |(_, name)| name);
+    (!pvc.contains('/')).then_some(pvc)
+}
+
 /// A policy's `spec.identity`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Overrides<'a> {

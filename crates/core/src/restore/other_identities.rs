@@ -2,7 +2,7 @@
 //! identity change does not silently produce an empty volume.
 
 use super::{Candidate, Wanted};
-use crate::identity::{namespace_of, recorded_namespace};
+use crate::identity::{namespace_of, pvc_of_path, recorded_namespace};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The hostname of VolSync's restic snapshots. VolSync uses one repository per PVC and records no other identity.
@@ -58,13 +58,6 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScop
         }
     };
     sources.into_keys().map(name).collect()
-}
-
-/// The PVC that a path `/pvc/<name>` or `/pvc/<namespace>/<name>` names.
-fn pvc_of_path(path: &str) -> Option<&str> {
-    let rest = path.strip_prefix("/pvc/")?;
-    let pvc = rest.split_once('/').map_or(rest, |(_, name)| name);
-    (!pvc.contains('/')).then_some(pvc)
 }
 
 /// Hostnames recorded by this cluster keep their namespace when the repository's cluster suffix changes.

@@ -93,11 +93,7 @@ impl<'a> Address<'a> {
                 ),
             ),
             None => {
-                let init = Command::new("init URL --name NAME --existing --password-file FILE");
-                let init = match key.namespace() {
-                    Some(namespace) => init.namespace(namespace),
-                    None => init.flag("--cluster"),
-                };
+                let init = Command::init_existing(Some("NAME"), key.namespace());
                 let message = format!(
                     "{key} was deleted. To connect to its storage again, under any name, run `{init}`."
                 );

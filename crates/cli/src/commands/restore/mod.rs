@@ -283,7 +283,7 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
         format!(
             "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
              same storage. Nothing was created. To connect it:\n    {}",
-Command::new("init URL --existing --password-file FILE").namespace(to)
+            Command::init_existing(None, Some(to))
         )
     })
 }

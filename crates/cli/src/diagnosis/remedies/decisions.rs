@@ -13,11 +13,7 @@ use crate::diagnosis::Step;
 
 /// The command that creates a deleted repository object again.
 pub fn reconnect(repository: &ObjectName) -> Step {
-    let init = Command::new("init URL --existing --password-file FILE").option("--name", &repository.name);
-    let init = match &repository.namespace {
-        Some(namespace) => init.namespace(namespace),
-        None => init.flag("--cluster"),
-    };
+    let init = Command::init_existing(Some(&repository.name), repository.namespace.as_deref());
     Step::new(init, "connects to the storage of the earlier backups again")
 }
 

@@ -3,6 +3,7 @@
 //! The cache limits always fit the volume, because the kubelet evicts a pod that exceeds an `emptyDir` size
 //! limit.
 
+use crate::cache::views::cache_pvc_size;
 use crate::jobs::{Mover, job_name, short_hash};
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
@@ -50,7 +51,7 @@ fn capacity(cache: &MoverCache) -> Option<u64> {
 fn volume(cache: &MoverCache) -> Volume {
     match &cache.storage_class_name {
         None => empty_dir(cache.capacity.clone()),
-        Some(class) => ephemeral(pvc_size(cache), Some(class.clone())),
+        Some(class) => ephemeral(cache_pvc_size(cache), Some(class.clone())),
     }
 }
 
@@ -83,15 +84,8 @@ fn claim(size: String, storage_class_name: Option<String>) -> PersistentVolumeCl
     }
 }
 
-fn pvc_size(cache: &MoverCache) -> String {
-    cache
-        .capacity
-        .clone()
-        .unwrap_or_else(|| CacheSizes::volume_size(cache.content_mib(), cache.metadata_mib()))
-}
-
 pub(super) fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
-    claim(pvc_size(cache), cache.storage_class_name.clone())
+    claim(cache_pvc_size(cache), cache.storage_class_name.clone())
 }
 
 /// The name of the persistent cache PVC, if the mover uses one. A cache cannot be reused with another repository,

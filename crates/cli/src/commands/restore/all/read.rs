@@ -465,11 +465,12 @@ impl Backups {
     async fn explain_absence(&self, connection: &Connection, args: &Args) -> String {
         let namespace = &connection.namespace;
         let (place, init) = if args.namespaces.all_namespaces {
-            let init = Command::new("init URL --cluster --existing --password-file FILE");
-            ("the cluster".to_owned(), init)
+            ("the cluster".to_owned(), Command::init_existing(None, None))
         } else {
-            let init = Command::new("init URL --existing --password-file FILE");
-            (format!("namespace {namespace}"), init.namespace(namespace))
+            (
+                format!("namespace {namespace}"),
+                Command::init_existing(None, Some(namespace)),
+            )
         };
         let namespaced = self
             .repositories
