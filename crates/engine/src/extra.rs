@@ -118,9 +118,10 @@ impl Extra {
     }
 }
 
-/// The room for the entries that a restore writes beside the unchanged files, without holes. The checks for
-/// [`RestoreOptions::delete_first`] count on the room that it frees, and an unchanged file can be larger than its sparse
-/// copy would be.
+/// The disk space for the entries that a restore writes beside the unchanged files, counted without holes.
+///
+/// The space check for [`RestoreOptions::delete_first`] assumes that all existing files are deleted. Keeping some needs
+/// this second check, because an unchanged file can take more space than its sparse copy would.
 #[derive(Default)]
 pub(crate) struct NeededRoom {
     bytes: u64,

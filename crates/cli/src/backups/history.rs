@@ -140,7 +140,8 @@ impl<'a> PvcHistory<'a> {
             .then_some(restored)
     }
 
-    /// The backup before `lost`, if an interrupted run took `lost`, and left the PVC `peer` with the backup `peer_lost`.
+    /// If the run that took `lost` has no backup of the PVC `peer`, returns the previous backup, provided that it is of
+    /// the same run as `peer_lost`. Both PVCs can then return to that run.
     pub fn before_interrupted_run(
         &self,
         lost: &Snapshot,

@@ -201,8 +201,8 @@ pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore) -> Result
     Err(failure(Code::NotConfirmed, message))
 }
 
-/// An unlisted or unreachable backup may be the right one, so the user chooses these `backups` by an answer, or by the
-/// `command` that names them.
+/// Asks whether to use these `backups`, although an unlisted or unreachable one may be the right one. Unless the user
+/// agrees, fails with the `command` that names them.
 fn confirm_newest_listed(backups: &[&Snapshot], yes: bool, command: Command) -> Result<()> {
     let description = format!("the newest listed backup, {}", summary(backups));
     if !yes && prompt::is_possible() && prompt::ask(&format!("Use {description}?"))? {

@@ -13,7 +13,7 @@ use crate::terminal::{output, spinner};
 #[cfg(test)]
 use crate::testing::terminal::stdin;
 
-/// Says that the change of a ClusterRepository is not limited by `-n`. Call this before the change.
+/// Warns that changing this ClusterRepository affects all its namespaces, despite `-n`. Call this before the change.
 pub fn warn_of_shared_change(repository: &str) {
     crate::client::warn(&format!(
         "this affects every namespace that uses ClusterRepository {repository}."

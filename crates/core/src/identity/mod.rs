@@ -103,7 +103,7 @@ pub fn resolve(
 }
 
 fn resolve_field(
-    (own_field, explicit): (&str, Option<&str>),
+    (explicit_field, explicit): (&str, Option<&str>),
     (default_field, default): (&str, Option<&str>),
     fallback: &str,
     context: &PolicyContext<'_>,
@@ -111,7 +111,7 @@ fn resolve_field(
     if let Some(explicit) = explicit {
         return check_name(explicit)
             .map(|()| explicit.to_owned())
-            .map_err(|error| format!("{own_field} {error}"));
+            .map_err(|error| format!("{explicit_field} {error}"));
     }
     let Some(default) = default else {
         return Ok(fallback.to_owned());

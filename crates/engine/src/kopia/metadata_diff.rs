@@ -358,9 +358,9 @@ mod tests {
         let found = fs::metadata(dir.path()).unwrap();
         let now = Timestamp::from_second(found.mtime()).unwrap();
         let old = Timestamp::UNIX_EPOCH;
-        for (previous, newest, differs) in [(old, now, false), (now, old, true)] {
+        for (modified, newest, differs) in [(old, now, false), (now, old, true)] {
             let text = format!(
-                r#"{{"name":"a","type":"d","mtime":"{previous}","obj":"k","summ":{{"maxTime":"{newest}"}}}}"#
+                r#"{{"name":"a","type":"d","mtime":"{modified}","obj":"k","summ":{{"maxTime":"{newest}"}}}}"#
             );
             let entry: Entry = serde_json::from_str(&text).unwrap();
             assert_eq!(

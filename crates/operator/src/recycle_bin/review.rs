@@ -164,8 +164,8 @@ impl Shared {
         let views = cache.repositories_of(&QueueKey::Physical(inputs.unique_id.to_owned()));
         let all: Vec<_> = views.iter().map(|view| facts::repository(view)).collect();
         let mut repositories = Vec::new();
-        for (view, entry) in views.iter().zip(&all) {
-            let read = ack::read(entry, None, inputs.now);
+        for (view, repository) in views.iter().zip(&all) {
+            let read = ack::read(repository, None, inputs.now);
             // A new acknowledgement counts for the bin only once the repository's status records it.
             let is_recorded = read.in_force.is_some() && read.change == AcknowledgementChange::Keep;
             repositories.push(Repository {
@@ -173,14 +173,14 @@ impl Shared {
                 generation: view.metadata.generation,
                 storage: storage_id(view),
                 usable: view.status.phase == Some(RepositoryPhase::Ready)
-                    && batch::stopped(&all, entry, inputs.settings).is_none(),
+                    && batch::stopped(&all, repository, inputs.settings).is_none(),
                 clock: clock(view),
                 acknowledgement: if is_recorded {
-                    entry.recorded_acknowledgement.clone()
+                    repository.recorded_acknowledgement.clone()
                 } else {
                     None
                 },
-                deletes_with_namespace: entry.on_namespace_delete == OnNamespaceDelete::Delete,
+                deletes_with_namespace: repository.on_namespace_delete == OnNamespaceDelete::Delete,
             });
         }
         let rules = Rules {

@@ -329,20 +329,15 @@ fn nested_kopia_prefixes_block_the_first_connection() {
         ("a/", "ab/", false),
         ("a/", "a/", false),
     ] {
-        let original = spec("Kopia", "b", outer);
-        let two = spec("Kopia", "b", inner);
-        assert_eq!(overlap(&original, &two), overlaps, "{outer} {inner}");
-        assert_eq!(overlap(&two, &original), overlaps, "{inner} {outer}");
+        let (first, second) = (spec("Kopia", "b", outer), spec("Kopia", "b", inner));
+        assert_eq!(overlap(&first, &second), overlaps, "{outer} {inner}");
+        assert_eq!(overlap(&second, &first), overlaps, "{inner} {outer}");
         assert!(
-            !overlap(&original, &spec("Kopia", "other", inner)),
+            !overlap(&first, &spec("Kopia", "other", inner)),
             "{outer} {inner}"
         );
-        assert!(!overlap(&spec("Restic", "b", outer), &two), "{outer} {inner}");
-        assert_eq!(
-            overlap(&original, &spec("Restic", "b", inner)),
-            overlaps,
-            "{inner}"
-        );
+        assert!(!overlap(&spec("Restic", "b", outer), &second), "{outer} {inner}");
+        assert_eq!(overlap(&first, &spec("Restic", "b", inner)), overlaps, "{inner}");
     }
     let mut known = facts(json!({}), json!({ "uniqueId": "u1" }));
     known.overlaps = vec!["Repository b/other".into()];

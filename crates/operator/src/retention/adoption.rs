@@ -266,14 +266,14 @@ mod tests {
     #[test]
     fn disabling_adoption_clears_the_request() {
         let left = json!({ "lastRefreshAt": AT, "discoveredBackupCount": 3 });
-        for (policy_mode, theirs, adopts) in [
+        for (policy_mode, repository_mode, adopts) in [
             (Value::Null, Value::Null, true),
             (Value::Null, json!("Ignore"), false),
             (json!("Adopt"), json!("Ignore"), true),
             (json!("Ignore"), json!("Adopt"), false),
             (json!("Ignore"), Value::Null, false),
         ] {
-            let repository = repository(theirs, left.clone());
+            let repository = repository(repository_mode, left.clone());
             let new = decide(&policy(policy_mode.clone(), &[]), &repository);
             assert_eq!(new != Action::Nothing, adopts, "{policy_mode}");
             let requested = decide(&policy(policy_mode.clone(), &[WANTED]), &repository);

@@ -106,8 +106,10 @@ impl PolicyPlan {
     }
 }
 
-/// Adds the unprotected PVCs of each group to the policy of `--name` or of its workload, or else plans a new policy for them.
-/// If a group has none, plans an update of its policies. Also returns a note for each PVC that gets no new policy.
+/// Plans the policies for the groups of PVCs, and returns them with notes for the user.
+///
+/// A group's unprotected PVCs join an existing policy: the one that `--name` names, or else that of their workload. If no
+/// such policy exists, they get a new one. If the whole group is already protected, the flags update its policies.
 pub fn for_groups(
     state: &NamespaceState,
     args: &Args,

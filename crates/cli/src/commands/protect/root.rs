@@ -25,11 +25,11 @@ pub enum Consent {
     Declined,
 }
 
-/// Explains the backups of a user for whom [`is_forbidden`] holds.
+/// The note for a user who [lacks the permission](is_forbidden) to allow root.
 pub const TRYING_WITHOUT_ROOT: &str = "The application may run as root, but only an administrator can allow backups as \
     root. The backups run without it, and fail if they cannot read a file.";
 
-/// Whether the user may not allow root in the connection's namespace.
+/// Whether the user lacks the permission to set the namespace annotation that allows root. Checked with a dry run.
 pub async fn is_forbidden(connection: &Connection) -> bool {
     allow_root(connection, true)
         .await

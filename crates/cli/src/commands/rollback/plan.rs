@@ -92,17 +92,8 @@ impl VolumePlan {
         if self.safety_backup.is_some() {
             let policies: Vec<_> = all
                 .iter()
-                .filter_map(|plan| {
-                    Some(
-                        plan.safety_backup
-                            .as_ref()?
-                            .spec
-                            .policy_ref
-                            .as_ref()?
-                            .name
-                            .as_str(),
-                    )
-                })
+                .filter_map(|plan| plan.safety_backup.as_ref()?.spec.policy_ref.as_ref())
+                .map(|policy| policy.name.as_str())
                 .collect();
             check
                 .annotations_mut()

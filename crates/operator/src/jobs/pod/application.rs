@@ -46,11 +46,11 @@ impl Template {
     /// The pod. If a claim template creates `pvc`, it has all PVCs of that replica as volumes.
     fn pod_for(&self, pvc: &str) -> Pod {
         let mut pod = self.pod.clone();
-        let claim_volumes = self
+        let claim_template = self
             .claims
             .iter()
             .find(|(name, set)| is_from_claim_template(pvc, name, set));
-        if let Some(replica) = claim_volumes.and_then(|(name, _)| pvc.strip_prefix(name.as_str())) {
+        if let Some(replica) = claim_template.and_then(|(name, _)| pvc.strip_prefix(name.as_str())) {
             for (name, _) in &self.claims {
                 let mut volume = super::pvc(&format!("{name}{replica}"), None);
                 volume.name.clone_from(name);

@@ -123,15 +123,15 @@ impl Groups {
                 pod.fs_group_change_policy.or(Some("OnRootMismatch".into())),
             )
         };
-        let (configured_image, own_policy) = configured(&mover.settings);
+        let (configured_group, configured_policy) = configured(&mover.settings);
         let (of_repository, repository_policy) = configured(&mover.repository.mover_defaults());
         let of_repository = of_repository.unwrap_or(MOVER_UID);
         // Root needs no group, and `restore::write::user` has chosen the groups of a Job with a target.
         let restores = mover.target.is_some();
-        let fs_group = configured_image.or((!mover.privileged && !restores).then_some(MOVER_UID));
+        let fs_group = configured_group.or((!mover.privileged && !restores).then_some(MOVER_UID));
         let mut groups = Self {
             fs_group,
-            change_policy: fs_group.and(own_policy),
+            change_policy: fs_group.and(configured_policy),
             supplemental: None,
             skips_repository: restores,
         };

@@ -178,8 +178,8 @@ fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) 
     groups
 }
 
-/// Adds the group's PVCs to the policy of their workload, as `protect PVC --name POLICY` does. `None` if that policy cannot
-/// take them, or is among those that the command already writes, which `taken` names.
+/// Adds the group's PVCs to the policy of their workload, as `protect PVC --name POLICY` does. Returns `None` if that policy
+/// cannot take them or is in `taken`, the policies that this command already writes.
 fn extend(
     state: &NamespaceState,
     args: &Args,

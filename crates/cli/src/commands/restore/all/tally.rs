@@ -82,23 +82,19 @@ impl Tally {
     /// `is_declined` is set if the user's answers left nothing to do, which is an error too.
     pub fn finish(&self, layout: Layout, is_declined: bool) -> Result<String> {
         let groups = self.groups.borrow();
-        let reasons = groups.iter().map(
-            |(
-                Group {
-                    is_chosen,
-                    kind,
-                    reason,
-                },
-                names,
-            )| {
-                let titles = names.iter().map(|(namespace, name)| match namespace {
-                    Some(namespace) => layout.title(namespace, name),
-                    None => name.clone(),
-                });
-                let note = if *is_chosen { " (left out on purpose)" } else { "" };
-                format!("{kind} {}{note}: {reason}\n", layout.names(titles))
-            },
-        );
+        let reasons = groups.iter().map(|(group, names)| {
+            let Group { kind, reason, .. } = group;
+            let titles = names.iter().map(|(namespace, name)| match namespace {
+                Some(namespace) => layout.title(namespace, name),
+                None => name.clone(),
+            });
+            let note = if group.is_chosen {
+                " (left out on purpose)"
+            } else {
+                ""
+            };
+            format!("{kind} {}{note}: {reason}\n", layout.names(titles))
+        });
         let started = match self.started.get() {
             0 => String::new(),
             count => format!(" {count} being restored,"),
