@@ -30,7 +30,7 @@
       summary: '{{ $value }} sources are about to lose history in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
       description: More than half of a source's days of history are in the recycle bin (HistoryAtRisk). Undelete the
         backups before they expire if their deletion was a mistake.
-      runbook_url: docs/runbooks/history-at-risk.md
+      runbook_url: docs/runbooks/expiry-held.md
   - alert: SnapshotDeletionsStuck
     expr: max by (namespace, repo_kind, repo_name) (kopiur_snapshot_deletions_pending_external) - max by (namespace, repo_kind, repo_name)
       (kopiur_snapshot_deletions_held) > 0
@@ -51,7 +51,7 @@
       summary: Snapshot delete Jobs are failing
       description: At least three delete Jobs failed within an hour. Deletions are retried with backoff, and each
         Snapshot keeps its finalizer until its data is confirmed deleted.
-      runbook_url: docs/runbooks/batches-failing.md
+      runbook_url: docs/runbooks/deletions-stuck.md
   - alert: SnapshotReappeared
     expr: sum by (namespace, repo_kind, repo_name) (increase(kopiur_deleted_snapshots_reappeared_total[1h])) > 0
     for: 0s

@@ -36,7 +36,7 @@
       summary: Namespace {{ $labels.namespace }} has reached its backup size quota
       description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
         including scheduled ones. Restores and deletions still work.
-      runbook_url: docs/runbooks/storage-over-limit.md
+      runbook_url: docs/runbooks/storage-near-limit.md
   - alert: BackupStorageOverLimit
     expr: (max by (namespace) (cozystack_backup_quota_used_artifacts) >= max by (namespace) (cozystack_backup_quota_limit_artifacts))
       > 0
@@ -48,7 +48,7 @@
       summary: Namespace {{ $labels.namespace }} has reached its backup count quota
       description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
         including scheduled ones. Restores and deletions still work.
-      runbook_url: docs/runbooks/storage-over-limit.md
+      runbook_url: docs/runbooks/storage-near-limit.md
   - alert: SnapshotQuotaExceeded
     expr: max by (namespace) (cozystack_backup_quota_waiting_snapshots) > 0
     for: 15m
@@ -58,7 +58,7 @@
       summary: Backups in namespace {{ $labels.namespace }} are waiting for quota
       description: Snapshots cannot start because the backup quota is used up (QuotaExceeded). Restores, deletions
         and pruning still work.
-      runbook_url: docs/runbooks/storage-over-limit.md
+      runbook_url: docs/runbooks/storage-near-limit.md
   - alert: BackupLedgerRebuilt
     expr: sum(cozystack_backup_quota_ledger_rebuilt_total) > 0 or sum(cozystack_backup_quota_records_missing_total)
       > 0
