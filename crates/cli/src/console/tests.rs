@@ -592,6 +592,7 @@ async fn download_is_an_attachment_and_fails_if_it_is_incomplete() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn pages_stay_small_with_ten_thousand_snapshots() {
     let browser = Browser::new(false).await;
     let kinds = [

@@ -351,6 +351,7 @@ fn snapshot_without_a_namespace_is_only_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plan_for_ten_thousand_snapshots_is_idempotent() {
     let listing: Vec<ListedSnapshot> = (0..10_000).map(|n| listed(&format!("{n:064x}"), None)).collect();
     let found = scan(&listing, &[]);

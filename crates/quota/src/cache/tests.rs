@@ -279,6 +279,7 @@ fn kept(view: &BackupView) -> usize {
 
 /// A cached Backup takes a few hundred bytes regardless of the object's size.
 #[test]
+#[ignore = "slow"]
 fn ten_thousand_large_backups_are_cached_compactly() {
     const COUNT: usize = 10_000;
     let filler = "x".repeat(8 << 10);

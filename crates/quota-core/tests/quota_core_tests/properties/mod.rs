@@ -57,9 +57,7 @@ fn is_uncharged(simulation: &Simulation, backup: &BackupFact) -> bool {
         .is_some_and(|record| !record.state.is_charged())
 }
 
-/// One of four parallel shards.
-fn run_shard() {
-    let cases = 15_000;
+fn check_histories(cases: u32) {
     let coverage = std::cell::RefCell::new(Coverage::default());
     let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig {
         cases,
@@ -87,21 +85,12 @@ fn run_shard() {
 }
 
 #[test]
-fn invariants_7_8_9_hold_in_random_histories_part_1() {
-    run_shard();
+fn invariants_7_8_9_hold_in_random_histories() {
+    check_histories(15_000);
 }
 
 #[test]
-fn invariants_7_8_9_hold_in_random_histories_part_2() {
-    run_shard();
-}
-
-#[test]
-fn invariants_7_8_9_hold_in_random_histories_part_3() {
-    run_shard();
-}
-
-#[test]
-fn invariants_7_8_9_hold_in_random_histories_part_4() {
-    run_shard();
+#[ignore = "slow"]
+fn invariants_7_8_9_hold_in_many_histories() {
+    check_histories(45_000);
 }

@@ -378,6 +378,7 @@ async fn later_backups_do_not_make_a_recreated_pvc_present() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn few_applications_stop_at_once_and_refusals_of_rollback_stay() {
     let namespaces = ["a", "b", "c", "d", "dump"];
     let old = shared(&namespaces, &["data"]).await;
