@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use holdfast_api::snapshot::DisplayValues;
-use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, conditions};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::catalog::incomplete_lists;
@@ -60,7 +61,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         None => None,
     };
     all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
-    let lost = with_lost_data(connection, &all).await;
+    let lost = with_lost_data(connection, args.scope.namespace(connection), &all).await;
     if let Some(wanted) = &wanted {
         all.retain(|snapshot| wanted.matches(policy(snapshot), pvc(snapshot)));
     }
@@ -119,17 +120,24 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 }
 
 /// The last backups of the data that PVCs have lost. `all` is sorted by namespace.
-async fn with_lost_data(connection: &Connection, all: &[Snapshot]) -> BTreeSet<ObjectKey> {
+async fn with_lost_data(
+    connection: &Connection,
+    scope: Option<&str>,
+    all: &[Snapshot],
+) -> BTreeSet<ObjectKey> {
+    // Without these objects, the backups alone still show a loss.
+    let mut pvcs: Vec<PersistentVolumeClaim> =
+        objects::list(connection, scope, None).await.unwrap_or_default();
+    let mut policies: Vec<SnapshotPolicy> = objects::list(connection, scope, None).await.unwrap_or_default();
     let mut lost = BTreeSet::new();
     for backups in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
-        let namespace = backups[0].metadata.namespace.as_deref();
-        // Without these objects, the backups alone still show a loss.
-        let pvcs = objects::list(connection, namespace, None)
-            .await
-            .unwrap_or_default();
-        let policies = objects::list(connection, namespace, None)
-            .await
-            .unwrap_or_default();
+        let namespace = &backups[0].metadata.namespace;
+        let pvcs: Vec<_> = pvcs
+            .extract_if(.., |claim| claim.metadata.namespace == *namespace)
+            .collect();
+        let policies: Vec<_> = policies
+            .extract_if(.., |policy| policy.metadata.namespace == *namespace)
+            .collect();
         for name in backups.iter().filter_map(pvc).collect::<BTreeSet<_>>() {
             let losses = PvcHistory::new(name, backups, &pvcs, &policies).losses();
             lost.extend(losses.iter().map(|loss| ObjectKey::of(loss.snapshot)));
