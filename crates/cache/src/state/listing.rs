@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl State {
-    /// Does not visit the Repositories of other namespaces.
+    /// See [`Cache::usable_repositories`]. The cost does not depend on the Repositories of other namespaces.
     fn usable_repositories(&self, namespace: &str) -> Vec<Arc<RepositoryView>> {
         let first_local = RepositoryKey::Repository {
             namespace: namespace.to_owned(),

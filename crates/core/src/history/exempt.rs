@@ -61,7 +61,8 @@ impl History {
         }
     }
 
-    /// Accepting a loss deletes nothing. After a restore, both of its candidates stay for a week.
+    /// The backups of a lineage that stay exempt after its loss has ended. Those of an accepted loss stay indefinitely.
+    /// After a restore, the restored and the replaced backup stay for a week.
     fn kept_after_loss<'a>(&'a self, lineage: &'a LineageBackups, sizes: &SizeHistory) -> Vec<&'a Backup> {
         let id = &lineage.lineage.id;
         let before_drops = lineage
@@ -84,7 +85,7 @@ impl History {
     }
 }
 
-/// Moves each exemption of the size rule that has no place to the next backup that is `kept`, so that its loss stays open.
+/// Moves each size exemption that exceeds [`MAX_EXEMPT`] to the next backup that is `kept`, so that its loss stays open.
 fn limit_to(sizes: &mut SizeHistory, kept: &[&Backup]) {
     let moved = sizes.exempt.drain(..).filter_map(|exemption| {
         let next = kept

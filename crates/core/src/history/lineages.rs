@@ -71,7 +71,7 @@ pub(super) fn group(
     let records: Vec<_> = of_backups.chain(of_volume).collect();
     let assigned = assign(&records);
     let current = assigned.last().cloned().unwrap_or_else(Lineage::unrecorded);
-    // A recorded answer stays, because retention may have pruned the replaced lineage since.
+    // If a backup already records what the rebinding gave up, that record counts: retention may have pruned the lineage.
     if let Some(volume) = volume
         && given_up
             .by_lineage

@@ -81,7 +81,7 @@ pub struct Loss {
     lineage_id: String,
 }
 
-/// How data was lost. The most urgent kind is the least.
+/// How data was lost. The most urgent kind sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LossKind {
     /// The PVC has another lineage than the backup.

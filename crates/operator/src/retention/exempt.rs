@@ -76,7 +76,7 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
     uids
 }
 
-/// `views` are the Snapshots of the retention group `source`.
+/// The history of the retention group `source`, whose Snapshots are `views`.
 fn history_of(facts: &PolicyFacts, source: &str, views: &[Arc<SnapshotView>], now: Timestamp) -> History {
     // With `sourcePathOverride`, the group can continue with another PVC.
     let newest = views.iter().max_by_key(|view| view.started_at());

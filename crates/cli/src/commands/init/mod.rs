@@ -80,8 +80,8 @@ pub struct Args {
     /// Where to store the backups, such as s3://BUCKET/PREFIX.
     url: String,
     /// Repository format. Defaults to kopia, or with --existing to the format that the storage has.
-    #[arg(long, value_parser = ["kopia", "restic"], ignore_case = true)]
-    engine: Option<String>,
+    #[arg(long, value_enum, ignore_case = true)]
+    engine: Option<EngineArg>,
     #[command(flatten)]
     s3: url::S3Flags,
     /// Use the credentials in this existing Secret instead of the environment.
@@ -97,6 +97,12 @@ pub struct Args {
     cluster: cluster::ClusterFlags,
     #[command(flatten)]
     flags: Flags,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum EngineArg {
+    Kopia,
+    Restic,
 }
 
 impl Run for Repository {
@@ -320,9 +326,9 @@ fn repository(args: &Args, namespace: &str, name: &str, old: Option<&Repository>
         .credentials_secret
         .clone()
         .unwrap_or_else(|| format!("{name}-credentials"));
-    let engine = match &args.engine {
-        Some(engine) if engine.eq_ignore_ascii_case("restic") => Engine::Restic,
-        Some(_) => Engine::Kopia,
+    let engine = match args.engine {
+        Some(EngineArg::Kopia) => Engine::Kopia,
+        Some(EngineArg::Restic) => Engine::Restic,
         None => old.map_or(Engine::Kopia, |old| old.spec.engine),
     };
     let mut spec = RepositorySpec {

@@ -128,7 +128,8 @@ fn record<'a>(
     ))
 }
 
-/// Unlike a recovery, this leaves nothing to a deployment tool, which has had its chance to create the objects again.
+/// Plans the recorded policy and its schedules. Unlike a recovery, this also creates the objects that a deployment tool
+/// managed, because the tool has not brought them back.
 fn plan<'a>(
     state: &'a NamespaceState,
     mut record: RecordedProtection,

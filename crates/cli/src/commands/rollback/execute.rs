@@ -409,7 +409,7 @@ impl<'a> Rollback<'a> {
     /// Returns the commands that undo this run and the first unfinished one, and records one of them for the console.
     fn offer_undo(&self) -> String {
         let command = |snapshot: &Snapshot| {
-            let rollback = Command::new("rollback").arg(format!("snapshot/{}", snapshot.name_any()));
+            let rollback = Command::new("rollback").arg(snapshots::argument(snapshot));
             rollback.namespace(&self.connection.namespace).to_string()
         };
         let taken = self.safety_backups.get().map_or(&[][..], Vec::as_slice);

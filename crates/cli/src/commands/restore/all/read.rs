@@ -131,7 +131,8 @@ impl Backups {
         self.scope.is_some() && (1..self.repositories.len()).contains(&self.shared().count())
     }
 
-    /// Also drops the ClusterRepositories that are known to have no backup of a namespace with its own Repository.
+    /// Lists the selected Snapshots. If the namespace has its own Repository, also drops the ClusterRepositories that are
+    /// known to have none of its backups.
     async fn read_snapshots(&mut self, connection: &Connection, args: &Args) -> Result<()> {
         for snapshot in objects::list::<Snapshot>(connection, self.scope.as_deref(), None).await? {
             if args.backup.matches(&snapshot) {
