@@ -19,8 +19,6 @@ use crate::{Running, binaries, packages};
 
 /// The pod sandbox image.
 pub const PAUSE: &str = "localhost/holdfast-pause:dev";
-/// A small image with a shell, for tests.
-pub const BUSYBOX: &str = "localhost/holdfast-busybox:dev";
 /// Debian's bundle of public CA certificates.
 const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The user of every image: a number, so that `runAsNonRoot` can be checked.
