@@ -17,7 +17,7 @@ use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
 use crate::backups::choice;
 use crate::backups::deletions::{Deletion, State};
-use crate::backups::retention::SAFETY_BACKUP_RETENTION;
+use crate::backups::retention::{SAFETY_BACKUP_RETENTION, short_name};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
@@ -324,13 +324,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             .retention
             .iter()
             .flat_map(|retention| retention.counts());
-        let keep = counts.filter_map(|(rule, count)| {
-            Some(format!(
-                "{} {}",
-                count?,
-                rule.trim_start_matches("keep").to_lowercase()
-            ))
-        });
+        let keep = counts.filter_map(|(rule, count)| Some(format!("{} {}", count?, short_name(rule))));
         let verified = conditions::get(
             policy.status.as_ref().map_or(&[], |status| &status.conditions),
             conditions::VERIFIED,

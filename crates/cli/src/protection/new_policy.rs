@@ -10,6 +10,7 @@ use holdfast_api::{Restore, RestoreSpec, SnapshotPolicy, SnapshotPolicySpec};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use crate::backups::retention::short_name;
 use crate::backups::runs;
 use crate::client::objects;
 
@@ -46,7 +47,7 @@ pub fn fixed_settings() -> SnapshotPolicySpec {
 /// The values of `protect --keep` for these rules, such as `daily=7`.
 pub fn keep_arguments(retention: &Retention) -> Vec<String> {
     let rules = retention.counts().into_iter().filter_map(|(field, count)| {
-        let period = field.trim_start_matches("keep").to_lowercase();
+        let period = short_name(field);
         Some(format!("{period}={}", count?))
     });
     rules.collect()
