@@ -153,11 +153,15 @@ impl fmt::Display for IncompleteList {
 }
 
 /// The incomplete lists of the repositories that the connection's namespace may use, as far as the user can read them.
-pub async fn incomplete_lists(connection: &Connection) -> Vec<IncompleteList> {
+///
+/// # Errors
+/// If a request fails for another reason than a missing permission.
+pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<IncompleteList>> {
     let namespace = connection.namespace.as_str();
-    let (mut readable, is_forbidden) = repositories_of(connection, Some(namespace))
-        .await
-        .unwrap_or_default();
+    let (mut readable, is_forbidden) = match repositories_of(connection, Some(namespace)).await {
+        Err(error) if failure::is_forbidden(&error) => (Vec::new(), true),
+        result => result?,
+    };
     readable.retain(|repository| {
         // No scan completes the list of a namespace that stays excluded.
         let catalog = catalog(repository);
@@ -171,17 +175,18 @@ pub async fn incomplete_lists(connection: &Connection) -> Vec<IncompleteList> {
         .iter()
         .map(|repository| (repository.name_any(), listing(repository, namespace)))
         .collect();
-    if is_forbidden && let Ok(Some(hidden)) = usable_repositories(connection).await {
+    if is_forbidden && let Some(hidden) = usable_repositories(connection).await? {
         all.extend(
             hidden
                 .into_iter()
                 .map(|repository| (repository.name, repository.listing)),
         );
     }
-    all.into_iter()
+    Ok(all
+        .into_iter()
         .filter(|(_, listing)| !listing.is_complete())
         .map(|(repository, listing)| IncompleteList { repository, listing })
-        .collect()
+        .collect())
 }
 
 /// Explains a `None` from [`usable_repositories`].

@@ -51,7 +51,7 @@ fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if !args.scope.all_namespaces {
-        for list in incomplete_lists(connection).await {
+        for list in incomplete_lists(connection).await.unwrap_or_default() {
             transcript::warn(&list.to_string());
         }
     }

@@ -36,7 +36,8 @@ pub async fn wait_for_scan(
     let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
     let mut has_waited = false;
     loop {
-        let mut lists = incomplete_lists(connection).await;
+        // An error ends only the wait, because `review` reads the lists again.
+        let mut lists = incomplete_lists(connection).await.unwrap_or_default();
         lists.retain(|list| repository.is_none_or(|name| name == list.repository));
         if Instant::now() >= deadline || lists.iter().all(|list| list.listing != Listing::Pending) {
             for list in lists {
@@ -78,7 +79,7 @@ pub async fn review(
         return Ok(());
     }
     // Before the Snapshots are read, because a scan can end at any time.
-    let lists = incomplete_lists(connection).await;
+    let lists = incomplete_lists(connection).await?;
     let mut is_in_doubt = false;
     let namespace = Some(connection.namespace.as_str());
     let all = objects::list::<Snapshot>(connection, namespace, None).await?;
