@@ -62,7 +62,8 @@ async fn new_application_is_backed_up_without_a_command_and_recovered_after_a_re
         reader.run("kubectl delete namespace APP --timeout=5m").await?;
         reader.run(DEPLOY).await?;
         let log = reader.run(RUN_NOW).await?;
-        ensure!(log.contains("Skipped PVC wiki"), "{log}");
+        let policies = reader.run("kubectl get kopiasp -n APP -o name").await?;
+        ensure!(log.contains("PVC wiki") && !policies.contains("wiki"), "{log}");
         reader.run(RECOVER).await?;
         ensure!(reader.run(CHECKSUMS).await? == original, "the files differ");
         Ok(())
