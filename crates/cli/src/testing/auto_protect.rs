@@ -163,6 +163,9 @@ async fn new_pvc_of_a_protected_workload_gets_its_settings_and_is_rolled_back_wi
     let good = write("good");
     env.ok("backup deployment/wiki").await;
     let broken = write("broken");
+    env.run("rollback wiki")
+        .await
+        .assert_has("keep their current data: data");
     let output = env.ok("rollback deployment/wiki --yes").await;
     assert_eq!(pvcs.map(|pvc| env.files(pvc)), good);
     env.ok(&format!("{} --yes", output.command("rollback snapshot/")))

@@ -114,6 +114,9 @@ async fn recovery_takes_the_newest_run_of_the_pvc_that_was_not_retired() {
     redeploy(&env, &["data"]).await;
     env.delete("persistentvolumeclaims/cache");
     env.advance("1h").await;
+    for command in ["protect deployment/wiki", "rollback wiki --yes"] {
+        env.run(command).await.assert_has("accept pvc/cache");
+    }
     env.ok(&env.run("doctor").await.command("accept")).await;
     env.advance("10m").await;
     for snapshot in env.list("snapshots") {

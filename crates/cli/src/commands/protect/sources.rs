@@ -16,7 +16,7 @@ use crate::workloads::pvc_group::Group;
 pub struct SourceChanges {
     pub added: Vec<String>,
     dropped: Vec<String>,
-    /// The PVCs that would be dropped, if the user were asked.
+    /// The PVCs that stay, although they are replaced or missing and no workload uses them.
     unused: Vec<String>,
 }
 
@@ -51,6 +51,8 @@ impl SourceChanges {
                         &mut self.dropped
                     };
                     list.push(pvc.clone());
+                } else if state.pvc(pvc).is_none() && !is_used(pvc) {
+                    self.unused.push(pvc.clone());
                 }
             }
         }
@@ -95,7 +97,7 @@ impl SourceChanges {
             let accept = Command::new("accept")
                 .arg(format!("pvc/{pvc}"))
                 .namespace(namespace);
-            format!(" Once it is deleted, it is reported as lost until you run:\n    {accept}")
+            format!(" Its deletion is reported as a loss until you run:\n    {accept}")
         };
         let added = self
             .added

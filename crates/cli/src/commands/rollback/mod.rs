@@ -15,7 +15,10 @@ pub mod select;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
+use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
@@ -31,6 +34,7 @@ use crate::backups::runs;
 use crate::backups::selection::Selection;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
+use crate::client::objects;
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::transcript::{self, tell};
@@ -83,7 +87,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     planned.describe();
     let pvcs = execute::pvcs(&planned.plans).join(", ");
-    let question = match other_pvcs(&planned.plans).as_slice() {
+    let question = match planned.other_pvcs.as_slice() {
         [] => format!("Roll back {pvcs}?"),
         others => format!(
             "Roll back {pvcs}, and keep the current data of {}?",
@@ -109,6 +113,7 @@ pub struct Planned<'a> {
     run: RollbackRun,
     lock: Lock<'a>,
     plans: Vec<VolumePlan>,
+    other_pvcs: Vec<String>,
     workloads: Vec<Workload>,
     leftovers: Leftovers,
     deadline: Option<Instant>,
@@ -132,10 +137,12 @@ pub async fn plan<'a>(
     }
     let plans = plan::volumes(connection, options, &run.id, volumes).await?;
     permissions::check_admission(connection, &workloads, &plans).await?;
+    let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
     let chosen = plans.iter().map(|plan| &plan.volume.source.selection);
     Ok(Planned {
         connection,
         run: chosen.fold(run, RollbackRun::with_backup),
+        other_pvcs: other_pvcs(&plans, &workloads, &policies),
         lock,
         plans,
         workloads,
@@ -209,11 +216,10 @@ impl Planned<'_> {
             leftovers,
             ..
         } = self;
-        let others = other_pvcs(plans);
-        if !others.is_empty() {
+        if !self.other_pvcs.is_empty() {
             transcript::warn(&format!(
-                "the policy's other PVCs keep their current data: {}.",
-                others.join(", ")
+                "the application's other PVCs keep their current data: {}.",
+                self.other_pvcs.join(", ")
             ));
         }
         for VolumePlan {
@@ -276,12 +282,13 @@ fn reject_dump(volume: &Volume) -> Result<()> {
     ))
 }
 
-/// The PVCs of the policies that are not rolled back.
-fn other_pvcs(plans: &[VolumePlan]) -> Vec<&str> {
-    let policies = plans.iter().filter_map(|plan| plan.volume.source.policy.as_ref());
-    let mut others: Vec<&str> = policies.flat_map(|policy| policy.active_pvcs()).collect();
-    others.sort_unstable();
-    others.dedup();
+/// The protected PVCs that are not rolled back, although they share a policy or a workload with one that is.
+fn other_pvcs(plans: &[VolumePlan], workloads: &[Workload], policies: &[SnapshotPolicy]) -> Vec<String> {
+    let mut others: BTreeSet<&str> = policies.iter().flat_map(|policy| policy.active_pvcs()).collect();
+    others.retain(|pvc| workloads.iter().any(|workload| workload.uses(pvc)));
+    for policy in plans.iter().filter_map(|plan| plan.volume.source.policy.as_ref()) {
+        others.extend(policy.active_pvcs());
+    }
     others.retain(|pvc| plans.iter().all(|plan| plan.volume.pvc != *pvc));
-    others
+    others.into_iter().map(str::to_owned).collect()
 }

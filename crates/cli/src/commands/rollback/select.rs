@@ -114,8 +114,11 @@ pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<V
     let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
         bail!(
             "PVC {pvc} is missing or being deleted. Nothing was changed. Once it is gone, bring it back with \
-                 `{}`",
+             `{}`. If you deleted it on purpose, run `{}`",
             Command::new("restore")
+                .arg(format!("pvc/{pvc}"))
+                .namespace(&connection.namespace),
+            Command::new("accept")
                 .arg(format!("pvc/{pvc}"))
                 .namespace(&connection.namespace)
         );
