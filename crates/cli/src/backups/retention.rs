@@ -66,17 +66,18 @@ pub fn preview<'a>(
     let outcomes = backups.iter().map(|backup| {
         let view = by_uid[backup.uid.as_str()];
         let mut reasons = retained.why.remove(&backup.uid).unwrap_or_default();
-        if exempt.contains(&backup.id) {
-            reasons.insert(KeepReason::SourceShrank);
-        }
         if is_recent_safety_backup(view, now) {
             reasons.insert(KeepReason::SafetyBackup);
+        }
+        let mut kept_by: Vec<_> = reasons.into_iter().map(KeepReason::word).collect();
+        if exempt.contains(&backup.id) {
+            kept_by.push("earlierData");
         }
         RetentionOutcome {
             snapshot: view.key().name,
             pvc: view.recorded_pvc().map(str::to_owned),
             ended_at: backup.ended_at,
-            kept_by: reasons.into_iter().map(KeepReason::word).collect(),
+            kept_by,
         }
     });
     outcomes.collect()

@@ -164,7 +164,7 @@ mod tests {
                 "s30 - 2025-12-30T02:00:00Z kept daily",
                 "s29 - 2025-12-29T02:00:00Z pruned",
                 "s28 - 2025-12-28T02:00:00Z kept safetyBackup",
-                "s27 - 2025-12-27T02:00:00Z kept sourceShrank",
+                "s27 - 2025-12-27T02:00:00Z kept earlierData",
                 "s26 - 2025-12-26T02:00:00Z kept pinned",
                 "s25 - 2025-12-25T02:00:00Z pruned",
                 "",
