@@ -32,7 +32,7 @@ use crate::client::pages::Pages;
 use crate::client::text::{printable, word};
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::protection::schedule::schedules;
-use crate::rollbacks::rollback_state::Unfinished;
+use crate::rollbacks::rollback_state::{self, Unfinished};
 use crate::workloads::application::Application;
 use crate::workloads::namespaces;
 
@@ -257,7 +257,7 @@ impl Inventory {
             .chain(self.pvcs_without_policy().iter().map(|pvc| pvc.namespace()))
             .collect();
         let is_needed = |workload: &K| {
-            let has_rollback = workload.annotations().contains_key(names::ROLLBACK);
+            let has_rollback = rollback_state::annotation(workload.meta()).is_some();
             has_rollback || !scope.all_namespaces || concerned.contains(&workload.namespace())
         };
         let kind = K::kind(&());

@@ -29,6 +29,15 @@ pub struct RollbackState {
     pub run: RollbackRun,
 }
 
+/// The [`RollbackState`] of a workload, in JSON. `None` unless a rollback is unfinished.
+///
+/// A finished rollback empties the annotation instead of removing it. Kubernetes copies a Deployment's annotations to its
+/// ReplicaSet and never removes them there, so `kubectl rollout undo` would bring back a removed value.
+pub fn annotation(workload: &ObjectMeta) -> Option<&str> {
+    let value = workload.annotations.as_ref()?.get(names::ROLLBACK)?;
+    (!value.is_empty()).then_some(value.as_str())
+}
+
 /// One invocation of `kubectl holdfast rollback`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -105,8 +114,7 @@ pub struct Unfinished {
 impl Unfinished {
     /// `None` unless the workload of this `kind` has a rollback's annotation.
     pub fn of(kind: &str, metadata: &ObjectMeta, replicas: Option<i32>) -> Option<Self> {
-        let state = metadata.annotations.as_ref()?.get(names::ROLLBACK)?;
-        let RollbackState { run, .. } = serde_json::from_str(state).ok()?;
+        let RollbackState { run, .. } = serde_json::from_str(annotation(metadata)?).ok()?;
         let name = metadata.name.as_ref()?;
         let namespace = metadata.namespace.as_ref()?;
         Some(Self {

@@ -15,7 +15,7 @@ use kube::{Api, ResourceExt as _};
 use crate::client::connect::Connection;
 use crate::client::patch::MergePatch;
 use crate::client::{MANAGER, objects};
-use crate::rollbacks::rollback_state::RollbackState;
+use crate::rollbacks::rollback_state::{self, RollbackState};
 use crate::workloads::pods::has_volume;
 
 /// A Deployment or StatefulSet.
@@ -114,9 +114,9 @@ impl Workload {
     }
 
     fn read_rollback(&self) -> Result<Option<RollbackState>> {
-        let annotations = self.metadata.annotations.as_ref();
-        let text = annotations.and_then(|all| all.get(names::ROLLBACK));
-        let state = text.map(|text| serde_json::from_str(text)).transpose();
+        let state = rollback_state::annotation(&self.metadata)
+            .map(serde_json::from_str)
+            .transpose();
         state.with_context(|| {
             format!(
                 "cannot read the annotation {} of {}: remove it",
@@ -153,13 +153,8 @@ impl Workload {
 
     /// Scales to zero and records the state in one request, so that an interruption cannot lose the number of replicas.
     pub async fn stop(&self, connection: &Connection, state: &RollbackState, dry_run: bool) -> Result<()> {
-        let stopped = fields(Some(0), Some(serde_json::to_string(state)?));
-        self.patch(
-            connection,
-            MergePatch::between(&fields(None, None), &stopped),
-            dry_run,
-        )
-        .await
+        self.patch(connection, scale(0, serde_json::to_string(state)?), dry_run)
+            .await
     }
 
     /// Replaces the state that [`Self::stop`] recorded.
@@ -168,11 +163,9 @@ impl Workload {
         self.patch(connection, patch, false).await
     }
 
-    /// Reverts [`Self::stop`].
+    /// Reverts [`Self::stop`], and empties the [annotation](rollback_state::annotation).
     pub async fn start(&self, connection: &Connection) -> Result<()> {
-        let stopped = fields(None, Some(String::new()));
-        let started = fields(Some(self.usual_replicas()), None);
-        self.patch(connection, MergePatch::between(&stopped, &started), false)
+        self.patch(connection, scale(self.usual_replicas(), String::new()), false)
             .await
     }
 
@@ -195,19 +188,16 @@ impl Workload {
     }
 }
 
-/// The fields that a rollback changes, which are the same in a StatefulSet. The map of annotations is always present,
-/// because a patch that removes it would also remove the workload's other annotations.
-fn fields(replicas: Option<i32>, state: Option<String>) -> Deployment {
-    let annotation = state.map(|state| (names::ROLLBACK.to_owned(), state));
-    Deployment {
-        metadata: ObjectMeta {
-            annotations: Some(annotation.into_iter().collect()),
-            ..ObjectMeta::default()
-        },
-        spec: Some(DeploymentSpec {
-            replicas,
-            ..DeploymentSpec::default()
-        }),
-        status: None,
-    }
+/// The patch that sets the replicas and the rollback annotation. Both fields are the same in a StatefulSet.
+fn scale(replicas: i32, state: String) -> MergePatch {
+    let empty = Deployment {
+        spec: Some(DeploymentSpec::default()),
+        ..Deployment::default()
+    };
+    MergePatch::of(&empty, |workload| {
+        workload.spec.get_or_insert_default().replicas = Some(replicas);
+        workload
+            .annotations_mut()
+            .insert(names::ROLLBACK.to_owned(), state);
+    })
 }

@@ -76,7 +76,11 @@ async fn rollback_asks_first_and_can_be_undone() {
     assert_snapshot!("rollback", output);
     assert_eq!(env.take_steps(), ALL_STEPS);
     assert_eq!(contents(&env), "v1");
-    assert!(env.get("deployments/wiki")["metadata"]["annotations"].is_null() && env.get(LEASE).is_null());
+    assert_eq!(
+        env.get("deployments/wiki")["metadata"]["annotations"],
+        json!({ names::ROLLBACK: "" })
+    );
+    assert!(env.get(LEASE).is_null());
 
     // The console takes the undo from the transcript.
     let transcript = SharedTranscript::default();

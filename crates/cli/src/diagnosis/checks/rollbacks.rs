@@ -48,7 +48,11 @@ fn finding(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Findi
         Severity::Error
     };
     let forget = stopped.is_running.then(|| {
-        let line = format!("kubectl annotate {} {}-", stopped.workload, names::ROLLBACK);
+        let line = format!(
+            "kubectl annotate {} {}= --overwrite",
+            stopped.workload,
+            names::ROLLBACK
+        );
         Step::new(line, "instead, if you have checked the data that it now runs on")
     });
     let reason = Reason::RollbackUnfinished;

@@ -395,6 +395,26 @@ async fn rollback_writes_only_the_file_that_differs_although_its_size_and_time_a
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
+async fn finished_rollback_stays_finished_after_a_rollout_is_undone() -> Result<()> {
+    let app = App::new("rollout-undo", &["wiki"]).await?;
+    app.exec("echo old > wiki/page").await?;
+    app.back_up().await?;
+    app.tenant.expect(ROLL_BACK, 0, "To undo").await?;
+    for verb in ["status", "restart", "status", "undo"] {
+        app.kubectl(&format!("rollout {verb} deployment/app")).await?;
+    }
+    let report = app.tenant.run(&["doctor"]).await?;
+    assert!(
+        !report.out.is_empty() && !report.out.contains("RollbackUnfinished"),
+        "{}{}",
+        report.out,
+        report.err
+    );
+    app.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn missing_pack_neither_breaks_the_undo_nor_stops_the_application() -> Result<()> {
     let app = App::new("missing-pack", &["wiki"]).await?;
     app.exec("echo old > wiki/page").await?;

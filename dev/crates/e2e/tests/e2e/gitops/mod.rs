@@ -290,8 +290,8 @@ async fn rollback_waits_for_flux_to_be_suspended(app: &Application) -> Result<()
             .await?;
         app.flux.sync().await?;
         let deployment = app.get("deployment/wiki").await?;
-        // Only the rollback, which also removes its annotation, may have started the application.
-        let is_finished = deployment["metadata"]["annotations"][names::ROLLBACK].is_null();
+        // Only the rollback, which also empties its annotation, may have started the application.
+        let is_finished = deployment["metadata"]["annotations"][names::ROLLBACK] == "";
         ensure!(deployment["spec"]["replicas"] == 0 || is_finished, "{deployment}");
         Ok(())
     };
