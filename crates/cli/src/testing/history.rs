@@ -90,6 +90,19 @@ async fn assert_loss_outlasts_retention(env: &TestEnv) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn protecting_a_reinstalled_application_brings_back_its_settings_and_names_the_loss() {
+    let env = protected(&["data"]).await;
+    let retention = env.get("snapshotpolicies/wiki")["spec"]["retention"].take();
+    env.delete("snapshotschedules/wiki");
+    env.delete("snapshotpolicies/wiki");
+    reinstall(&env, "data").await;
+    env.ok("protect deployment/wiki --yes")
+        .await
+        .assert_has("PVC data was re-created");
+    assert_eq!(env.get("snapshotpolicies/wiki")["spec"]["retention"], retention);
+}
+
+#[tokio::test(start_paused = true)]
 async fn command_that_would_write_the_newer_data_offers_both_backups_before_any_job() {
     let env = reinstalled(&["data"]).await;
     for line in [

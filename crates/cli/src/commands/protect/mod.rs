@@ -21,10 +21,14 @@ use anyhow::Result;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::CopyMethod;
 use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
+use crate::client::clock;
 use crate::client::connect::Connection;
+use crate::diagnosis::health;
+use crate::diagnosis::index::Index;
 use crate::protection::auto::AutoProtect;
 use crate::protection::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
@@ -233,7 +237,7 @@ async fn resume_stopped(
     if unprotected.is_empty() && !args.has_settings() {
         return take_backups(connection, &policies, &args.flags).await.map(Some);
     }
-    tokio::time::sleep(crate::diagnosis::health::PUBLISHING_DELAY.unsigned_abs()).await;
+    tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
     *state = NamespaceState::read(connection).await?;
     Ok(None)
 }
@@ -358,8 +362,35 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
                 "To change their settings or to repeat a failed backup, run `protect` for the PVC or workload."
             )
         ))?;
-    } else if let Some(warning) = state.and_then(|state| root::restore_warning(&state, policies)) {
-        flags.say(&warning)?;
+    } else if let Some(state) = state {
+        let warnings = [
+            root::restore_warning(&state, policies),
+            loss_warning(&state, policies),
+        ];
+        warnings
+            .iter()
+            .flatten()
+            .try_for_each(|warning| flags.say(warning))?;
     }
     result
+}
+
+/// Names the re-created PVCs of the `policies`, because their successful backup does not have the earlier data.
+fn loss_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
+    let index = Index::new(&state.inventory);
+    let is_backed_up =
+        |policy: &SnapshotPolicy| policies.iter().any(|other| other.name_any() == policy.name_any());
+    let pvcs: Vec<String> = health::volumes(&index, clock::now())
+        .iter()
+        .filter(|volume| volume.policy.is_some_and(is_backed_up))
+        .filter(|volume| volume.health.problem(Reason::PvcRecreated).is_some())
+        .map(|volume| volume.health.pvc.clone())
+        .collect();
+    (!pvcs.is_empty()).then(|| {
+        format!(
+            "PVC {} was re-created, and may lack the data of its earlier backups. To see how to get it back:\n    {}",
+            pvcs.join(", "),
+            Command::new("doctor").namespace(&state.namespace)
+        )
+    })
 }

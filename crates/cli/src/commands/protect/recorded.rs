@@ -68,7 +68,8 @@ pub async fn wait_for_records(
 }
 
 /// The policies that lack their schedules or one of the `wanted` PVCs, or that no longer exist. `--all` skips an
-/// accepted stop. For a named PVC, flags that describe a new policy or schedule take precedence over the record.
+/// accepted stop and a re-created PVC. For a named PVC, flags that describe a new policy or schedule take precedence over
+/// the record.
 pub fn find<'a>(
     state: &'a NamespaceState,
     args: &Args,
@@ -79,10 +80,11 @@ pub fn find<'a>(
     for volume in health::volumes(&index, clock::now()) {
         let entry = &volume.health;
         let is_reported = entry.problem(Reason::BackupsStopped).is_some();
+        let is_reinstalled = volume.policy.is_none() && entry.problem(Reason::PvcRecreated).is_some();
         let applies = match (args.all, entry.stopped_since) {
             (true, _) => is_reported,
             (false, Some(_)) => args.schedule.is_none(),
-            (false, None) => is_reported && !args.has_settings(),
+            (false, None) => (is_reported || is_reinstalled) && !args.has_settings(),
         };
         if applies
             && wanted(&entry.pvc)
