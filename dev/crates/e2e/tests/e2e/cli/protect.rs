@@ -64,7 +64,10 @@ async fn one_refusal_decides_root_access() -> Result<()> {
         user.expect("doctor", 0, "BackupsStopped")
     })
     .await?;
-    let again = format!("{PROTECT} --yes --allow-root {}", scenario.namespace);
+    let again = format!(
+        "protect deployment/wiki --timeout 5m --yes --allow-root {}",
+        scenario.namespace
+    );
     user.expect(&again, 0, "has its PVCs and schedules again").await?;
     scenario.end().await
 }
