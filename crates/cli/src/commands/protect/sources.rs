@@ -16,7 +16,7 @@ use crate::workloads::pvc_group::Group;
 pub struct SourceChanges {
     pub added: Vec<String>,
     dropped: Vec<String>,
-    /// The PVCs that stay, although they are replaced or missing and no workload uses them.
+    /// Replaced or deleted PVCs that no workload uses. They remain in the policy until the user removes or retires them.
     unused: Vec<String>,
 }
 

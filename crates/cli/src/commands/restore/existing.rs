@@ -78,7 +78,7 @@ impl ExistingPvc<'_> {
     /// Completes the Restore's manifest, and asks before files are overwritten.
     ///
     /// # Errors
-    /// If the PVC is being deleted, the movers are central, a pod uses a volume that is restored whole,
+    /// If the PVC is being deleted, the repository uses central movers, a pod uses a volume that is restored whole,
     /// the dry run fails, or the user declines.
     pub async fn prepare(&self, manifest: &mut Restore) -> Result<()> {
         let Self {
@@ -147,7 +147,7 @@ impl ExistingPvc<'_> {
         prompt::confirm(&format!("Write to PVC {name}?"), false)
     }
 
-    /// False if the backup's repository is unknown. The operator makes the same check.
+    /// Whether the backup's repository uses central movers. False if it is unknown, because the operator also checks.
     async fn has_central_movers(&self) -> bool {
         let snapshot = match &self.source.spec.source.snapshot_ref {
             Some(named) if self.is_original => {

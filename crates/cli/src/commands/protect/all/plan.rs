@@ -179,7 +179,7 @@ fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) 
 }
 
 /// Adds the group's PVCs to the policy of their workload, as `protect PVC --name POLICY` does. Returns `None` if that policy
-/// cannot take them or is in `taken`, the policies that this command already writes.
+/// cannot include them, or if `taken` names it. `taken` lists the policies that this command already changes.
 fn extend(
     state: &NamespaceState,
     args: &Args,
