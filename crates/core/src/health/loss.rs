@@ -32,7 +32,7 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
                 kind,
                 Evidence {
                     cause,
-                    snapshot: history.is_passed_over(loss).then(|| loss.backup.name.clone()),
+                    has_earlier_data: history.is_passed_over(loss),
                     ..Evidence::since(loss.since)
                 },
                 history.acceptance(),

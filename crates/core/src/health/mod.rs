@@ -112,6 +112,8 @@ pub struct Evidence {
     pub snapshot: Option<String>,
     /// The name of a Restore.
     pub restore: Option<String>,
+    /// For a loss: the PVC has returned to data that is older than the lost data.
+    pub has_earlier_data: bool,
 }
 
 impl Evidence {
@@ -146,7 +148,7 @@ impl Problem {
             (Kind::HalfRestored, _) => {
                 format!("A restore of PVC {pvc} has not finished, so files may be missing or partly written.")
             }
-            (Kind::Recreated, _) if self.evidence.snapshot.is_some() => format!(
+            (Kind::Recreated, _) if self.evidence.has_earlier_data => format!(
                 "PVC {pvc} has its earlier data back, but lacks other data that it had until it was re-created again."
             ),
             (Kind::Recreated, Some(Reason::LineageUnknown)) => format!(
