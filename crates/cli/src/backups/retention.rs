@@ -69,15 +69,14 @@ pub fn preview<'a>(
         if is_recent_safety_backup(view, now) {
             reasons.insert(KeepReason::SafetyBackup);
         }
-        let mut kept_by: Vec<_> = reasons.into_iter().map(KeepReason::word).collect();
         if exempt.contains(&backup.id) {
-            kept_by.push("earlierData");
+            reasons.insert(KeepReason::EarlierData);
         }
         RetentionOutcome {
             snapshot: view.key().name,
             pvc: view.recorded_pvc().map(str::to_owned),
             ended_at: backup.ended_at,
-            kept_by,
+            kept_by: reasons.into_iter().map(KeepReason::word).collect(),
         }
     });
     outcomes.collect()

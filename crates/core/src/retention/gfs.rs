@@ -81,8 +81,8 @@ pub enum KeepReason {
     Pinned,
     /// Another object that is kept records the same snapshot.
     SameSnapshot,
-    /// A later backup is much smaller ([`super::shrink`]).
-    SourceShrank,
+    /// The backup has data that its PVC lost when it shrank or was re-created ([`crate::history`]).
+    EarlierData,
     /// A rollback took the backup less than a week ago.
     SafetyBackup,
 }
@@ -101,7 +101,7 @@ impl KeepReason {
             Self::Annual => "keepAnnual",
             Self::Pinned => "pinned",
             Self::SameSnapshot => "sameSnapshot",
-            Self::SourceShrank => "sourceShrank",
+            Self::EarlierData => "earlierData",
             Self::SafetyBackup => "safetyBackup",
         }
     }

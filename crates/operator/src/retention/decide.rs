@@ -266,7 +266,7 @@ fn plan_prunes(
     let shrank = exempt::decide(facts, decision, now).into_iter();
     let safety_backups = active.iter().filter(|view| is_recent_safety_backup(view, now));
     let exempt: BTreeMap<String, KeepReason> = shrank
-        .map(|uid| (uid, KeepReason::SourceShrank))
+        .map(|uid| (uid, KeepReason::EarlierData))
         .chain(safety_backups.map(|view| (view.uid().to_owned(), KeepReason::SafetyBackup)))
         .collect();
     let mut completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();

@@ -94,7 +94,7 @@ fn letter(why: KeepReason) -> char {
         KeepReason::Annual => 'a',
         KeepReason::Pinned => 'P',
         KeepReason::SameSnapshot => '=',
-        KeepReason::SourceShrank | KeepReason::SafetyBackup => '!',
+        KeepReason::EarlierData | KeepReason::SafetyBackup => '!',
     }
 }
 
