@@ -112,6 +112,20 @@ async fn pvc_that_needs_root_is_one_error_after_a_day() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failure_in_one_namespace_does_not_fail_the_job() {
+    let env = enabled().await;
+    env.ok("protect deployment/wiki").await;
+    env.add_application("blog", "web", &["data"]).await;
+    env.server.on_write(|write, _| {
+        write
+            .path
+            .contains("/blog/snapshotpolicies")
+            .then_some(StatusCode::FORBIDDEN)
+    });
+    assert_eq!(run_after(&env, "1h").await.assert_has("Cannot protect").code, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failing_cron_job_is_an_error() {
     let env = enabled().await;
     env.server.on_write(|write, _| {
@@ -188,6 +202,12 @@ async fn new_pvc_of_a_workload_with_hooks_is_left_to_the_user() {
     run_after(&env, "1h").await.assert_has("has hooks");
     assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
     env.run("doctor").await.assert_has("protect deployment/wiki");
+
+    let flux = json!({ "kustomize.toolkit.fluxcd.io/name": "apps" });
+    env.put("snapshotpolicies/wiki", json!({ "metadata": { "labels": flux } }));
+    run_after(&env, "1d").await.assert_has("has hooks");
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+    env.run("doctor -A").await.assert_has("spec.sources");
 }
 
 #[tokio::test(start_paused = true)]

@@ -343,6 +343,16 @@ async fn recreated_static_volume_is_compared_before_a_rollback() {
             "{output}"
         );
     }
+
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "execution": { "mode": "Central" }, "credentialProjection": null } }),
+    );
+    let output = env.run("restore wiki --to copy").await;
+    assert!(
+        !output.assert_has(EARLIER).text.contains("holdfast diff"),
+        "{output}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -300,6 +300,7 @@ async fn declined_plan_of_a_deleted_namespace_shows_its_losses_and_creates_nothi
     env.advance("2m").await;
     let output = env.answer("restore --all", &["yes", "no"]).await;
     output
+        .assert_has("They have backups of 2 PVCs")
         .assert_has("PVC old: A user has accepted the loss")
         .assert_has("PVC index: Its earlier data");
     assert_eq!((output.code, env.get("namespaces/shop")), (4, Value::Null));
@@ -338,6 +339,25 @@ async fn accepted_namespace_is_created_only_after_the_acceptance_is_withdrawn() 
         json!({ "metadata": { "annotations": { key: null } } }),
     );
     env.ok(RECOVER).await.assert_has("1 restored");
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_cluster_repository_takes_over_the_record_of_acceptances() {
+    let env = shared(&["shop"], &["data"]).await;
+    env.delete("namespaces/shop");
+    env.advance("2m").await;
+    env.ok("accept namespace/shop").await;
+    env.settle().await;
+    let spec = env.get("clusterrepositories/nas")["spec"].take();
+    env.delete("clusterrepositories/nas");
+    env.advance("2m").await;
+    env.put("clusterrepositories/new", json!({ "spec": spec }));
+    env.advance("2m").await;
+    let key = holdfast_api::health::namespace_key("shop");
+    assert!(env.get("clusterrepositories/new")["metadata"]["annotations"][key].is_string());
+    let mut records = env.names("configmaps");
+    records.retain(|name| name.starts_with("holdfast-acceptances-"));
+    assert_eq!(records.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
