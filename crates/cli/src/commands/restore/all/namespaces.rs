@@ -183,17 +183,33 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
 
 fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
     let Recovery { layout, backups, .. } = recovery;
+    let mut retired = backups.unplaced_pvcs();
+    retired.retain(|pvc| {
+        missing.iter().any(|namespace| namespace.name == pvc.namespace)
+            && backups
+                .acceptance(pvc)
+                .is_some_and(|accepted| accepted > pvc.start_time)
+    });
+    let retired_bytes: i128 = retired
+        .iter()
+        .filter_map(|pvc| pvc.size_bytes)
+        .map(i128::from)
+        .sum();
     let pvcs: usize = missing.iter().map(|namespace| namespace.pvc_count as usize).sum();
+    let bytes: i128 = missing
+        .iter()
+        .map(|namespace| i128::from(namespace.size_bytes))
+        .sum();
     let mut text = format!(
-        "Missing namespaces: {}. They have backups of {} ({}).\n",
+        "Missing namespaces: {}. They have backups of {} ({}){}.\n",
         layout.names(missing.iter().map(|namespace| &namespace.name)),
-        units::count(pvcs, "PVC"),
-        units::bytes(
-            missing
-                .iter()
-                .map(|namespace| i128::from(namespace.size_bytes))
-                .sum::<i128>()
-        )
+        units::count(pvcs.saturating_sub(retired.len()), "PVC"),
+        units::bytes((bytes - retired_bytes).max(0)),
+        if retired.is_empty() {
+            ""
+        } else {
+            ", not counting accepted losses"
+        }
     );
     for (_, more) in backups.omitted() {
         text += &format!(
