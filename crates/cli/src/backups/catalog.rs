@@ -71,31 +71,43 @@ pub async fn usable_repositories(connection: &Connection) -> Result<Option<Vec<U
     Ok(found.and_then(|found| serde_json::from_str(found.data?.get(REPOSITORIES_KEY)?).ok()))
 }
 
+/// The names of the ClusterRepositories that have central movers. `recorded` is the result of [`usable_repositories`].
+pub fn central_repositories<'a>(
+    listed: impl IntoIterator<Item = &'a AnyObject>,
+    recorded: Option<&[UsableRepository]>,
+) -> BTreeSet<String> {
+    let listed = listed.into_iter().filter(|object| object.has_central_movers());
+    let recorded = recorded
+        .into_iter()
+        .flatten()
+        .filter(|usable| usable.central_movers);
+    listed
+        .map(|object| object.name_any())
+        .chain(recorded.map(|usable| usable.name.clone()))
+        .collect()
+}
+
 /// Those of the `repositories` that are known to have central movers, which restore only into a new PVC.
 pub async fn with_central_movers(
     connection: &Connection,
     mut repositories: BTreeSet<&RepositoryRef>,
 ) -> Vec<RepositoryRef> {
     repositories.retain(|repository| repository.kind == RepositoryKind::ClusterRepository);
-    let mut central = Vec::new();
-    for repository in repositories {
-        let is_central =
-            match AnyObject::named(connection, &format!("clusterrepository/{}", repository.name)).await {
-                Ok(object) => object.has_central_movers(),
-                Err(error) if failure::is_forbidden(&error) => {
-                    let recorded = usable_repositories(connection).await.unwrap_or_default();
-                    recorded
-                        .iter()
-                        .flatten()
-                        .any(|usable| usable.name == repository.name && usable.central_movers)
-                }
-                Err(_) => false,
-            };
-        if is_central {
-            central.push(repository.clone());
-        }
+    if repositories.is_empty() {
+        return Vec::new();
     }
-    central
+    let api = Api::<ClusterRepository>::all(connection.client.clone());
+    let (listed, recorded) = match connect::list(&api).await {
+        Err(error) if RequestInfo::forbidden(&error) => (
+            Vec::new(),
+            usable_repositories(connection).await.unwrap_or_default(),
+        ),
+        result => (result.unwrap_or_default(), None),
+    };
+    let listed: Vec<AnyObject> = listed.into_iter().flat_map(AnyObject::try_from).collect();
+    let central = central_repositories(&listed, recorded.as_deref());
+    repositories.retain(|repository| central.contains(&repository.name));
+    repositories.into_iter().cloned().collect()
 }
 
 /// The repositories that a namespace can use and that the user may list. For `None`, all repositories. Also returns

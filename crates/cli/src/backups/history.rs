@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::health::PvcState;
 use holdfast_core::command::Command;
@@ -191,12 +192,16 @@ impl<'a> PvcHistory<'a> {
     }
 
     /// The advice to compare before a rollback, if Holdfast cannot know whether the PVC has lost anything.
-    pub fn comparison(&self) -> Option<String> {
+    /// `central` lists the repositories with central movers, whose backups a tenant cannot browse.
+    pub fn comparison(&self, central: &[RepositoryRef]) -> Option<String> {
         let earlier = self
             .losses()
             .into_iter()
             .find(|lost| lost.kind == LossKind::Uncertain)?
             .snapshot;
+        if snapshots::repository_ref(earlier).is_some_and(|repository| central.contains(repository)) {
+            return None;
+        }
         let newest = self.snapshot(self.history.newest()?)?;
         // A browse session serves the backups of one identity.
         let command = if started(newest) > started(earlier)
@@ -243,13 +248,14 @@ pub struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     /// `proposed` has the backup that a command would take of each PVC. Returns `None` if none lacks earlier data.
-    pub fn find(proposed: &[(&PvcHistory<'a>, &'a Snapshot)]) -> Option<Self> {
+    /// `central` lists the repositories with central movers.
+    pub fn find(proposed: &[(&PvcHistory<'a>, &'a Snapshot)], central: &[RepositoryRef]) -> Option<Self> {
         let (mut lines, mut earlier) = (Vec::new(), Vec::new());
         for (history, newest) in proposed {
             let losses = history.lost_before(newest);
             if let Some(first) = losses.first() {
                 lines.push(history.explain(*first));
-                lines.extend(history.comparison());
+                lines.extend(history.comparison(central));
             }
             earlier.extend(losses.iter().map(|lost| lost.snapshot));
         }

@@ -555,19 +555,7 @@ impl Inventory {
 
     /// The names of the ClusterRepositories that have central movers.
     pub fn central_repositories(&self) -> BTreeSet<String> {
-        let listed = self
-            .all_objects()
-            .into_iter()
-            .filter(|object| object.has_central_movers());
-        let recorded = self
-            .usable_repositories
-            .iter()
-            .flatten()
-            .filter(|usable| usable.central_movers);
-        listed
-            .map(|object| object.name_any())
-            .chain(recorded.map(|usable| usable.name.clone()))
-            .collect()
+        catalog::central_repositories(self.all_objects(), self.usable_repositories.as_deref())
     }
 
     /// The backup limits of all ResourceQuotas.

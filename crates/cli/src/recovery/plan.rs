@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::health::PvcHealth;
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Restore, Snapshot};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::keys::ObjectKey;
@@ -56,6 +57,7 @@ pub struct Step<'a> {
     pub choice: Choice<'a>,
     pub action: Action<'a>,
     history: PvcHistory<'a>,
+    central_repositories: &'a [RepositoryRef],
     /// Whether the user has chosen between the earlier and the newer data.
     is_chosen: bool,
     /// The backup that stands in for the newest one, whose data a restore has given up.
@@ -79,6 +81,7 @@ impl<'a> Step<'a> {
             choice,
             action,
             history,
+            central_repositories: &objects.central_repositories,
             is_chosen: false,
             replacement,
         };
@@ -159,7 +162,7 @@ impl<'a> Step<'a> {
                 snapshots::describe(lost.snapshot)
             ));
         }
-        remarks.extend(self.history.comparison());
+        remarks.extend(self.history.comparison(self.central_repositories));
         remarks
     }
 }
@@ -272,7 +275,7 @@ impl<'a> Plan<'a> {
         }
         groups
             .values()
-            .filter_map(|proposed| Candidates::find(proposed))
+            .filter_map(|proposed| Candidates::find(proposed, &self.objects.central_repositories))
             .collect()
     }
 

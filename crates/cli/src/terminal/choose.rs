@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
 
-use crate::backups::catalog::incomplete_lists;
+use crate::backups::catalog::{incomplete_lists, with_central_movers};
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
 use crate::backups::selection::SelectedBackup;
 use crate::backups::snapshots::{self, argument, describe};
@@ -139,7 +139,13 @@ pub async fn review(
             transcript::warn(&list.to_string());
         }
     }
-    match (access, Candidates::find(&proposed)) {
+    let with_losses = histories
+        .iter()
+        .flat_map(|(history, _)| history.losses())
+        .filter_map(|lost| snapshots::repository_ref(lost.snapshot))
+        .collect();
+    let central = with_central_movers(connection, with_losses).await;
+    match (access, Candidates::find(&proposed, &central)) {
         (Access::Write { yes, command }, None) if is_in_doubt => {
             chosen.extend(proposed.iter().map(|(history, backup)| (history.pvc, *backup)));
             let backups: Vec<_> = chosen.values().copied().collect();
