@@ -30,6 +30,7 @@ const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a run has attempted in all namespaces.
 #[derive(Default)]
 struct Attempts {
+    /// A policy was created, or a namespace already has all its policies.
     any_succeeded: bool,
     any_failed: bool,
 }
@@ -38,7 +39,8 @@ struct Attempts {
 ///
 /// # Errors
 /// If a value is invalid, the namespaces cannot be listed, the repository does not exist or allows none of them, or every
-/// attempt fails. Any other problem of a namespace is only printed, and `doctor` reports its PVCs after a day.
+/// attempt fails and no namespace is protected. Any other problem of a namespace is only printed, and `doctor` reports
+/// its PVCs after a day.
 pub async fn run(connection: &Connection, args: &Args, settings: &AutoProtect) -> Result<String> {
     let args = &Args {
         repository: Some(settings.repository_argument()),
@@ -91,7 +93,14 @@ async fn protect(
     settings: &AutoProtect,
     attempts: &mut Attempts,
 ) -> Result<Vec<String>> {
-    if !may_have_work(connection).await? {
+    let namespace = Some(connection.namespace.as_str());
+    let mut pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, namespace, None).await?;
+    pvcs.retain(inventory::needs_backups);
+    if pvcs.is_empty() {
+        return Ok(Vec::new());
+    }
+    if !may_have_work(connection, &pvcs).await? {
+        attempts.any_succeeded = true;
         return Ok(Vec::new());
     }
     let plan = super::read(connection, args).await?;
@@ -130,13 +139,8 @@ async fn protect(
 }
 
 /// Spares a protected namespace the listing of its Snapshots and pods on every run.
-async fn may_have_work(connection: &Connection) -> Result<bool> {
+async fn may_have_work(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> Result<bool> {
     let namespace = Some(connection.namespace.as_str());
-    let mut pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, namespace, None).await?;
-    pvcs.retain(inventory::needs_backups);
-    if pvcs.is_empty() {
-        return Ok(false);
-    }
     let mut policies: Vec<SnapshotPolicy> = objects::list(connection, namespace, None).await?;
     policies.retain(|policy| !may_lack_schedule(policy));
     Ok(pvcs
