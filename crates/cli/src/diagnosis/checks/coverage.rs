@@ -81,8 +81,9 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
     let workload = inventory.workload_of(namespace, &object.name);
     let has_policy =
         workload.is_some_and(|workload| inventory.policy_to_extend(namespace, &workload.name).is_some());
+    let policy = workload.and_then(|workload| inventory.policy_of_workload(namespace, &workload.name));
     let target = match workload {
-        Some(workload) if has_policy || inventory.policy_of_workload(namespace, &workload.name).is_none() => {
+        Some(workload) if has_policy || policy.is_none() => {
             format!("{}/{}", workload.kind, workload.name)
         }
         Some(_) | None => object.name.clone(),
@@ -101,10 +102,19 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
     };
     let severity = if overdue.is_some() { Error } else { Warning };
     let cause = overdue.map(|_| "It was not protected automatically, for example because it may need root or hooks, or has earlier backups.");
+    let hooks = policy
+        .filter(|policy| !has_policy && policy.spec.hooks.is_some())
+        .map(|policy| {
+            format!(
+                "A new policy lacks the hooks of policy {}. To use them, add the PVC to its spec.sources.",
+                policy.name_any()
+            )
+        });
     let message = format!("No policy backs up PVC {}.", object.name);
     Some(
         Finding::new(severity, &object, Reason::PvcNotProtected, &message)
             .explain(cause)
+            .explain(hooks)
             .with([step, accept(&object)]),
     )
 }

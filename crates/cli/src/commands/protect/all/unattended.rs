@@ -184,7 +184,9 @@ fn check(state: &NamespaceState, planned: &PolicyPlan, settings: &AutoProtect, n
     );
     let mut policies_of_workload = planned.pvcs.iter().filter_map(|pvc| {
         let workload = state.inventory.workload_of(&state.namespace, pvc)?;
-        state.inventory.policy_to_extend(&state.namespace, &workload.name)
+        state
+            .inventory
+            .policy_of_workload(&state.namespace, &workload.name)
     });
     ensure!(
         policies_of_workload.all(|policy| policy.spec.hooks.is_none()),
