@@ -1,7 +1,7 @@
 //! Passes the losses that were accepted in a ClusterRepository on to a re-created or renamed one
 //! (`docs/design/health.md#acceptance`).
 
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::{ClusterRepository, names};
@@ -45,6 +45,7 @@ impl Acceptances {
 
 /// Stores the object's acceptances, unless they equal those that were `last` stored. An object without a record first
 /// inherits from the others with its unique ID. Returns the inherited acceptances of PVCs, which belong in its status.
+/// Deletes the records of those others that no longer exist, which could bring back a withdrawn acceptance.
 pub async fn sync(
     ctx: &Context,
     view: &RepositoryView,
@@ -94,6 +95,20 @@ pub async fn sync(
     let previous = records.iter().find(|record| record.key == key);
     if previous.is_some() || !current.annotations.is_empty() || !current.pvcs.is_empty() {
         store.put(&key, previous, &current).await?;
+    }
+    for record in &records {
+        let name = record.key.item.clone();
+        let is_deleted = ctx
+            .cache
+            .repository(&RepositoryKey::ClusterRepository { name })
+            .is_none();
+        // Returning the error would lose `inherited`, because the object now has a record.
+        if is_deleted
+            && record.key != key
+            && let Err(error) = store.delete(&record.key).await
+        {
+            tracing::warn!(%error, "cannot delete the acceptances of a deleted ClusterRepository");
+        }
     }
     *last = current;
     Ok(inherited)
