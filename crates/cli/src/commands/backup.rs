@@ -57,13 +57,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
 /// The policies that the argument names, and the PVC if it names only one of a policy's PVCs.
 async fn select(connection: &Connection, argument: &str) -> Result<(Vec<SnapshotPolicy>, Option<String>)> {
-    let all = Selection::named(argument)
+    let mut all = Selection::named(argument)
         .policies_of_workload(connection)
         .await?;
     if all.len() > 1 {
         return Ok((all.into_iter().map(|target| target.policy).collect(), None));
     }
-    let target = SelectedPolicy::get(connection, argument).await?;
+    let target = match all.pop() {
+        Some(target) => target,
+        None => SelectedPolicy::get(connection, argument).await?,
+    };
     let pvc = target.single_pvc().map(str::to_owned);
     Ok((vec![target.policy], pvc))
 }

@@ -1,6 +1,6 @@
 //! `kubectl holdfast snapshots`: lists Snapshot objects by the time of their backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::snapshot::DisplayValues;
@@ -126,24 +126,35 @@ async fn with_lost_data(
     all: &[Snapshot],
 ) -> BTreeSet<ObjectKey> {
     // Without these objects, the backups alone still show a loss.
-    let mut pvcs: Vec<PersistentVolumeClaim> =
-        objects::list(connection, scope, None).await.unwrap_or_default();
-    let mut policies: Vec<SnapshotPolicy> = objects::list(connection, scope, None).await.unwrap_or_default();
+    let mut pvcs = by_namespace(
+        objects::list::<PersistentVolumeClaim>(connection, scope, None)
+            .await
+            .unwrap_or_default(),
+    );
+    let mut policies = by_namespace(
+        objects::list::<SnapshotPolicy>(connection, scope, None)
+            .await
+            .unwrap_or_default(),
+    );
     let mut lost = BTreeSet::new();
     for backups in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
         let namespace = &backups[0].metadata.namespace;
-        let pvcs: Vec<_> = pvcs
-            .extract_if(.., |claim| claim.metadata.namespace == *namespace)
-            .collect();
-        let policies: Vec<_> = policies
-            .extract_if(.., |policy| policy.metadata.namespace == *namespace)
-            .collect();
+        let pvcs = pvcs.remove(namespace).unwrap_or_default();
+        let policies = policies.remove(namespace).unwrap_or_default();
         for name in backups.iter().filter_map(pvc).collect::<BTreeSet<_>>() {
             let losses = PvcHistory::new(name, backups, &pvcs, &policies).losses();
             lost.extend(losses.iter().map(|loss| ObjectKey::of(loss.snapshot)));
         }
     }
     lost
+}
+
+fn by_namespace<K: kube::Resource>(all: Vec<K>) -> BTreeMap<Option<String>, Vec<K>> {
+    let mut groups: BTreeMap<_, Vec<K>> = BTreeMap::new();
+    for object in all {
+        groups.entry(object.namespace()).or_default().push(object);
+    }
+    groups
 }
 
 fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 13] {

@@ -17,7 +17,7 @@ use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
 use crate::backups::choice;
 use crate::backups::deletions::{Deletion, State};
-use crate::backups::retention::{SAFETY_BACKUP_RETENTION, short_name};
+use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
@@ -319,12 +319,6 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
                 zone.unwrap_or("UTC")
             )
         });
-        let counts = policy
-            .spec
-            .retention
-            .iter()
-            .flat_map(|retention| retention.counts());
-        let keep = counts.filter_map(|(rule, count)| Some(format!("{} {}", count?, short_name(rule))));
         let verified = conditions::get(
             policy.status.as_ref().map_or(&[], |status| &status.conditions),
             conditions::VERIFIED,
@@ -332,7 +326,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         json!({
             "repositories": policy.spec.repository_refs().map(|reference| &reference.name).collect::<Vec<_>>(),
             "schedules": schedules.collect::<Vec<_>>(),
-            "keep": keep.collect::<Vec<_>>(),
+            "keep": policy.spec.retention.as_ref().map(retention::describe),
             "next": row.and_then(|row| row.next),
             "last_good": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
             "verified": row.and_then(|row| row.last_verified), "test": row.and_then(|row| row.test.as_ref()),

@@ -121,9 +121,12 @@ impl<'a> Rollback<'a> {
             );
         }
         let undo = self.offer_undo();
+        if undo.is_empty() {
+            return Ok(text);
+        }
         text += &undo;
         let limits = quota::limits(self.connection, Some(&self.connection.namespace)).await;
-        if !undo.is_empty() && limits.iter().flatten().any(quota::Limit::is_reached) {
+        if limits.iter().flatten().any(quota::Limit::is_reached) {
             text += "The backup quota is full, so the undo may need --no-safety-backup.\n";
         }
         Ok(text)
