@@ -114,8 +114,13 @@ async fn wait_until(
 /// Whether a scan has completed, and one that was requested at `requested_at` is no longer needed. Later requests do not
 /// count, because a shared repository may always have one.
 fn is_listed(catalog: &CatalogStatus, requested_at: Option<Timestamp>, now: Timestamp) -> bool {
+    let has_scanned_since = |time: Timestamp| {
+        catalog
+            .last_scan_started_at
+            .is_some_and(|started| started >= time)
+    };
     catalog.last_refresh_at.is_some()
-        && (imminent_request(catalog, now).is_none() || catalog.last_scan_started_at >= requested_at)
+        && (imminent_request(catalog, now).is_none() || requested_at.is_none_or(has_scanned_since))
 }
 
 #[cfg(test)]

@@ -74,8 +74,10 @@ fn policies_using<'a>(inventory: &'a Inventory, repository: &AnyObject) -> Vec<&
 /// The policies whose backups nobody has checked since damage was found in the repository. Without any, the
 /// repository's `DamageFound` condition only repeats other findings.
 pub fn unverified_policies<'a>(inventory: &'a Inventory, repository: &AnyObject) -> Vec<&'a AnyObject> {
-    let found_at = damage_found_at(repository);
-    if found_at.is_none() || repository.has_failed() {
+    let Some(found_at) = damage_found_at(repository) else {
+        return Vec::new();
+    };
+    if repository.has_failed() {
         return Vec::new();
     }
     let mut policies = policies_using(inventory, repository);
@@ -85,7 +87,10 @@ pub fn unverified_policies<'a>(inventory: &'a Inventory, repository: &AnyObject)
             .get::<SnapshotPolicy>()
             .and_then(|policy| policy.status.as_ref());
         verified.is_none_or(|verified| verified.reason != Reason::SnapshotsDamaged)
-            && status.is_some_and(|s| s.last_successful_snapshot.is_some() && s.last_verified < found_at)
+            && status.is_some_and(|status| {
+                status.last_successful_snapshot.is_some()
+                    && status.last_verified.is_none_or(|time| time < found_at)
+            })
     });
     policies
 }
@@ -234,7 +239,10 @@ impl Context<'_> {
                     .is_some_and(|used| refers_to(used, namespace, repository))
         });
         backups.any(|backup| {
-            let is_later = first_found_at.is_some() && backup.started() >= first_found_at;
+            let is_later = backup
+                .started()
+                .zip(first_found_at)
+                .is_some_and(|(started, found)| started >= found);
             if backup
                 .failure()
                 .is_some_and(|failure| failure.class == Reason::SnapshotsDamaged)

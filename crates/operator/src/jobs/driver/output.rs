@@ -261,7 +261,7 @@ async fn rejection_cause(
     let newest = events
         .into_iter()
         .max_by_key(time)
-        .filter(|event| last_pod.is_none() || time(event) > last_pod);
+        .filter(|event| last_pod.is_none_or(|created| time(event).is_some_and(|failed| failed > created)));
     Ok(newest.and_then(|event| event.message).map(|text| {
         let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
         // Events have no structured cause. The text only selects a hint.

@@ -60,7 +60,7 @@ pub async fn conflicting_pod(ctx: &Context, facts: &RestoreFacts) -> Result<Opti
         .and_then(|timing| timing.start_time);
     let ran_meanwhile = |pod: &Pod| {
         let created = pod.creation_timestamp().map(|time| time.0);
-        facts.has_had_job() && start.is_some() && created > start
+        facts.has_had_job() && created.zip(start).is_some_and(|(created, start)| created > start)
     };
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
     let pods = read::list(&ctx.api::<Pod>(facts.namespace()), &no_movers).await?;
