@@ -38,15 +38,15 @@ impl Seaweed {
     /// # Panics
     /// If [`Self::start_in`] fails.
     pub fn start(secret_key: &str) -> Self {
-        Self::start_in(Path::new("weed"), &std::env::temp_dir(), secret_key).expect("a SeaweedFS server")
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        Self::start_in(Path::new("weed"), directory, secret_key).expect("a SeaweedFS server")
     }
 
-    /// Starts the binary `weed` with its data in a new directory under `parent`.
+    /// Starts the binary `weed` with its data in `directory`.
     ///
     /// # Errors
     /// Fails if the server cannot be started, exits, or has no bucket after four minutes.
-    pub fn start_in(weed: &Path, parent: &Path, secret_key: &str) -> Result<Self> {
-        let directory = tempfile::tempdir_in(parent)?;
+    pub fn start_in(weed: &Path, directory: tempfile::TempDir, secret_key: &str) -> Result<Self> {
         let users = serde_json::json!({"identities": [{
             "name": "backups",
             "credentials": [{"accessKey": KEY_ID, "secretKey": secret_key}],

@@ -146,7 +146,7 @@ impl Fixtures<'_> {
         }
         let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;
         std::fs::create_dir_all(&self.scratch)?;
-        let server = Seaweed::start_in(&weed, &self.scratch, PASSWORD)?;
+        let server = Seaweed::start_in(&weed, tempfile::tempdir_in(&self.scratch)?, PASSWORD)?;
         Ok(self.s3.get_or_init(|| Rc::new(server)))
     }
 

@@ -50,6 +50,8 @@ pub struct User {
     plugin: PathBuf,
     pub kubeconfig: PathBuf,
     namespace: String,
+    /// Deletes a generated kubeconfig when the user is dropped.
+    _temporary: Option<tempfile::TempPath>,
 }
 
 impl User {
@@ -59,6 +61,7 @@ impl User {
             plugin: plugin()?,
             kubeconfig: scenario.lab.kubeconfig.clone(),
             namespace: scenario.namespace.clone(),
+            _temporary: None,
         })
     }
 
@@ -82,7 +85,7 @@ impl User {
         {
             info.impersonate = Some(user.clone());
         }
-        let path = std::env::temp_dir().join(format!("{user}.kubeconfig"));
+        let path = tempfile::NamedTempFile::new()?.into_temp_path();
         std::fs::write(&path, serde_json::to_vec(&config)?)?;
         let config = kube::Config::from_custom_kubeconfig(config, &Default::default()).await?;
         let api = Api::<holdfast_api::Snapshot>::namespaced(kube::Client::try_from(config)?, &self.namespace);
@@ -92,8 +95,9 @@ impl User {
         .await?;
         Ok(Self {
             plugin: self.plugin.clone(),
-            kubeconfig: path,
+            kubeconfig: path.to_path_buf(),
             namespace: self.namespace.clone(),
+            _temporary: Some(path),
         })
     }
 
@@ -241,7 +245,6 @@ async fn held_deletions_are_listed_and_approval_deletes() -> Result<()> {
         )
     })
     .await?;
-    std::fs::remove_file(&viewer.kubeconfig)?;
     scenario.end().await
 }
 
@@ -292,8 +295,5 @@ async fn deleting_all_snapshots_is_undone_with_default_settings() -> Result<()> 
         "keepDaily: 7 keeps all of them"
     );
     assert_eq!(scenario.count().await?, 7);
-    for path in [&viewer.kubeconfig, &editor.kubeconfig] {
-        std::fs::remove_file(path)?;
-    }
     scenario.end().await
 }

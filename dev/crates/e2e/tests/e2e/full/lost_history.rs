@@ -27,7 +27,6 @@ async fn with(
     let admin = User::new(&scenario)?;
     let editor = admin.with_role(&scenario, "editor", "edit").await?;
     Box::pin(test(&scenario, &admin, &editor)).await?;
-    std::fs::remove_file(&editor.kubeconfig)?;
     scenario.end().await
 }
 
@@ -313,7 +312,6 @@ async fn held_wave_is_undeleted_to_its_policy() -> Result<()> {
         let viewer = admin.with_role(scenario, "viewer", "view").await?;
         let undelete = format!("undelete repository/{REPOSITORY}");
         viewer.expect(&undelete, 5, "you may not patch snapshots").await?;
-        std::fs::remove_file(&viewer.kubeconfig)?;
 
         editor.expect(&undelete, 0, "Undeleted 10 of 10").await?;
         scenario.managed(10).await?;
@@ -345,7 +343,6 @@ async fn approver_can_purge_a_retained_snapshot() -> Result<()> {
 
         let approver = admin.with_role(scenario, "approver", "holdfast-approver").await?;
         approver.expect(&purge, 0, "marked for deletion").await?;
-        std::fs::remove_file(&approver.kubeconfig)?;
         eventually("the data to be deleted", || stored(scenario, 1)).await?;
         discovered(scenario, 0).await?;
         scenario.binned(0).await.map(drop)
