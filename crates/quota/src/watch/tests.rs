@@ -3,108 +3,64 @@
 use super::*;
 use crate::ledger::resync;
 use crate::testing;
-use axum::body::{Body as ResponseBody, Bytes};
-use axum::http::{Request, Response};
+use axum::body::Body as ResponseBody;
+use axum::http::{Request, StatusCode};
 use holdfast_api::backups::{Backup, BackupJob};
+use holdfast_fakecluster::api::{Handling, Server};
 use holdfast_quota_core::Usage;
 use holdfast_quota_core::admission::LedgerState;
+use holdfast_runtime::clock::Clock;
 use kube::client::Body;
-use serde_json::json;
-use std::collections::BTreeSet;
-use std::convert::Infallible;
-use std::sync::Mutex;
-use tokio::time::Instant;
+use parking_lot::Mutex;
 
-/// What the API server does with requests about one kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Behavior {
-    /// Lists and watches.
-    Healthy,
-    /// Responds with this status code and closes open watches.
-    Rejects(u16),
-    /// Connections hang.
-    Hangs,
-}
-
-/// A fake API server with no objects and per-kind faults. Unlike the fake cluster, it can break a watch that is open.
+/// The plural of the kind whose requests fail, and how they fail.
 #[derive(Clone, Default)]
-struct Server(Arc<Mutex<Vec<(&'static str, Behavior)>>>);
+struct Fault(Arc<Mutex<Option<(&'static str, Handling)>>>);
 
-impl Server {
-    fn set(&self, plural: &'static str, behavior: Behavior) {
-        let mut behaviors = self.0.lock().expect("no panic");
-        behaviors.retain(|(known, _)| *known != plural);
-        behaviors.push((plural, behavior));
+impl Fault {
+    fn set(&self, plural: &'static str, handling: Handling) {
+        *self.0.lock() = Some((plural, handling));
     }
 
-    fn behavior(&self, path: &str) -> Behavior {
-        let behaviors = self.0.lock().expect("no panic");
-        let plural = path.rsplit('/').next().unwrap_or_default();
-        let of = behaviors.iter().find(|(known, _)| *known == plural);
-        of.map_or(Behavior::Healthy, |(_, behavior)| *behavior)
-    }
-
-    async fn respond(self, request: Request<Body>) -> Result<Response<ResponseBody>, Infallible> {
-        let path = request.uri().path().to_owned();
-        let query = request.uri().query().unwrap_or_default().to_owned();
-        let reply = |code: u16, reply: serde_json::Value| {
-            let response = Response::builder()
-                .status(code)
-                .body(ResponseBody::from(reply.to_string()));
-            response.expect("a response")
-        };
-        Ok(match self.behavior(&path) {
-            Behavior::Hangs => std::future::pending().await,
-            Behavior::Rejects(code) => reply(
-                code,
-                json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code,
-                    "reason": "Refused", "message": "not now" }),
-            ),
-            Behavior::Healthy if query.contains("watch=true") => {
-                Response::new(self.events(path, length(&query)))
-            }
-            Behavior::Healthy => reply(
-                200,
-                json!({ "kind": "List", "apiVersion": "v1", "metadata": { "resourceVersion": "1" }, "items": [] }),
-            ),
-        })
-    }
-
-    /// An idle watch that ends at its timeout unless the connection hangs.
-    fn events(self, path: String, length: Duration) -> ResponseBody {
-        let quiet = async move {
-            let until = Instant::now() + length;
-            while Instant::now() < until {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                match self.behavior(&path) {
-                    Behavior::Healthy => {}
-                    Behavior::Rejects(_) => return,
-                    Behavior::Hangs => std::future::pending().await,
-                }
-            }
-        };
-        let nothing =
-            futures::stream::once(quiet).filter_map(|()| async { None::<Result<Bytes, Infallible>> });
-        ResponseBody::from_stream(nothing)
+    fn handling(&self, path: &str) -> Handling {
+        let fault = *self.0.lock();
+        fault
+            .filter(|(plural, _)| path.ends_with(*plural))
+            .map_or(Handling::Normal, |(_, handling)| handling)
     }
 }
 
-fn length(query: &str) -> Duration {
-    let requested = query
-        .split('&')
-        .find_map(|part| part.strip_prefix("timeoutSeconds="));
-    Duration::from_secs(requested.expect("a watch timeout").parse().expect("a number"))
+/// A client of an empty fake API server. A fault also hangs the kind's open watch, as a dead connection does.
+fn faulty_client(fault: Fault) -> Client {
+    let intercepted = fault.clone();
+    let server = Server::watched(Clock::system(), 0);
+    let client = server.client_with(Arc::new(move |_, path, _| intercepted.handling(path)));
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let (client, fault) = (client.clone(), fault.clone());
+        async move {
+            let path = request.uri().path().to_owned();
+            let response = client.send(request).await?;
+            let is_accepted = response.status().is_success();
+            Ok::<_, kube::Error>(response.map(|body| {
+                ResponseBody::from_stream(ResponseBody::new(body).into_data_stream().then(move |frame| {
+                    let hangs = is_accepted && fault.handling(&path) != Handling::Normal;
+                    async move {
+                        if hangs {
+                            std::future::pending::<()>().await;
+                        }
+                        frame
+                    }
+                }))
+            }))
+        }
+    });
+    Client::new(service, "default")
 }
 
 /// Starts the watches and waits for the initial sync.
-async fn setup() -> (Server, Arc<QuotaContext>) {
-    let server = Server::default();
-    let serving = server.clone();
-    let client = kube::Client::new(
-        tower::service_fn(move |request| serving.clone().respond(request)),
-        "default",
-    );
-    let ctx = testing::context(client);
+async fn setup() -> (Fault, Arc<QuotaContext>) {
+    let fault = Fault::default();
+    let ctx = testing::context(faulty_client(fault.clone()));
     let kinds = [Kind::Artifact, Kind::Backup, Kind::Job];
     ctx.observe(Change::Installed(crate::crds::Installed {
         kinds: kinds.into(),
@@ -122,7 +78,7 @@ async fn setup() -> (Server, Arc<QuotaContext>) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     resync(&ctx, false);
-    (server, ctx)
+    (fault, ctx)
 }
 
 fn ledger_state(ctx: &QuotaContext) -> LedgerState {
@@ -150,30 +106,34 @@ async fn idle_cluster_stays_current() {
 
 #[tokio::test(start_paused = true)]
 async fn usage_is_stale_until_a_broken_watch_recovers() {
-    for behavior in [Behavior::Rejects(403), Behavior::Rejects(500), Behavior::Hangs] {
+    for handling in [
+        Handling::Rejected(StatusCode::FORBIDDEN),
+        Handling::Rejected(StatusCode::INTERNAL_SERVER_ERROR),
+        Handling::Ignored,
+    ] {
         for (plural, kind) in [
             ("backupjobs", Kind::Job),
             ("backups", Kind::Backup),
             ("artifacts", Kind::Artifact),
             ("resourcequotas", Kind::Quota),
         ] {
-            let (server, ctx) = setup().await;
+            let (fault, ctx) = setup().await;
             after(200).await;
-            server.set(plural, behavior);
+            fault.set(plural, handling);
             after(40).await;
             assert!(
                 matches!(ledger_state(&ctx), LedgerState::Current(_)),
-                "{plural} {behavior:?}: still within one watch timeout"
+                "{plural} {handling:?}: still within one watch timeout"
             );
             after(55).await;
-            assert_eq!(ledger_state(&ctx), LedgerState::Stale, "{plural} {behavior:?}");
+            assert_eq!(ledger_state(&ctx), LedgerState::Stale, "{plural} {handling:?}");
             assert_eq!(ctx.stalled_kinds(), [kind]);
-            server.set(plural, Behavior::Healthy);
+            fault.set(plural, Handling::Normal);
             // One request timeout plus the maximum backoff.
             after(90).await;
             assert!(
                 matches!(ledger_state(&ctx), LedgerState::Current(_)),
-                "{plural} {behavior:?}: recovered"
+                "{plural} {handling:?}: recovered"
             );
         }
     }
