@@ -207,6 +207,15 @@ async fn command_that_writes_waits_for_the_scan_that_reveals_a_loss() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_backup_is_chosen_if_the_state_of_the_list_cannot_be_read() {
+    let env = redeployed_before_the_scan().await;
+    env.fail_requests("repositories");
+    let output = env.run("restore wiki --to copy").await;
+    assert_eq!(output.assert_has("injected error").code, 1);
+    assert_eq!(env.get("persistentvolumeclaims/copy"), Value::Null);
+}
+
+#[tokio::test(start_paused = true)]
 async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
     let env = redeployed_before_the_scan().await;
     for line in ["rollback pvc/data --yes", "restore wiki --to copy"] {

@@ -14,11 +14,27 @@ fn missing_directory_fails_listing() {
 }
 
 #[test]
-fn damaged_snapshot_file_counts_as_present() {
+fn unreadable_snapshot_file_counts_as_present() {
     let fixture = Fixture::new();
     let mut repository = Restic.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
     let record = fixture.repository().join("snapshots").join(&taken[0].id);
+    // An I/O error may be temporary, so it has a class that the operator retries.
+    fs::remove_file(&record).unwrap();
+    fs::create_dir(&record).unwrap();
+    let target = fixture.source().with_file_name("target");
+    let error = repository
+        .plan_restore(
+            &taken[0],
+            &target,
+            &RestoreOptions::default(),
+            &ProgressCounter::default(),
+        )
+        .err()
+        .unwrap();
+    assert_eq!(error.class(), ErrorClass::Unreachable, "{error}");
+    fs::remove_dir(&record).unwrap();
+
     fs::write(record, "damaged").unwrap();
     let listing = repository.list().unwrap();
     assert!(listing.contains(&taken[0].id));

@@ -115,6 +115,11 @@ impl Cluster {
             .push((verb.to_owned(), plural.to_owned()));
     }
 
+    /// Answers the user's requests for this resource with a server error.
+    pub fn fail_requests(&self, plural: &str) {
+        self.restrictions.lock().unwrap().failing = Some(plural.to_owned());
+    }
+
     /// Makes the user a tenant, who can access only this namespace.
     pub fn confine_to(&self, namespace: &str) {
         self.restrictions.lock().unwrap().namespace = Some(namespace.to_owned());

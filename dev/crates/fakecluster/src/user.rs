@@ -19,6 +19,8 @@ pub struct Restrictions {
     pub forbidden: Vec<(String, String)>,
     /// The only namespace that the user can access.
     pub namespace: Option<String>,
+    /// A resource whose requests fail with a server error.
+    pub failing: Option<String>,
 }
 
 impl Restrictions {
@@ -59,6 +61,9 @@ pub async fn handle(server: Server, restrictions: Restrictions, request: Request
     if !restrictions.allow(verb, target.plural, target.namespace) {
         let message = format!("{} is forbidden", target.resource());
         return ApiError::plain(StatusCode::FORBIDDEN, "Forbidden", &message).into_response();
+    }
+    if restrictions.failing.as_deref() == Some(target.plural) {
+        return ApiError::injected(StatusCode::INTERNAL_SERVER_ERROR).into_response();
     }
     // Without field ownership, an apply creates the object or merges into it.
     if head

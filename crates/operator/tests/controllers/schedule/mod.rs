@@ -358,6 +358,30 @@ async fn interrupted_replace_keeps_backup_that_has_since_finished() {
 }
 
 #[tokio::test]
+async fn schedule_is_active_although_its_run_on_creation_is_always_rejected() {
+    let fixture = Fixture::new(10);
+    fixture.policy_of("web", |_| {});
+    let mut spec = named("Forbid");
+    spec["schedule"]["runOnCreate"] = json!(true);
+    fixture.due_schedule(spec);
+    fixture.server.edit(&schedule_path(), |schedule| {
+        schedule["metadata"]["creationTimestamp"] = json!(due());
+        schedule["status"] = json!({});
+    });
+    fixture.server.on_write(|write, _| {
+        write
+            .path
+            .ends_with("/snapshots")
+            .then_some(StatusCode::FORBIDDEN)
+    });
+    fixture.schedule_now().await;
+    assert!(fixture.try_schedule().await.is_err());
+    // Without this time, the backups would never become overdue.
+    let schedule = fixture.server.get(&schedule_path()).unwrap();
+    assert!(schedule["status"]["activeSince"].is_string(), "{schedule}");
+}
+
+#[tokio::test]
 async fn time_zone_and_jitter_default_from_repository() {
     let fixture = Fixture::new(10);
     fixture.policy_of("web", |_| {});
