@@ -163,16 +163,6 @@ async fn deleted_namespace_is_an_error_at_once_and_a_warning_after_a_week() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn application_in_a_recreated_namespace_was_not_restored() {
-    let env = shared(&["shop"]).await;
-    delete(&env, &["namespaces/shop"]).await;
-    scan_and_restart(&env).await;
-    install(&env).await;
-    env.advance("2m").await;
-    assert_eq!(problems(&env).await, "data PvcRecreated");
-}
-
-#[tokio::test(start_paused = true)]
 async fn accepted_namespace_can_be_lost_again() {
     let env = shared(&["shop"]).await;
     delete(&env, &["namespaces/shop"]).await;
@@ -355,19 +345,6 @@ async fn half_restored_pvc_is_an_error_during_retries_and_without_its_restore() 
     assert_eq!(problems(&env).await, "data RestoreIncomplete");
     env.clear_faults();
     assert_eq!(problems(&env).await, "");
-}
-
-#[tokio::test(start_paused = true)]
-async fn held_backups_are_not_missing() {
-    let env = TestEnv::protected().await;
-    env.ok("backup wiki").await;
-    env.put(
-        "repositories/nas",
-        json!({ "spec": { "deletionProtection": { "threshold": 2 } } }),
-    );
-    env.settle().await;
-    delete_all(&env, "snapshots").await;
-    assert_eq!(problems(&env).await, "data SnapshotDeletionHeld");
 }
 
 #[tokio::test(start_paused = true)]

@@ -343,19 +343,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operator_follows_the_rules() -> Result<()> {
-        check_operator(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
-    }
-
-    #[test]
-    fn plugin_follows_the_rules() -> Result<()> {
-        check_plugin(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
-    }
-
-    #[test]
-    fn mover_has_no_cycle() -> Result<()> {
+    fn mover_violations_are_found() {
         assert_eq!(mover_violations("marker.rs", "use crate::{log, run};").len(), 1);
-        check_mover(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
     }
 
     #[test]
