@@ -23,7 +23,7 @@ on_both_engines! {
 const FILES: [&str; 4] = ["a", "b", "dir/a", "dir/b"];
 const PATHS: [&str; 7] = ["a", "b", "dir/a", "dir/b", "dir", "link", "new"];
 /// Each rollback covers this many independent directories, because a rollback costs far more than a file.
-const DIRECTORIES: usize = 40;
+const DIRECTORIES: usize = 160;
 
 #[derive(Debug, Clone, Copy)]
 enum Change {
@@ -126,7 +126,7 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
 fn rollback_equals_a_full_restore(engine: EngineKind) {
     // A failure names the few changes of its directory, so shrinking would only take time.
     let config = ProptestConfig {
-        cases: 4,
+        cases: 1,
         max_shrink_iters: 0,
         failure_persistence: None,
         ..ProptestConfig::default()
