@@ -671,9 +671,7 @@ async fn new_pvc_joins_the_policy_of_its_workload() {
 
 #[tokio::test(start_paused = true)]
 async fn tenant_of_central_movers_is_offered_only_a_restore_into_a_new_pvc() {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    env.add_application("shop", "wiki", &["data"]).await;
+    let env = TestEnv::unprotected(&["shop"], &["data"]).await;
     env.ok("protect deployment/wiki").await;
     let source = format!("snapshot/{}", env.names("snapshots")[0]);
     env.set_files("data", &[]);

@@ -35,11 +35,7 @@ async fn follow_doctor(env: &TestEnv, start: &str) {
 
 /// A ClusterRepository protects the PVC `data` of an application in each namespace.
 async fn protected_cluster(namespaces: &[&str]) -> TestEnv {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    for namespace in namespaces {
-        env.add_application(namespace, "wiki", &["data"]).await;
-    }
+    let env = TestEnv::unprotected(namespaces, &["data"]).await;
     env.ok("protect --all -A --yes").await;
     env.advance("1h").await;
     env

@@ -8,9 +8,7 @@ use super::TestEnv;
 
 /// The application `wiki` with these PVCs, its hourly policy and one backup.
 async fn protected(pvcs: &[&str]) -> TestEnv {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    env.add_application("shop", "wiki", pvcs).await;
+    let env = TestEnv::unprotected(&["shop"], pvcs).await;
     env.ok("protect deployment/wiki --schedule @hourly --keep latest=9")
         .await;
     env.settle().await;
@@ -246,9 +244,7 @@ async fn restores_that_fill_a_storage_quota_together_do_not_wait_for_each_other(
 
 #[tokio::test(start_paused = true)]
 async fn tenant_protects_its_first_pvc_in_a_shared_repository_without_flags() {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    env.add_application("shop", "wiki", &["data"]).await;
+    let env = TestEnv::unprotected(&["shop"], &["data"]).await;
     env.settle().await;
     env.confine_to("shop");
     let report = env.run("doctor").await;

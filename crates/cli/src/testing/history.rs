@@ -62,9 +62,7 @@ async fn reinstall(env: &TestEnv, pvc: &str) {
 
 /// A cluster in which policy `wiki` keeps three backups of each PVC in a ClusterRepository, and has taken one.
 pub async fn protected(pvcs: &[&str]) -> TestEnv {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    env.add_application("shop", "wiki", pvcs).await;
+    let env = TestEnv::unprotected(&["shop"], pvcs).await;
     env.ok("protect deployment/wiki --keep latest=3").await;
     env.settle().await;
     env

@@ -5,18 +5,14 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use serde_json::json;
 
+use super::history::RECOVER;
 use super::{Fault, Op, TestEnv};
 
-const RECOVER: &str = "restore --all --yes --original-gone";
 const RECORD: &str = "holdfast-repositories";
 
 /// A ClusterRepository has backups of two PVCs in each of the namespaces `blog` and `shop`. The latter is deleted.
 async fn without_shop() -> TestEnv {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    for namespace in ["blog", "shop"] {
-        env.add_application(namespace, "wiki", &["data", "index"]).await;
-    }
+    let env = TestEnv::unprotected(&["blog", "shop"], &["data", "index"]).await;
     env.ok("protect --all -A --yes").await;
     env.delete("namespaces/shop");
     env.advance("2m").await;

@@ -101,6 +101,16 @@ impl TestEnv {
         env
     }
 
+    /// Adds ClusterRepository `nas` to [`Self::new`], and the application `wiki` with these PVCs to each namespace.
+    pub async fn unprotected(namespaces: &[&str], pvcs: &[&str]) -> Self {
+        let env = Self::new().await;
+        env.init_shared().await;
+        for namespace in namespaces {
+            env.add_application(namespace, "wiki", pvcs).await;
+        }
+        env
+    }
+
     /// Loses the cluster, and returns one like [`Self::new`] that has the same backup storage.
     pub async fn replace_cluster(&self) -> Self {
         self.stop_operator().await;

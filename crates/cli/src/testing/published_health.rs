@@ -135,8 +135,9 @@ async fn unprotect(env: &TestEnv) {
 /// Makes the API server reject a write with HTTP 503 if `matches` returns true for its `status`. Each call replaces
 /// the previous predicate.
 fn reject_statuses(env: &TestEnv, matches: fn(&Value) -> bool) {
-    env.server
-        .on_write(move |write, _| matches(&write.body["status"]).then(|| 503_u16.try_into().unwrap()));
+    env.server.on_write(move |write, _| {
+        matches(&write.body["status"]).then_some(http::StatusCode::SERVICE_UNAVAILABLE)
+    });
 }
 
 /// Lets a requested scan run, and makes the operator forget what it has not stored.

@@ -13,9 +13,7 @@ const WARNING: &str = "Warning BackupsStopped";
 
 /// An application with two PVCs, whose schedule has not run yet.
 async fn protected() -> TestEnv {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    env.add_application("shop", "wiki", &["data", "index"]).await;
+    let env = TestEnv::unprotected(&["shop"], &["data", "index"]).await;
     env.ok(&format!(
         "protect deployment/wiki --schedule '{CRON}' --keep latest=7"
     ))

@@ -14,7 +14,7 @@ fn reject(env: &TestEnv, text: &'static str) {
         write.body["status"]
             .to_string()
             .contains(text)
-            .then(|| 422_u16.try_into().unwrap())
+            .then_some(http::StatusCode::UNPROCESSABLE_ENTITY)
     });
 }
 

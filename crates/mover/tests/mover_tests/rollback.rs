@@ -274,17 +274,10 @@ fn rollback_of_one_file_downloads_a_small_part_of_the_volume(engine: EngineKind)
     let before = downloaded();
     let mut item = replace_volume(fixture, &chosen);
     (item.dry_run, item.check_safety_backup) = (true, true);
-    let mut safety = Vec::new();
-    let requests = [
-        bucket.requests_of(|| bucket.run(Operation::Restore { item })),
-        bucket.requests_of(|| safety = bucket.run(safety_backup(fixture, &chosen)).taken()),
-        bucket.requests_of(|| bucket.run(restore(fixture, &chosen, &safety[0]))),
-    ];
+    bucket.run(Operation::Restore { item });
+    let safety = bucket.run(safety_backup(fixture, &chosen)).taken().remove(0);
+    bucket.run(restore(fixture, &chosen, &safety));
     let bytes = downloaded() - before;
-    println!(
-        "{engine:?}: {bytes} bytes, {:?} requests",
-        requests.map(|paths| paths.len())
-    );
     assert!(fs::read(&file).unwrap() == original);
     assert!(bytes <= FILES * FILE_BYTES / 10, "{bytes}");
 }

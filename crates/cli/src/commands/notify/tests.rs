@@ -246,9 +246,7 @@ async fn sent(env: &TestEnv, state: &mut State) -> Vec<String> {
 async fn each_accident_is_sent_once_and_no_declared_change_is_sent() {
     const STOPPED: &str = "BackupsStopped: snapshotpolicy/wiki";
     const PROTECT: &str = "protect deployment/wiki --yes";
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    env.add_application("shop", "wiki", &["data", "index"]).await;
+    let env = TestEnv::unprotected(&["shop"], &["data", "index"]).await;
     for namespace in ["blog", "preview", "docs"] {
         env.add_application(namespace, "web", &["cache", "files"]).await;
     }

@@ -177,7 +177,7 @@ impl World {
                 let newest = SIZE + self.counter;
                 self.env.server.on_write(move |write, _| {
                     let size = write.body["status"]["stats"]["sizeBytes"].as_u64()?;
-                    (size < newest).then(|| 503_u16.try_into().unwrap())
+                    (size < newest).then_some(http::StatusCode::SERVICE_UNAVAILABLE)
                 });
             }
         }

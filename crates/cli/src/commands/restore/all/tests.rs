@@ -20,11 +20,7 @@ async fn rebuild(old: &TestEnv, flags: &str) -> TestEnv {
 
 /// A cluster in which each namespace has backed up the application `wiki` to a ClusterRepository.
 async fn shared(namespaces: &[&str], pvcs: &[&str]) -> TestEnv {
-    let env = TestEnv::new().await;
-    env.init_shared().await;
-    for namespace in namespaces {
-        env.add_application(namespace, "wiki", pvcs).await;
-    }
+    let env = TestEnv::unprotected(namespaces, pvcs).await;
     env.ok("protect --all -A --yes --system-namespaces").await;
     env
 }
@@ -149,16 +145,12 @@ async fn recreated_pvcs_are_overwritten_only_by_name_and_with_a_safety_backup() 
 /// A cluster in which namespace `shop` was deleted and created again, and the user has access only to that namespace.
 async fn tenant_without_policy(pvcs: &[&str]) -> TestEnv {
     let env = shared(&["shop"], pvcs).await;
-    recreate_as_tenant(&env).await;
-    env
-}
-
-async fn recreate_as_tenant(env: &TestEnv) {
     env.delete("namespaces/shop");
     env.advance("2m").await;
     env.add_namespace("shop");
     env.advance("2m").await;
     env.confine_to("shop");
+    env
 }
 
 #[tokio::test(start_paused = true)]
