@@ -127,8 +127,7 @@ async fn recovery_takes_the_newest_run_of_the_pvc_that_was_not_retired() {
     env.delete("namespaces/shop");
     env.advance("10m").await;
     let preview = env.run("restore --all --dry-run").await;
-    let restores_cache = |line: &str| line.contains(" cache ") && line.contains(" restore");
-    assert!(!preview.text.lines().any(restores_cache), "{preview}");
+    preview.assert_has("cache   leave out");
     env.ok("restore --all --yes --original-gone").await;
     assert_eq!(env.files("data"), files);
     assert!(env.get("persistentvolumeclaims/cache").is_null());

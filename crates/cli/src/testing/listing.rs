@@ -113,6 +113,7 @@ async fn record_is_repaired_and_ignores_other_namespaces() {
     let env = without_shop().await;
     let key = format!("configmaps/blog/{RECORD}");
     let record = env.get(&key);
+    assert!(record["data"].is_object(), "{record}");
     let mut spec = env.get("clusterrepositories/nas")["spec"].take();
     spec["allowedNamespaces"] = json!({ "list": ["shop"] });
     spec["suspend"] = json!(true);

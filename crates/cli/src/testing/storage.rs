@@ -242,6 +242,7 @@ async fn sizes_of_pruned_backups_outlast_a_rename() {
     keep_only_latest(&env).await;
     let sizes = || env.get("snapshotpolicies/wiki")["status"]["retention"]["sizes"][0]["recent"].take();
     let before = sizes();
+    assert!(before.is_array(), "no sizes were recorded");
     connect(&env, NEW, json!({})).await;
     point_policy_at(&env, NEW).await;
     delete(&env, NAS).await;

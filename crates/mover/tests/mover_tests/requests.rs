@@ -211,7 +211,9 @@ fn restic_jobs_read_no_snapshot_of_another_source() {
     fixture.assert_restored("");
     for requests in [backup, restore] {
         assert!(requests.len() <= 60, "{requests:?}");
-        assert!(!requests.iter().any(|path| path.contains(&foreign[0].snapshot_id)));
+        for snapshot in &foreign {
+            assert!(!requests.iter().any(|path| path.contains(&snapshot.snapshot_id)));
+        }
     }
 }
 

@@ -42,6 +42,7 @@ fn automatic_protection_reads_no_secrets_and_only_creates_policies_and_schedules
     let mut objects =
         chart()?.render(&["autoProtect.repository=shared,autoProtect.namespaceSelector.matchLabels.a=b"])?;
     objects.retain(|object| object["metadata"]["name"] == names::AUTO_PROTECT_CRON_JOB);
+    assert!(objects.iter().any(|object| object["kind"] == "ClusterRole"));
     least_privilege(&objects)?;
     for rule in objects
         .iter()
