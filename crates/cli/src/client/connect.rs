@@ -334,6 +334,8 @@ mod tests {
         );
         let text = list.failed(api(404, "page not found")).to_string();
         assert!(text.contains("not installed"), "{text}");
+        let text = list.failed(api(404, "namespaces \"a\" not found")).to_string();
+        assert!(text.contains("kubectl create namespace a"), "{text}");
         let ledger = RequestInfo {
             plural: "artifacts",
             ..list

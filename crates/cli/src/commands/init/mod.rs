@@ -840,6 +840,14 @@ mod tests {
     }
 
     #[test]
+    fn failure_suggests_an_endpoint_only_for_s3_without_one() {
+        let suggests = |line| failure(&repository(line), &[]).contains("--endpoint");
+        assert!(suggests("init s3://b/shop"));
+        assert!(!suggests("init s3://b/shop --endpoint s3.example.org"));
+        assert!(!suggests("init pvc://vault"));
+    }
+
+    #[test]
     fn connected_repository_is_not_moved() {
         let old = repository("init s3://b/shop --endpoint https://s3.example.org");
         let check = |line| ensure_same_storage(&old, &repository(line).spec);
