@@ -242,6 +242,13 @@ impl<'a> RequestInfo<'a> {
     /// Converts `error` into a message with a suggested fix.
     pub fn failed(&self, error: kube::Error) -> anyhow::Error {
         let Self { verb, plural, .. } = self;
+        if let (kube::Error::Api(status), Some(namespace)) = (&error, self.namespace)
+            && status.message == format!("namespaces \"{namespace}\" not found")
+        {
+            return anyhow!(
+                "there is no namespace {namespace}: choose another with -n, or run `kubectl create namespace {namespace}`"
+            );
+        }
         match (&error, self.name) {
             (kube::Error::Api(status), _) if status.code == 401 => anyhow!(
                 "the API server rejected your credentials: {}; log in again or choose another context \

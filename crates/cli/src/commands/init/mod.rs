@@ -647,8 +647,13 @@ fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
     } else {
         "Fix that"
     };
+    let hint = if matches!(repository.spec.backend.storage(), Storage::S3(s3) if s3.endpoint.is_none()) {
+        " If the bucket is not on AWS, add --endpoint URL."
+    } else {
+        ""
+    };
     format!(
-        "{kind} {name} at {at} is not ready: {}.\n{fix}, and run init again.",
+        "{kind} {name} at {at} is not ready: {}.\n{fix}, and run init again.{hint}",
         message.trim_end_matches('.')
     )
 }

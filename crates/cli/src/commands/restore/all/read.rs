@@ -491,8 +491,14 @@ impl Backups {
                     .iter()
                     .map(|repository| repository.name_any())
                     .collect();
+                let scope = if args.namespaces.all_namespaces {
+                    ""
+                } else {
+                    "For other namespaces, use -n or -A. "
+                };
                 format!(
-                    "Check the URL of repository {}, and which namespaces it allows.",
+                    "{scope}Check the URL of repository {}, and which namespaces it allows. To connect to another \
+                     repository:\n    {init}",
                     names.join(", ")
                 )
             }
