@@ -32,7 +32,7 @@ pub fn upgrade_command(namespace: &str, flags: &str, note: &str) -> String {
 
 /// Like [`upgrade_command`], without a comment.
 pub fn upgrade_line(namespace: &str, flags: &str) -> String {
-    format!("helm upgrade holdfast CHART -n {namespace} --reuse-values {flags}")
+    format!("helm upgrade holdfast CHART -n {namespace} --reuse-values --wait {flags}")
 }
 
 fn is_enabled(deployment: &Deployment, name: &str) -> bool {

@@ -227,7 +227,8 @@ mod tests {
         assert_eq!(choose(Some(Mode::Central), &both).unwrap(), Mode::Central);
         let error = |requested, enabled: &[&str]| choose(requested, enabled).unwrap_err().to_string();
         assert!(error(None, &both).contains("--cluster=central"));
-        let helm = |value| format!("helm upgrade holdfast CHART -n ops --reuse-values --set {value}=true");
+        let helm =
+            |value| format!("helm upgrade holdfast CHART -n ops --reuse-values --wait --set {value}=true");
         let neither = error(None, &[]);
         assert!(neither.contains(&helm(PROJECTION_VALUE)) && neither.contains(&helm(CENTRAL_VALUE)));
         let other = error(Some(Mode::Central), &both[..1]);

@@ -273,7 +273,7 @@ fn commands_name_the_object_to_change() {
         ),
         (
             Reason::FeatureDisabled,
-            "helm upgrade holdfast CHART -n holdfast-system --reuse-values --set features.hooks",
+            "helm upgrade holdfast CHART -n holdfast-system --reuse-values --wait --set features.hooks",
         ),
         (
             Reason::MissingCredentialsSecret,
@@ -289,7 +289,7 @@ fn commands_name_the_object_to_change() {
         ),
         (
             Reason::SecretAccessDenied,
-            "helm upgrade holdfast CHART -n holdfast-system --reuse-values --set-json \
+            "helm upgrade holdfast CHART -n holdfast-system --reuse-values --wait --set-json \
                  'rbac.secrets=[ENTRIES,{\"namespace\":\"shop\",\"names\":[\"password\"]}]' ",
         ),
     ] {
