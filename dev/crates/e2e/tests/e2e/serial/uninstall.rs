@@ -1,7 +1,7 @@
 //! Tests that uninstalling or deleting the CRDs keeps all backup data, and that after reinstalling, the snapshots are
 //! discovered and adopted by the matching policy.
 //!
-//! Deleting CRDs affects the whole cluster, so the test is skipped if other Holdfast objects exist.
+//! Deleting CRDs affects the whole cluster, so the test fails at once if other Holdfast objects exist.
 
 use crate::reader::Reader;
 use anyhow::Result;
