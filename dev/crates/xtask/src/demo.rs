@@ -50,8 +50,8 @@ pub struct Args {
     /// Repository engine. Default: Kopia if it is installed, and otherwise Restic.
     #[arg(long, ignore_case = true)]
     engine: Option<Engine>,
-    /// Number of backups in the mass deletion. Default: 200, or 100 with Kopia.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(10..=2000))]
+    /// Number of backups in the mass deletion, up to the 200 that one Job deletes. Default: 200, or 100 with Kopia.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(10..=200))]
     objects: Option<u16>,
 }
 

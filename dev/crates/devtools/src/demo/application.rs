@@ -1,12 +1,9 @@
-//! The steps of the demo that concern one application: protection, quota, rollback and the recovery of its namespace.
+//! The steps of the demo that concern one application: protection, rollback and the recovery of its namespace.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::repository::Engine;
-use holdfast_api::{conditions, names};
-use holdfast_core::reasons::Reason;
 use holdfast_e2e::scenario::remove_namespace;
-use holdfast_e2e::wait::eventually;
-use holdfast_e2e::{Scenario, objects, restores};
+use holdfast_e2e::{objects, restores};
 use serde_json::{Value, json};
 
 use super::terminal::{Terminal, during, heading, say};
@@ -45,38 +42,8 @@ impl Wiki<'_> {
         self.show("holdfast protect deployment/wiki").await
     }
 
-    pub async fn reach_quota(&self) -> Result<()> {
-        heading("4. A quota limits the wiki's namespace to one backup.");
-        let count = names::QUOTA_COUNT;
-        self.show(&format!("create quota cap --hard={count}=1")).await?;
-        let counted = eventually("the backup to be counted", || async {
-            let used = self.run("get quota cap -o jsonpath={.status.used.*}").await?;
-            ensure!(used == "1", "the usage is {used:?}");
-            Ok(())
-        });
-        during("counting the backups", counted).await?;
-        self.show("holdfast backup wiki --name second --wait=false")
-            .await?;
-        let scenario = Scenario {
-            lab: self.terminal.lab.clone(),
-            namespace: self.namespace.to_owned(),
-        };
-        scenario
-            .snapshot_condition("second", conditions::READY, |ready| {
-                ready.reason == Reason::QuotaExceeded
-            })
-            .await?;
-        self.show("holdfast quota").await?;
-        say("The second backup waits, until an administrator raises the limit.");
-        let raised = json!({ "spec": { "hard": { count: "5" } } });
-        self.show(&format!("patch quota cap -p '{raised}'")).await?;
-        during("backing up", scenario.succeeded("second")).await?;
-        say("The waiting backup started by itself, and succeeded.");
-        Ok(())
-    }
-
     pub async fn roll_back(&self) -> Result<()> {
-        heading("5. Someone overwrites the wiki's home page. Roll it back.");
+        heading("6. Someone overwrites the wiki's home page. Roll it back.");
         self.in_volume(&format!("echo Buy cheap watches > {FILE}"))
             .await?;
         self.show("holdfast rollback wiki --yes").await?;
@@ -86,7 +53,7 @@ impl Wiki<'_> {
     /// Writes `password.txt` to the working directory.
     pub async fn recover(&self) -> Result<()> {
         let (lab, ns) = (&self.terminal.lab, self.namespace);
-        heading("6. Someone deletes the wiki's namespace. Recover it.");
+        heading("7. Someone deletes the wiki's namespace. Recover it.");
         self.run("get secret backups-password -o jsonpath={.data.KOPIA_PASSWORD} | base64 -d > password.txt")
             .await?;
         during(
@@ -143,16 +110,12 @@ impl Wiki<'_> {
 
     /// Runs kubectl in the namespace without printing anything.
     async fn run(&self, arguments: &str) -> Result<String> {
-        self.terminal
-            .run(&format!("kubectl -n {} {arguments}", self.namespace))
-            .await
+        self.terminal.kubectl(self.namespace, arguments).await
     }
 
     /// Runs kubectl in the namespace as a part of the story.
     async fn show(&self, arguments: &str) -> Result<()> {
-        self.terminal
-            .show(&format!("kubectl {arguments} -n {}", self.namespace))
-            .await
+        self.terminal.show(self.namespace, arguments).await
     }
 }
 

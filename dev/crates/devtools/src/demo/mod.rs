@@ -1,9 +1,10 @@
-//! `cargo xtask demo`: backs up an application on a real cluster, and recovers from several accidents.
+//! `cargo xtask demo`: shows mass-deletion protection, backup storage quota, a rollback and a recovery on a real cluster.
 //!
 //! The demo verifies each result before it prints it, and stops at the first failed check.
 
 mod application;
 mod incident;
+mod quota;
 pub mod terminal;
 
 use std::path::{Path, PathBuf};
@@ -16,7 +17,8 @@ use holdfast_e2e::{Lab, lab, objects};
 use xtask::demo::{Args, LOG};
 
 use self::application::Wiki;
-use self::incident::Incident;
+use self::incident::{Incident, OnScheduleDelete};
+use self::quota::Quota;
 use self::terminal::Terminal;
 use crate::cluster::{self, Mode, Options};
 use crate::deploy;
@@ -24,8 +26,10 @@ use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
 use crate::progress::{ProgressStep, log_details_to, print_line, seconds};
 
-/// The namespace of the application, and the prefix of the incident's namespace.
+/// The namespace of the application, and the prefix of the other namespaces.
 const NAMESPACE: &str = "holdfast-demo";
+/// The backups of the schedule with default settings: enough for a mass deletion.
+const RETAINED_BACKUPS: usize = 12;
 const BINARIES: [&str; 3] = ["kubectl-holdfast", "holdfast-operator", "holdfast-mover"];
 
 /// The cluster and images used by the demo.
@@ -47,6 +51,32 @@ impl Target {
     }
 }
 
+/// The namespaces of one run.
+struct Namespaces {
+    wiki: String,
+    /// Has the schedule with default settings.
+    retained: String,
+    /// Has the schedule whose deletion is held.
+    held: String,
+    tenant: String,
+}
+
+impl Namespaces {
+    fn new(args: &Args) -> Self {
+        let prefix = if args.keep {
+            format!("{NAMESPACE}-{}", suffix())
+        } else {
+            NAMESPACE.to_owned()
+        };
+        Self {
+            retained: format!("{prefix}-shop"),
+            held: format!("{prefix}-logs"),
+            tenant: format!("{prefix}-tenant"),
+            wiki: prefix,
+        }
+    }
+}
+
 /// Runs `cargo xtask demo`.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
@@ -56,11 +86,8 @@ pub fn run(args: &Args) -> Result<()> {
         xtask::test::Engine::Restic => Engine::Restic,
     });
     let target = set_up(&workspace, args)?;
-    let namespace = if args.keep {
-        format!("{NAMESPACE}-{}", suffix())
-    } else {
-        NAMESPACE.to_owned()
-    };
+    let namespaces = Namespaces::new(args);
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -69,8 +96,8 @@ pub fn run(args: &Args) -> Result<()> {
     let start = std::env::current_dir()?;
     let directory = tempfile::tempdir()?;
     std::env::set_current_dir(&directory)?;
-    runtime.block_on(Box::pin(play(&target, &namespace, args)))?;
-    print_next_steps(args, &target, &namespace, &start)
+    runtime.block_on(Box::pin(play(&target, &namespaces, args)))?;
+    print_next_steps(args, &target, &namespaces, &start)
 }
 
 /// Brings up the cluster and installs Holdfast in it.
@@ -132,46 +159,71 @@ fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
 
-async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
+async fn play(target: &Target, namespaces: &Namespaces, args: &Args) -> Result<()> {
     let mut lab = Lab::open(&target.kubeconfig, &target.tools_image).await?;
     lab.rootless_logs.clone_from(&target.rootless_logs);
     let terminal = &Terminal {
         lab,
         path: target.path()?,
     };
-    let wiki = Wiki { terminal, namespace };
-    let other = incident_namespace(namespace);
-    let step = ProgressStep::start(format!("preparing a wiki and {} backups", args.objects()));
-    let ((), incident) = futures::try_join!(
+
+    let step = ProgressStep::start(format!(
+        "preparing a wiki and {} backups",
+        RETAINED_BACKUPS + args.objects()
+    ));
+    let wiki = Wiki {
+        terminal,
+        namespace: &namespaces.wiki,
+    };
+    let quota = match args.kubeconfig {
+        None => Some(Quota::prepare(terminal, &namespaces.tenant).await?),
+        Some(_) => None,
+    };
+    let ((), retained, held) = futures::try_join!(
         wiki.prepare(),
-        Incident::prepare(&terminal.lab, &other, args.objects())
+        Incident::prepare(
+            terminal,
+            &namespaces.retained,
+            OnScheduleDelete::Unset,
+            RETAINED_BACKUPS
+        ),
+        Incident::prepare(
+            terminal,
+            &namespaces.held,
+            OnScheduleDelete::Delete,
+            args.objects()
+        )
     )?;
     step.done("ready");
 
     let started = Instant::now();
     wiki.protect().await?;
-    incident.hold(terminal).await?;
-    incident.undelete(terminal).await?;
-    wiki.reach_quota().await?;
+    retained.retain().await?;
+    held.hold().await?;
+    held.review().await?;
+    if let Some(quota) = quota {
+        quota.reach_limit().await?;
+        quota.delete_backups().await?;
+    } else {
+        Quota::skip();
+    }
     wiki.roll_back().await?;
     wiki.recover().await?;
+    retained.check_rediscovery().await?;
+
     terminal::heading(&format!(
-        "All checks passed. The six steps took {}.",
+        "All checks passed. The steps took {}.",
         seconds(started.elapsed())
     ));
     Ok(())
 }
 
-fn incident_namespace(namespace: &str) -> String {
-    format!("{namespace}-incident")
-}
-
 /// Paths under `start`, the working directory of the user's shell, are printed relative to it.
-fn print_next_steps(args: &Args, target: &Target, namespace: &str, start: &Path) -> Result<()> {
+fn print_next_steps(args: &Args, target: &Target, namespaces: &Namespaces, start: &Path) -> Result<()> {
     let clean_up = if args.kubeconfig.is_some() {
         format!(
-            "kubectl delete namespace {namespace} {}",
-            incident_namespace(namespace)
+            "kubectl delete namespace {} {} {}",
+            namespaces.wiki, namespaces.retained, namespaces.held
         )
     } else if args.name == DEFAULT_CLUSTER {
         "cargo xtask cluster down".to_owned()

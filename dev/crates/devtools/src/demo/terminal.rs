@@ -3,6 +3,7 @@
 //! The story goes to standard output. The set-up and all progress go to standard error, which a recording leaves out.
 
 use std::future::Future;
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use console::style;
 use holdfast_e2e::Lab;
 use holdfast_e2e::scenario::shell;
 
-use crate::progress::ProgressStep;
+use crate::progress::{ProgressStep, print_detail};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -29,20 +30,41 @@ impl Terminal {
         shell(&self.lab, command, Some(&self.path)).await
     }
 
-    /// Prints a command, and runs it on the demo's own terminal. Fails if the command does, or after ten minutes.
-    pub async fn show(&self, command: &str) -> Result<()> {
-        println!("\n{} {}", style("$").green(), style(command).green().bold());
+    /// Runs kubectl in `namespace` without printing anything, and returns its standard output.
+    pub async fn kubectl(&self, namespace: &str, arguments: &str) -> Result<String> {
+        self.run(&format!("kubectl -n {namespace} {arguments}")).await
+    }
+
+    /// Prints a kubectl command, and runs it on the demo's own terminal. Fails if the command does, or after ten minutes.
+    pub async fn show(&self, namespace: &str, arguments: &str) -> Result<()> {
+        let command = format!("kubectl {arguments} -n {namespace}");
+        println!("\n{} {}", style("$").green(), style(&command).green().bold());
+
+        // At a terminal, progress erases itself. Elsewhere its lines would bury the story, so they go to the log.
+        let progress = if std::io::stderr().is_terminal() {
+            Stdio::inherit()
+        } else {
+            Stdio::piped()
+        };
         let path = std::env::var("PATH").unwrap_or_default();
-        let mut child = tokio::process::Command::new("sh")
-            .args(["-c", command])
+        let child = tokio::process::Command::new("sh")
+            .args(["-c", &command])
             .env("KUBECONFIG", &self.lab.kubeconfig)
             .env("PATH", format!("{}:{path}", self.path.display()))
             .stdin(Stdio::null())
+            .stderr(progress)
             .spawn()
             .context("cannot start sh")?;
-        let finished = tokio::time::timeout(COMMAND_TIMEOUT, child.wait()).await;
-        let status = finished.with_context(|| format!("`{command}` timed out"))??;
-        ensure!(status.success(), "`{command}` ended with {status}");
+
+        let finished = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await;
+        let output = finished.with_context(|| format!("`{command}` timed out"))??;
+        let details = String::from_utf8_lossy(&output.stderr);
+        print_detail(format!("$ {command}\n{details}"));
+        ensure!(
+            output.status.success(),
+            "`{command}` ended with {}\n{details}",
+            output.status
+        );
         Ok(())
     }
 }
