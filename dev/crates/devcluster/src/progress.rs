@@ -1,5 +1,5 @@
 //! Reports the progress of long-running steps on standard error: a spinner on a terminal, otherwise a line
-//! every ten seconds, unless a log takes the details. Steps may run concurrently.
+//! every ten seconds, or every minute if a log takes the details. Steps may run concurrently.
 
 use std::fs::File;
 use std::io::{IsTerminal as _, Write as _};
@@ -15,6 +15,7 @@ static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 static TERMINAL: LazyLock<bool> = LazyLock::new(|| std::io::stderr().is_terminal());
 static LOG: OnceLock<File> = OnceLock::new();
 const PLAIN_EVERY: Duration = Duration::from_secs(10);
+const PLAIN_WITH_LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// Prints one line, above any spinner that is being shown.
 pub fn print_line(line: impl AsRef<str>) {
@@ -23,7 +24,7 @@ pub fn print_line(line: impl AsRef<str>) {
     }
 }
 
-/// Appends the details of all later steps to the file at `path`, so that each step prints only one line.
+/// Appends the details of all later steps to the file at `path`, so that a short step prints only one line.
 pub fn log_details_to(path: &Path) -> std::io::Result<()> {
     let file = File::options().create(true).append(true).open(path)?;
     LOG.get_or_init(|| file);
@@ -74,11 +75,15 @@ impl ProgressStep {
             let (stop, stopped) = channel();
             let label = name.clone();
             let latest = Arc::clone(&note);
+            let interval = match LOG.get() {
+                Some(_) => PLAIN_WITH_LOG_EVERY,
+                None => PLAIN_EVERY,
+            };
             let ticker = std::thread::spawn(move || {
-                while stopped.recv_timeout(PLAIN_EVERY) == Err(RecvTimeoutError::Timeout) {
+                while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                     let note = latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
                     let seconds = started.elapsed().as_secs();
-                    print_detail(format!("{label}: {seconds} s {note}"));
+                    print_line(format!("{label}: {seconds} s {note}"));
                 }
             });
             Display::Plain {
