@@ -45,7 +45,8 @@ impl Acceptances {
 
 /// Stores the object's acceptances, unless they equal those that were `last` stored. An object without a record first
 /// inherits from the others with its unique ID. Returns the inherited acceptances of PVCs, which belong in its status.
-/// Deletes the records of those others that no longer exist, which could bring back a withdrawn acceptance.
+/// Deletes the records of deleted ClusterRepositories with the same unique ID, which could bring back a withdrawn
+/// acceptance.
 pub async fn sync(
     ctx: &Context,
     view: &RepositoryView,

@@ -263,9 +263,9 @@ fn plan_prunes(
         return;
     }
     let keep = facts.policy.spec.retention.as_ref().map(keep);
-    let shrank = exempt::decide(facts, decision, now).into_iter();
+    let earlier_data = exempt::decide(facts, decision, now).into_iter();
     let safety_backups = active.iter().filter(|view| is_recent_safety_backup(view, now));
-    let exempt: BTreeMap<String, KeepReason> = shrank
+    let exempt: BTreeMap<String, KeepReason> = earlier_data
         .map(|uid| (uid, KeepReason::EarlierData))
         .chain(safety_backups.map(|view| (view.uid().to_owned(), KeepReason::SafetyBackup)))
         .collect();

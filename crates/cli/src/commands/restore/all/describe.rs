@@ -9,6 +9,7 @@ use holdfast_core::units;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
+use super::read::Backups;
 use crate::backups::snapshots;
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, LOSS_ACCEPTED, Plan, Step};
@@ -152,21 +153,20 @@ impl<'a> Row<'a> {
         row
     }
 
-    /// The row of a PVC whose namespace does not exist yet. `accepted` is its acceptance, and `at` the value of `--at`.
+    /// The row of a PVC whose namespace does not exist yet. `at` is the value of `--at`.
     pub fn of_unplaced(
         pvc: &'a UnplacedPvc,
-        accepted: Option<Timestamp>,
+        backups: &Backups,
         at: Option<Timestamp>,
         storage: &Storage,
     ) -> Self {
-        let is_accepted = |start: Timestamp| accepted.is_some_and(|accepted| accepted > start);
         let mut row = Self {
             namespace: &pvc.namespace,
             pvc: &pvc.pvc,
             action: label(Action::Restore),
             ..Self::default()
         };
-        if is_accepted(pvc.start_time) {
+        if backups.is_retired(pvc) {
             row.action = label(Action::Skip(LOSS_ACCEPTED));
             row.remarks.push(LOSS_ACCEPTED.to_owned());
             return row;
@@ -179,7 +179,10 @@ impl<'a> Row<'a> {
             return row;
         }
         (row.started, row.bytes) = (Some(pvc.start_time), pvc.size_bytes);
-        if let Some(earlier) = pvc.earlier_data_time.filter(|time| !is_accepted(*time)) {
+        if let Some(earlier) = pvc
+            .earlier_data_time
+            .filter(|time| !backups.is_accepted_since(pvc, *time))
+        {
             row.action = label(Action::AskToRestore);
             row.remarks
                 .push(format!("Its earlier data is in the backup of {earlier:.0}."));

@@ -110,12 +110,7 @@ async fn show_plan(recovery: &mut Recovery<'_>, missing: &[UnplacedNamespace]) -
     let planned = plans.iter().filter(|plan| plan.has_work());
     let mut rows: Vec<_> = planned.flat_map(|plan| describe::rows(plan, storage)).collect();
     for pvc in &unplaced {
-        rows.push(Row::of_unplaced(
-            pvc,
-            recovery.backups.acceptance(pvc),
-            args.backup.at,
-            storage,
-        ));
+        rows.push(Row::of_unplaced(pvc, &recovery.backups, args.backup.at, storage));
     }
     rows.retain(|row| !recovery.shown.contains(row));
     recovery.shown.add(&rows);
@@ -185,10 +180,7 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
     let Recovery { layout, backups, .. } = recovery;
     let mut retired = backups.unplaced_pvcs();
     retired.retain(|pvc| {
-        missing.iter().any(|namespace| namespace.name == pvc.namespace)
-            && backups
-                .acceptance(pvc)
-                .is_some_and(|accepted| accepted > pvc.start_time)
+        missing.iter().any(|namespace| namespace.name == pvc.namespace) && backups.is_retired(pvc)
     });
     let retired_bytes: i128 = retired
         .iter()

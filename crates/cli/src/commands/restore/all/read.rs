@@ -269,8 +269,18 @@ impl Backups {
         all
     }
 
+    /// Whether a user has accepted the loss of the PVC since its newest backup.
+    pub fn is_retired(&self, pvc: &UnplacedPvc) -> bool {
+        self.is_accepted_since(pvc, pvc.start_time)
+    }
+
+    /// Whether a user has accepted a loss of the PVC or its namespace after `time`.
+    pub fn is_accepted_since(&self, pvc: &UnplacedPvc, time: Timestamp) -> bool {
+        self.acceptance(pvc).is_some_and(|accepted| accepted > time)
+    }
+
     /// The latest acceptance that the repositories have for the PVC or its namespace.
-    pub fn acceptance(&self, pvc: &UnplacedPvc) -> Option<Timestamp> {
+    fn acceptance(&self, pvc: &UnplacedPvc) -> Option<Timestamp> {
         let key = format!("{}/{}", pvc.namespace, pvc.pvc);
         let of_pvc = self.shared().filter_map(|repository| {
             let health = repository.repository_status()?.pvc_health.as_ref()?;
