@@ -470,8 +470,15 @@ mod tests {
     use crate::fixtures::{listing, of_pvc};
 
     #[test]
-    fn routine_prunes_are_selected_only_by_name() {
-        let all = listing().deletions();
+    fn selection_leaves_out_routine_prunes_and_unaffected_policies() {
+        let mut listing = listing();
+        listing
+            .entries
+            .push(crate::fixtures::entry("unrelated", 5, |entry| {
+                entry["spec"]["snapshot"]["policy"] = "unaffected".into();
+            }));
+        let all = listing.deletions();
+
         let selected = |object| {
             let found = select(&all, object, "a").map_err(|error| error.to_string())?;
             Ok::<_, String>(
@@ -485,7 +492,7 @@ mod tests {
         for (object, expected) in [
             ("p", "one two last held"),
             ("policy/other", ""),
-            ("repository/main", "last held"),
+            ("repository/main", "one two last held"),
             ("clusterrepository/main", ""),
             ("routine", "routine"),
             ("snapshot/held", "held"),

@@ -27,12 +27,6 @@ async fn assert_error(env: &TestEnv, text: &str) {
     env.run("doctor").await.assert_has(text).assert_has("\n1 error, ");
 }
 
-/// Runs the remedy of `doctor` that begins with `start`, and confirms it.
-async fn follow_doctor(env: &TestEnv, start: &str) {
-    let command = env.run("doctor -A").await.command(start);
-    env.ok(&command.replace("  #", " --yes #")).await;
-}
-
 /// A ClusterRepository protects the PVC `data` of an application in each namespace.
 async fn protected_cluster(namespaces: &[&str]) -> TestEnv {
     let env = TestEnv::unprotected(namespaces, &["data"]).await;
@@ -87,24 +81,11 @@ async fn deleted_namespaces_are_errors_until_they_are_restored_or_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_remedy_brings_a_deleted_namespace_back() {
-    let env = protected_cluster(&["blog", "shop"]).await;
-    env.delete("namespaces/blog");
-    env.settle().await;
-    follow_doctor(&env, "restore").await;
-    assert_eq!(env.files("blog/data"), env.files("shop/data"));
-    env.ok("doctor -A").await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn deleted_pvc_is_one_error_that_leads_with_the_restore() {
     let env = TestEnv::protected().await;
     uninstall(&env).await;
     env.advance("3d").await;
     assert_snapshot!("deleted_pvc", session(&env, &["status", "doctor"]).await);
-    follow_doctor(&env, "restore").await;
-    env.settle().await;
-    assert_healthy(&env).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -222,21 +203,6 @@ async fn pvc_that_its_populator_leaves_empty_was_not_restored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restored_pvc_stays_healthy_when_its_restore_is_deleted() {
-    let env = TestEnv::protected().await;
-    uninstall(&env).await;
-    env.add_application("shop", "wiki", &["data"]).await;
-    assert_error(&env, "PvcRecreated").await;
-    follow_doctor(&env, "rollback").await;
-    assert_healthy(&env).await;
-    for name in env.names("restores") {
-        env.delete(&format!("restores/{name}"));
-    }
-    env.settle().await;
-    assert_healthy(&env).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn shrunk_pvc_can_be_accepted_once_or_always() {
     let env = TestEnv::protected().await;
     let back_up = async |bytes| {
@@ -314,9 +280,6 @@ async fn held_deletion_leads_with_undelete() {
     assert_snapshot!("held", session(&env, &["status", "doctor"]).await);
     let conditions = env.get("repositories/nas")["status"]["conditions"].to_string();
     assert!(conditions.contains(names::ALLOW_MASS_DELETION), "{conditions}");
-    follow_doctor(&env, "undelete").await;
-    env.settle().await;
-    assert_healthy(&env).await;
 }
 
 #[tokio::test(start_paused = true)]

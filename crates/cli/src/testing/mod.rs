@@ -4,6 +4,7 @@
 
 #[macro_use]
 pub mod terminal;
+mod accidents;
 mod auto_protect;
 mod coverage;
 mod history;

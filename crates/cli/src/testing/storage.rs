@@ -217,6 +217,20 @@ async fn populator_takes_the_newest_backup_of_a_policy_that_has_moved() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn verify_names_the_former_repository_and_leaves_no_error() {
+    let env = TestEnv::protected().await;
+    connect(&env, NEW, bucket("other")).await;
+    point_policy_at(&env, NEW).await;
+
+    let output = env.run("verify wiki").await;
+    assert_eq!(output.assert_has("former repository nas").code, 1);
+    assert_eq!(env.findings("").await, [""; 0]);
+
+    env.ok(&output.command("backup")).await;
+    env.ok("verify wiki").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn populator_leaves_no_volume_empty_while_a_former_repository_is_being_listed() {
     let env = TestEnv::protected().await;
     connect(&env, NEW, bucket("other")).await;
@@ -301,6 +315,16 @@ async fn unreachable_backup_is_not_good_until_its_storage_is_connected_again() {
         env.advance("2m").await;
         assert!(env.files("data").contains_key("v1"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn storage_that_looks_empty_is_inspected_before_any_snapshot_is_removed() {
+    let env = TestEnv::protected().await;
+    connect(&env, NAS, bucket("mistyped")).await;
+
+    let report = env.run("doctor").await;
+    let (_, commands) = report.text.split_once("$ ").unwrap();
+    assert!(commands.starts_with("kubectl describe repository"), "{report}");
 }
 
 #[tokio::test(start_paused = true)]

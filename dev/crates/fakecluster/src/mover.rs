@@ -78,6 +78,8 @@ pub enum Fault {
     Fail(FailureClass, &'static str),
     /// A restore fails, and leaves the volume half restored.
     FailWhileWriting(FailureClass),
+    /// The storage lists no backups, although it has them.
+    EmptyListing,
     /// The mover does its work, and this merge patch changes its [`Outcome`].
     Report(Value),
 }
@@ -216,6 +218,7 @@ impl Mover<'_> {
                 json!({ "created": is_new, "snapshots": backups.len(), "fingerprint": "f" }),
             ),
             Operation::Probe => success("probed", json!({ "fingerprint": "f" })),
+            Operation::List { .. } if matches!(self.fault, Some(Fault::EmptyListing)) => self.list(&[]),
             Operation::List { .. } => self.list(backups),
             Operation::Backup { items } => self.back_up(backups, &items[0]),
             Operation::Resolve { wanted } => self.look_up(backups, wanted),

@@ -302,6 +302,14 @@ fn deleting_snapshots_is_advised_only_if_it_makes_room() {
 }
 
 #[test]
+fn deleted_backup_is_explained_before_any_advice_to_delete_more() {
+    let advice = report(&cluster(), Some("tenant-a")).namespaces.remove(0).advice;
+
+    assert!(advice[0].contains("until two listings"), "{advice:?}");
+    assert!(advice[1].contains("kubectl annotate backupstore"), "{advice:?}");
+}
+
+#[test]
 fn deleted_run_of_an_undeclared_driver_names_strategy_kinds() {
     let mut stuck = json!(artifact(
         "job-1",
