@@ -17,7 +17,9 @@ use holdfast_protocol::{JOB_SPEC_ANNOTATION, PROGRESS_DEADLINE, TEST_CONNECT_DEL
 use k8s_openapi::api::batch::v1::{
     Job, JobSpec, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
-use k8s_openapi::api::core::v1::{Container, EnvVar, PersistentVolumeClaim, PodTemplateSpec, Volume};
+use k8s_openapi::api::core::v1::{
+    Container, EnvVar, PersistentVolumeClaim, PodTemplateSpec, SecretKeySelector, Volume,
+};
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
 
@@ -47,8 +49,8 @@ pub struct Mover {
     pub target: Option<String>,
     /// A volume source to mount in place of `target`, for a test restore.
     pub scratch: Option<Box<Volume>>,
-    /// PVCs to mount read-only, each with its mount path.
-    pub(crate) sources: Vec<(String, String)>,
+    /// PVCs to mount read-only.
+    pub(crate) sources: Vec<pod::Source>,
     /// Whether the kubelet may apply the pod's fsGroup to `sources`. Only for temporary copies.
     pub(crate) fs_group_changes_sources: bool,
     /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
@@ -349,7 +351,7 @@ impl Mover {
         let mut document = self.document.clone();
         document.repository.cache = self.cache().map(cache_volume::sizes);
         document.repository.user = privileged::repository_user(self).and_then(|uid| uid.try_into().ok());
-        document.repository.password_key = self.password().1.to_owned();
+        document.repository.password_key = self.password().key;
         let text = serde_json::to_string(&document)?;
         if text.len() > WORK_LIMIT {
             return Err(BuildError::TooLarge(text.len()));
@@ -366,11 +368,19 @@ impl Mover {
     }
 
     /// The name and key of the Secret that holds the repository password.
-    pub(crate) fn password(&self) -> (String, &str) {
+    pub(crate) fn password(&self) -> SecretKeySelector {
         let original = &self.repository.spec.encryption.password_secret_ref;
         match self.projected_secret() {
-            Some(name) => (name, names::PASSWORD_KEY),
-            None => (original.name.clone(), &original.key),
+            Some(name) => SecretKeySelector {
+                name,
+                key: names::PASSWORD_KEY.to_owned(),
+                optional: None,
+            },
+            None => SecretKeySelector {
+                name: original.name.clone(),
+                key: original.key.clone(),
+                optional: None,
+            },
         }
     }
 
@@ -421,13 +431,16 @@ pub(crate) mod tests {
         mover.document.cluster = "c".into();
         mover.container.image = Some("mover".into());
         mover.container.image_pull_policy = Some("IfNotPresent".into());
-        mover.sources.push(("data".into(), format!("{SOURCE_DIR}/data")));
+        mover.sources.push(pod::Source {
+            pvc: "data".into(),
+            path: format!("{SOURCE_DIR}/data"),
+        });
         mover.configure(Some(&serde_json::from_value(spec).unwrap()), None, Some(60));
         mover
     }
 
     fn storage(backend: Value) -> (Value, Value) {
-        let Mount(volume, mount) =
+        let Mount { volume, mount } =
             backend::mount(mover(backend, json!({})).repository.storage(), None).unwrap();
         (json!(volume), json!(mount))
     }

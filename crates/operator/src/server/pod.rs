@@ -44,10 +44,13 @@ pub async fn template(
         let username = login.username_key.as_deref().unwrap_or("username");
         let password = login.password_key.as_deref().unwrap_or("password");
         versions += &require_secret(ctx, namespace, &login.name, &[username, password]).await?;
-        let items = [(username, "username"), (password, "password")];
+        let items = vec![
+            jobs::pod::key_to_path(username, "username"),
+            jobs::pod::key_to_path(password, "password"),
+        ];
         mover
             .extra_mounts
-            .push(Mount::secret("login", LOGIN_DIR, &login.name, &items));
+            .push(Mount::secret("login", LOGIN_DIR, &login.name, items));
     }
     let mut template = jobs::pod_template(ctx, &mover).await?;
     let metadata = template.metadata.get_or_insert_default();

@@ -8,7 +8,7 @@ use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
 use crate::jobs::owner::controller_reference;
-use crate::jobs::pod::colocation;
+use crate::jobs::pod::{Source, colocation};
 use crate::jobs::volumes::staging;
 use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked, managed_metadata};
 use holdfast_api::names;
@@ -100,9 +100,10 @@ pub(in crate::jobs) async fn prepare(
     let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
     mover.startup_seconds = Some(seconds.saturating_add(extra).min(MAX_STARTUP_SECONDS));
     mover.fs_group_changes_sources = !copy.read_only;
-    mover
-        .sources
-        .push((name, holdfast_protocol::source_dir(&ctx.cluster)));
+    mover.sources.push(Source {
+        pvc: name,
+        path: holdfast_protocol::source_dir(&ctx.cluster),
+    });
     Ok(())
 }
 

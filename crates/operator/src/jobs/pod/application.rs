@@ -52,7 +52,7 @@ impl Template {
             .find(|(name, set)| is_from_claim_template(pvc, name, set));
         if let Some(replica) = claim_template.and_then(|(name, _)| pvc.strip_prefix(name.as_str())) {
             for (name, _) in &self.claims {
-                let mut volume = super::pvc(&format!("{name}{replica}"), None);
+                let mut volume = super::pvc(&format!("{name}{replica}"));
                 volume.name.clone_from(name);
                 pod.spec
                     .get_or_insert_default()

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{
 /// Returns the volume with the data or the credentials. `secret` replaces the name of the backend's Secret.
 pub fn mount(storage: Storage<'_>, secret: Option<&str>) -> Result<Mount, BuildError> {
     let volume = match storage.location().ok_or(BuildError::InvalidBackend)? {
-        Location::Pvc(name) => pod::pvc(name, None),
+        Location::Pvc(name) => pod::pvc(name),
         Location::Nfs(NfsVolume { server, path }) => Volume {
             nfs: Some(NFSVolumeSource {
                 server: server.clone(),
@@ -43,7 +43,7 @@ fn credentials(storage: Storage<'_>, name: Option<&str>) -> Vec<VolumeProjection
         let projection = |keys: &[&str], optional| VolumeProjection {
             secret: Some(SecretProjection {
                 name: name.unwrap_or(&secret.reference.name).to_owned(),
-                items: pod::files(keys.iter().map(|key| (*key, *key))),
+                items: Some(keys.iter().map(|key| pod::key_to_path(key, key)).collect()),
                 optional,
             }),
             ..VolumeProjection::default()
@@ -62,7 +62,7 @@ fn credentials(storage: Storage<'_>, name: Option<&str>) -> Vec<VolumeProjection
     sources.extend(storage.ca_bundle().map(|ca| VolumeProjection {
         config_map: Some(ConfigMapProjection {
             name: ca.config_map_name.clone(),
-            items: pod::files([(ca.key.as_str(), BACKEND_CA)]),
+            items: Some(vec![pod::key_to_path(&ca.key, BACKEND_CA)]),
             optional: None,
         }),
         ..VolumeProjection::default()
@@ -76,9 +76,9 @@ pub fn second_storage(
     name: &str,
     path: &str,
 ) -> Result<(BackendAccess, Mount), BuildError> {
-    let Mount(volume, original) = mount(storage, None)?;
-    let mut moved = Mount::new(name, path, volume);
-    moved.1.read_only = original.read_only;
+    let original = mount(storage, None)?;
+    let mut moved = Mount::new(name, path, original.volume);
+    moved.mount.read_only = original.mount.read_only;
     Ok((backend_access(storage, path), moved))
 }
 

@@ -36,68 +36,85 @@ const SECRET_MODE: Option<i32> = Some(0o444);
 
 /// A pod volume and where the mover sees it.
 #[derive(Debug, Clone)]
-pub struct Mount(pub(crate) Volume, pub(crate) VolumeMount);
+pub struct Mount {
+    pub(crate) volume: Volume,
+    pub(crate) mount: VolumeMount,
+}
 
 impl Mount {
     /// Names the volume `source` and mounts it at `path`.
     #[must_use]
-    pub fn new(name: &str, path: &str, mut source: Volume) -> Self {
-        let mut mount = VolumeMount::default();
-        (source.name, mount.name, mount.mount_path) = (name.into(), name.into(), path.into());
-        Self(source, mount)
+    pub fn new(name: &str, path: &str, source: Volume) -> Self {
+        Self {
+            volume: Volume {
+                name: name.into(),
+                ..source
+            },
+            mount: VolumeMount {
+                name: name.into(),
+                mount_path: path.into(),
+                ..VolumeMount::default()
+            },
+        }
     }
 
-    /// Makes the mount read-only.
+    /// Makes the container's mount read-only. The node may still mount the volume writable.
     #[must_use]
     pub fn read_only(mut self) -> Self {
-        self.1.read_only = Some(true);
+        self.mount.read_only = Some(true);
         self
     }
 
-    /// Mounts some keys of a Secret read-only. Each item is a key and its file name.
+    /// Mounts some keys of a Secret read-only.
     #[must_use]
-    pub fn secret(name: &str, path: &str, secret: &str, items: &[(&str, &str)]) -> Self {
-        let secret = Some(SecretVolumeSource {
-            secret_name: Some(secret.to_owned()),
-            default_mode: SECRET_MODE,
-            items: files(items.iter().copied()),
-            optional: None,
-        });
-        Self::new(
-            name,
-            path,
-            Volume {
-                secret,
-                ..Volume::default()
-            },
-        )
-        .read_only()
+    pub fn secret(name: &str, path: &str, secret: &str, items: Vec<KeyToPath>) -> Self {
+        let volume = Volume {
+            secret: Some(SecretVolumeSource {
+                secret_name: Some(secret.to_owned()),
+                default_mode: SECRET_MODE,
+                items: Some(items),
+                optional: None,
+            }),
+            ..Volume::default()
+        };
+        Self::new(name, path, volume).read_only()
     }
 
     pub(crate) fn projected(name: &str, path: &str, sources: Vec<VolumeProjection>) -> Self {
-        let mut volume = Volume::default();
-        let projected: &mut ProjectedVolumeSource = volume.projected.get_or_insert_default();
-        (projected.default_mode, projected.sources) = (SECRET_MODE, Some(sources));
+        let volume = Volume {
+            projected: Some(ProjectedVolumeSource {
+                default_mode: SECRET_MODE,
+                sources: Some(sources),
+            }),
+            ..Volume::default()
+        };
         Self::new(name, path, volume).read_only()
     }
 }
 
-/// Maps each key to its file name.
-pub(crate) fn files<'a>(items: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Vec<KeyToPath>> {
-    let item = |(key, path): (&str, &str)| KeyToPath {
+/// A PVC that a backup reads.
+#[derive(Debug, Clone)]
+pub(crate) struct Source {
+    pub pvc: String,
+    /// The mount path in the container.
+    pub path: String,
+}
+
+/// Projects a key of a Secret or ConfigMap to the file `path`.
+pub(crate) fn key_to_path(key: &str, path: &str) -> KeyToPath {
+    KeyToPath {
         key: key.into(),
         path: path.into(),
         mode: None,
-    };
-    Some(items.into_iter().map(item).collect())
+    }
 }
 
-pub(crate) fn pvc(name: &str, read_only: Option<bool>) -> Volume {
-    let claim_name = name.to_owned();
+/// A volume without a name that refers to a PVC.
+pub(crate) fn pvc(name: &str) -> Volume {
     Volume {
         persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-            claim_name,
-            read_only,
+            claim_name: name.to_owned(),
+            read_only: None,
         }),
         ..Volume::default()
     }
@@ -108,46 +125,69 @@ pub(crate) fn pvc(name: &str, read_only: Option<bool>) -> Volume {
 struct Groups {
     fs_group: Option<i64>,
     change_policy: Option<String>,
-    /// An addition to the supplemental groups.
-    supplemental: Option<i64>,
+    /// Additions to the supplemental groups.
+    supplemental: Vec<i64>,
     /// Whether the repository's PVC is read-only, so that the kubelet skips it.
     skips_repository: bool,
 }
 
 impl Groups {
     fn of(mover: &Mover) -> Self {
-        let configured = |settings: &MoverDefaults| {
-            let pod = settings.pod_security_context.clone().unwrap_or_default();
-            (
-                pod.fs_group,
-                pod.fs_group_change_policy.or(Some("OnRootMismatch".into())),
-            )
-        };
-        let (configured_group, configured_policy) = configured(&mover.settings);
-        let (of_repository, repository_policy) = configured(&mover.repository.mover_defaults());
-        let of_repository = of_repository.unwrap_or(MOVER_UID);
         // Root needs no group, and `restore::write::user` has chosen the groups of a Job with a target.
         let restores = mover.target.is_some();
-        let fs_group = configured_group.or((!mover.privileged && !restores).then_some(MOVER_UID));
+        let default_group = (!mover.privileged && !restores).then_some(MOVER_UID);
+        let configured = FsGroupSettings::of(&mover.settings);
+        let fs_group = configured.group.or(default_group);
+
         let mut groups = Self {
             fs_group,
-            change_policy: fs_group.and(configured_policy),
-            supplemental: None,
+            change_policy: fs_group.and(Some(configured.change_policy)),
+            supplemental: Vec::new(),
             skips_repository: restores,
         };
-        let on_pvc = mover.repository.storage().pvc_name().is_some();
-        if on_pvc && !restores && fs_group.is_some_and(|group| group != of_repository) {
-            match mover.profile.mount {
-                Access::ReadOnly => {
-                    (groups.skips_repository, groups.supplemental) = (true, Some(of_repository))
-                }
-                Access::ReadWrite => {
-                    groups.supplemental = groups.fs_group.replace(of_repository);
-                    groups.change_policy = repository_policy;
-                }
-            }
+        if mover.repository.storage().pvc_name().is_some() && !restores {
+            groups.keep_repository_group(mover);
         }
         groups
+    }
+
+    /// Keeps the kubelet from giving the repository's PVC another group than its own.
+    fn keep_repository_group(&mut self, mover: &Mover) {
+        let repository = FsGroupSettings::of(&mover.repository.mover_defaults());
+        let repository_group = repository.group.unwrap_or(MOVER_UID);
+        let Some(other_group) = self.fs_group.filter(|group| *group != repository_group) else {
+            return;
+        };
+
+        match mover.profile.mount {
+            Access::ReadOnly => {
+                self.skips_repository = true;
+                self.supplemental.push(repository_group);
+            }
+            Access::ReadWrite => {
+                self.fs_group = Some(repository_group);
+                self.change_policy = Some(repository.change_policy);
+                self.supplemental.push(other_group);
+            }
+        }
+    }
+}
+
+/// The `fsGroup` and `fsGroupChangePolicy` of pod settings.
+struct FsGroupSettings {
+    group: Option<i64>,
+    change_policy: String,
+}
+
+impl FsGroupSettings {
+    fn of(settings: &MoverDefaults) -> Self {
+        let pod = settings.pod_security_context.clone().unwrap_or_default();
+        Self {
+            group: pod.fs_group,
+            change_policy: pod
+                .fs_group_change_policy
+                .unwrap_or_else(|| "OnRootMismatch".into()),
+        }
     }
 }
 
@@ -159,16 +199,15 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         mover.extra_mounts.clone(),
     ]
     .concat();
-    let (volumes, mounts): (Vec<_>, _) = all
-        .into_iter()
-        .map(|Mount(volume, mount)| (volume, mount))
-        .unzip();
+    let volumes = all.iter().map(|entry| entry.volume.clone()).collect();
+    let mounts = all.into_iter().map(|entry| entry.mount).collect();
+
     let MoverDefaults {
         resources,
         node_selector,
         tolerations,
         affinity,
-        // Read by `security_contexts`.
+        // Read by `pod_security_context` and `container_security_context`.
         security_context: _,
         pod_security_context: _,
         // Read by `Mover`, `cache_volume`, `colocation`, `backend` and the verification controller.
@@ -180,12 +219,15 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         source_colocation: _,
         throttle: _,
     } = mover.settings.clone();
-    let (mut pod_context, mut context) = security_contexts(&mover.settings, groups);
+
+    let mut pod_context = pod_security_context(&mover.settings, groups);
+    let mut context = container_security_context(&mover.settings);
     if mover.privileged {
         privileged::elevate(mover, &mut context);
     } else if mover.openshift {
         openshift::omit_ids(mover, &mut pod_context, &mut context);
     }
+
     let mut container = Container {
         name: "mover".into(),
         termination_message_policy: Some("File".into()),
@@ -202,6 +244,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     if mover.block {
         crate::jobs::volumes::block::attach(&mut container, &mut pod_context);
     }
+
     let pull_secrets = mover.pull_secrets.iter().cloned();
     let pull_secrets: Vec<_> = pull_secrets.map(|name| LocalObjectReference { name }).collect();
     Ok(PodSpec {
@@ -264,8 +307,8 @@ fn quantities(amounts: &BTreeMap<String, IntOrString>) -> BTreeMap<String, Quant
         .collect()
 }
 
-/// Merges the configured security contexts into hardened ones. Only [`privileged::elevate`] lifts `runAsNonRoot`.
-fn security_contexts(settings: &MoverDefaults, groups: Groups) -> (PodSecurityContext, SecurityContext) {
+/// Merges the configured pod security context into a hardened one. Only [`privileged::elevate`] lifts `runAsNonRoot`.
+fn pod_security_context(settings: &MoverDefaults, groups: Groups) -> PodSecurityContext {
     let mut pod = PodSecurityContext {
         run_as_user: Some(MOVER_UID),
         run_as_group: Some(MOVER_UID),
@@ -277,11 +320,16 @@ fn security_contexts(settings: &MoverDefaults, groups: Groups) -> (PodSecurityCo
     };
     pod.merge_from(settings.pod_security_context.clone().unwrap_or_default());
     pod.run_as_non_root = Some(true);
-    (pod.fs_group, pod.fs_group_change_policy) = (groups.fs_group, groups.change_policy);
-    if let Some(group) = groups.supplemental {
+    pod.fs_group = groups.fs_group;
+    pod.fs_group_change_policy = groups.change_policy;
+    for group in groups.supplemental {
         pod.supplemental_groups.get_or_insert_default().push(group);
     }
+    pod
+}
 
+/// Merges the configured container security context into a hardened one.
+fn container_security_context(settings: &MoverDefaults) -> SecurityContext {
     let mut container = settings.security_context.clone().unwrap_or_default();
     container.run_as_non_root = None;
     container.read_only_root_filesystem.get_or_insert(true);
@@ -292,14 +340,14 @@ fn security_contexts(settings: &MoverDefaults, groups: Groups) -> (PodSecurityCo
         add: container.capabilities.and_then(|configured| configured.add),
         drop: Some(vec!["ALL".into()]),
     });
-    (pod, container)
+    container
 }
 
 /// The input, password, token, temporary directory and cache.
 fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
     let (work_dir, work_file) = WORK_PATH.rsplit_once('/').unwrap_or_default();
     let (token_dir, token_file) = TOKEN_PATH.rsplit_once('/').unwrap_or_default();
-    let (secret, key) = mover.password();
+
     let input = DownwardAPIVolumeFile {
         path: work_file.into(),
         field_ref: Some(ObjectFieldSelector {
@@ -315,6 +363,7 @@ fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
         }),
         ..Volume::default()
     };
+
     let token = VolumeProjection {
         service_account_token: Some(ServiceAccountTokenProjection {
             audience: Some(TOKEN_AUDIENCE.into()),
@@ -323,9 +372,13 @@ fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
         }),
         ..VolumeProjection::default()
     };
+
+    let password = mover.password();
+    let password_file = key_to_path(&password.key, &password.key);
+
     let mut mounts = vec![
         Mount::new("work", work_dir, work).read_only(),
-        Mount::secret("secret", SECRET_DIR, &secret, &[(key, key)]),
+        Mount::secret("secret", SECRET_DIR, &password.name, vec![password_file]),
         Mount::projected(TOKEN_VOLUME, token_dir, vec![token]),
         Mount::new("tmp", "/tmp", cache_volume::empty_dir(None)),
     ];
@@ -340,16 +393,20 @@ fn data_mounts(mover: &Mover, groups: &Groups) -> Result<Vec<Mount>, BuildError>
     if mover.profile.mount == Access::ReadOnly {
         repository = repository.read_only();
     }
-    if let Some(claim) = &mut repository.0.persistent_volume_claim {
+    if let Some(claim) = &mut repository.volume.persistent_volume_claim {
         claim.read_only = groups.skips_repository.then_some(true);
     }
     let mut mounts = vec![repository];
-    for (n, (name, path)) in mover.sources.iter().enumerate() {
+
+    for (n, source) in mover.sources.iter().enumerate() {
         // Unless the volume is read-only too, the kubelet applies the pod's fsGroup to every file.
-        let volume = pvc(name, Some(!mover.fs_group_changes_sources));
-        mounts.push(Mount::new(&format!("source-{n}"), path, volume).read_only());
+        let mut volume = pvc(&source.pvc);
+        volume.persistent_volume_claim.get_or_insert_default().read_only =
+            Some(!mover.fs_group_changes_sources);
+        mounts.push(Mount::new(&format!("source-{n}"), &source.path, volume).read_only());
     }
-    let target = mover.target.as_ref().map(|name| pvc(name, None));
+
+    let target = mover.target.as_deref().map(pvc);
     if let Some(volume) = target.or_else(|| mover.scratch.as_deref().cloned()) {
         // kopia needs a writable parent directory.
         let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();

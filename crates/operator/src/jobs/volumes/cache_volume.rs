@@ -117,7 +117,7 @@ pub(super) fn pvc_name(mover: &Mover) -> Option<String> {
 
 /// Returns the mover's persistent cache PVC, or else an ephemeral volume.
 pub(crate) fn pod_volume(mover: &Mover, cache: &MoverCache) -> Volume {
-    pvc_name(mover).map_or_else(|| volume(cache), |name| crate::jobs::pod::pvc(&name, None))
+    pvc_name(mover).map_or_else(|| volume(cache), |name| crate::jobs::pod::pvc(&name))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::credentials::prerequisites::require_pvc;
 use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
-use crate::jobs::pod::colocation;
+use crate::jobs::pod::{Source, colocation};
 use crate::jobs::{Mover, Owner, StartError, Workloads, blocked};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::restore::{Restore, RestorePhase};
@@ -131,7 +131,10 @@ impl BackupVolume {
                 staging::name(&mover.owner)
             }
         };
-        mover.sources.push((pvc, source_dir(&ctx.cluster)));
+        mover.sources.push(Source {
+            pvc,
+            path: source_dir(&ctx.cluster),
+        });
         Ok(())
     }
 
