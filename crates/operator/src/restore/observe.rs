@@ -1,4 +1,18 @@
 //! Gathers the source, PVCs, Jobs and pods of a Restore, reading only what its current stage needs.
+//!
+//! Later facts depend on earlier ones, so they are gathered in this order:
+//!
+//! | Step | Facts | Depends on |
+//! |---|---|---|
+//! | 1 | The target PVCs, and a repository that is stored there | The spec |
+//! | 2 | The current Job | 1: a populator's Job is named after its PVC |
+//! | 3 | The source, while no snapshot is selected | 1 |
+//! | 4 | The repository, if a Job has to be created | 2 and 3 |
+//! | 5 | The namespace of the Jobs, and the prime PVC there | The Job of 2, or else the repository of 4 |
+//! | 6 | The pods that may still use the volume | 2 and 5 |
+//! | 7 | The obsolete Jobs | 5: the owner of the prime PVC stays |
+//!
+//! A Restore that is finished or has no PVC to populate skips steps 2 to 6. An invalid one takes only step 7.
 
 use super::destination::{Target, prime};
 use super::facts::{RestoreFacts, SourceLookup};
@@ -6,6 +20,7 @@ use super::select::{access, source};
 use super::stage::Stage;
 use super::write::request;
 use super::{job, pvcs};
+use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
 use crate::jobs::driver::completion::{as_unfinished, is_completing};
@@ -27,6 +42,7 @@ pub async fn observe(ctx: &Context, restore: Arc<Restore>) -> Result<RestoreFact
     if facts.stage() == Stage::Unknown {
         return Ok(facts);
     }
+
     if facts.spec_errors.is_empty() {
         target.observe_pvcs(ctx, &mut facts).await?;
         let awaits_pvc = target.repeats() && facts.populating_uid().is_none();
@@ -34,6 +50,7 @@ pub async fn observe(ctx: &Context, restore: Arc<Restore>) -> Result<RestoreFact
             Box::pin(observe_progress(ctx, &mut facts, target)).await?;
         }
     }
+
     for job in Owner::of(&*restore).jobs(ctx) {
         if is_obsolete(ctx, &facts, &job).await? {
             facts.obsolete_jobs.push(job);
@@ -42,48 +59,81 @@ pub async fn observe(ctx: &Context, restore: Arc<Restore>) -> Result<RestoreFact
     Ok(facts)
 }
 
+/// Gathers the facts of an unfinished Restore whose PVCs are known.
 async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Target<'_>) -> Result<(), Error> {
-    if let Some(pvc) = target.pvc_name(facts) {
-        let is_on_target = |view: &RepositoryView| pvcs::stores_repository(view, facts.namespace(), pvc);
-        let stored = ctx.cache.repositories_matching(is_on_target);
-        facts.stored_repository = stored.first().map(|view| view.key.clone());
+    facts.stored_repository = repository_on_target(ctx, facts, target);
+
+    observe_job(ctx, facts).await?;
+
+    if facts.stage() == Stage::Selecting {
+        facts.source = Some(source::observe(ctx, facts).await?);
     }
+
+    let writes = facts.stage().snapshot_to_write().is_some();
+    let needs_lookup = matches!(facts.source, Some(SourceLookup::Query(_)));
+    if facts.job.is_none() && (writes || needs_lookup) {
+        observe_repository(ctx, facts).await?;
+        facts.quota_refusal = quota_refusal(ctx, facts);
+    }
+
+    facts.central = central_namespace(ctx, facts);
+    if let Some(prime) = facts.recorded_prime() {
+        facts.prime_pvc = pvcs::get(ctx, facts.job_namespace(), prime).await?;
+    }
+
+    if writes {
+        observe_volume_users(ctx, facts, target).await?;
+    }
+    Ok(())
+}
+
+fn repository_on_target(ctx: &Context, facts: &RestoreFacts, target: Target<'_>) -> Option<RepositoryKey> {
+    let pvc = target.pvc_name(facts)?;
+    let stored = ctx
+        .cache
+        .repositories_matching(|view| pvcs::stores_repository(view, facts.namespace(), pvc));
+    stored.first().map(|view| view.key.clone())
+}
+
+/// Sets `job` and `requeue`.
+async fn observe_job(ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Error> {
     let owner = Owner::of(&*facts.restore);
     facts.job = owner.find(ctx, None, Some(&job::name(facts))).await?;
     if let Some(job) = &facts.job {
         facts.requeue = Box::pin(Requeue::of(ctx, job)).await?;
     }
-    if facts.stage() == Stage::Selecting {
-        facts.source = Some(source::observe(ctx, facts).await?);
+    Ok(())
+}
+
+/// Why the backup quota would refuse the safety backups that a dry run checks.
+fn quota_refusal(ctx: &Context, facts: &RestoreFacts) -> Option<String> {
+    if !facts.restore.spec.dry_run {
+        return None;
     }
-    let writes = facts.stage().snapshot_to_write().is_some();
-    if facts.job.is_none() && (writes || matches!(facts.source, Some(SourceLookup::Query(_)))) {
-        observe_repository(ctx, facts).await?;
-        if facts.restore.spec.dry_run
-            && let Some(policies) = facts.restore.annotations().get(names::SAFETY_BACKUP)
-        {
-            facts.quota_refusal =
-                repository_state::usage::safety_backup_refusal(ctx, facts.namespace(), policies);
-        }
+    let policies = facts.restore.annotations().get(names::SAFETY_BACKUP)?;
+    repository_state::usage::safety_backup_refusal(ctx, facts.namespace(), policies)
+}
+
+/// Sets `conflicting_pod`, and `interruption` or `previous_pod`. Marks `job` as unfinished while it holds the volume.
+async fn observe_volume_users(
+    ctx: &Context,
+    facts: &mut RestoreFacts,
+    target: Target<'_>,
+) -> Result<(), Error> {
+    if let Some(unfinished) = facts.job.as_ref().and_then(as_unfinished)
+        && needs_complete_job(ctx, facts).await?
+    {
+        facts.job = Some(unfinished);
     }
-    facts.central = central_namespace(ctx, facts);
-    if let Some(prime) = facts.recorded_prime() {
-        facts.prime_pvc = pvcs::get(ctx, facts.job_namespace(), prime).await?;
-    }
-    if writes {
-        if let Some(unfinished) = facts.job.as_ref().and_then(as_unfinished)
-            && needs_complete_job(ctx, facts).await?
-        {
-            facts.job = Some(unfinished);
-        }
-        facts.conflicting_pod = target.conflicting_pod(ctx, facts).await?;
-        if let Some(job) = &facts.job {
-            facts.interruption = interruption::observe(ctx, job).await?;
-        } else if facts.has_had_job() {
-            let namespace = facts.job_namespace();
-            facts.previous_pod =
-                interruption::unfinished_pod(ctx, &owner, namespace, names::OP_RESTORE).await?;
-        }
+
+    facts.conflicting_pod = target.conflicting_pod(ctx, facts).await?;
+
+    if let Some(job) = &facts.job {
+        facts.interruption = interruption::observe(ctx, job).await?;
+    } else if facts.has_had_job() {
+        let owner = Owner::of(&*facts.restore);
+        let namespace = facts.job_namespace();
+        facts.previous_pod = interruption::unfinished_pod(ctx, &owner, namespace, names::OP_RESTORE).await?;
     }
     Ok(())
 }
@@ -103,6 +153,7 @@ async fn needs_complete_job(ctx: &Context, facts: &RestoreFacts) -> Result<bool,
     }
 }
 
+/// Sets `repository`, `project_credentials` and `owning_namespace`.
 async fn observe_repository(ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Error> {
     let repository = match usable_repository(ctx, facts).await {
         Ok(view) => Ok(view),
