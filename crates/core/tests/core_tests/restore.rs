@@ -113,6 +113,32 @@ fn volumes_get_one_run_that_has_every_pvc_of_its_time() {
 }
 
 #[test]
+fn incomplete_run_is_passed_over_only_for_a_run_that_has_more() {
+    // The policy gains `web` and `pending` after its first run. Only the third run backs up `web`.
+    let backups = [
+        ("db", "1", 10),
+        ("db", "2", 20),
+        ("db", "3", 30),
+        ("web", "3", 30),
+        ("db", "4", 40),
+    ]
+    .map(|(volume, run, start)| Backup {
+        item: (),
+        id: run,
+        volume,
+        repository: None,
+        run: Some(run),
+        start: at(start),
+        policy_pvcs: Some(if run == "1" { 1 } else { 3 }),
+    });
+
+    for (as_of, expected) in [(10, "1"), (20, "2"), (30, "3"), (40, "3")] {
+        let chosen = choose(&backups, &["db", "web", "pending"], Some(at(as_of)), 0).unwrap();
+        assert_eq!(chosen[0].backup.run, Some(expected), "as of {as_of}");
+    }
+}
+
+#[test]
 fn other_cluster_snapshots_are_only_a_fallback() {
     let theirs = candidate("t", "/pvc/a", 90, Some("there"));
     let has_local = candidate("o", "/pvc/a", 10, Some("here"));

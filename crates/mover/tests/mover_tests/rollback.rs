@@ -1,6 +1,8 @@
 //! Tests that a rollback writes only what differs, and that neither it nor its undo loses a file. The volume is the
 //! fixture's directory `source`.
 
+mod cost;
+mod limits;
 mod properties;
 
 use crate::bucket::Bucket;
@@ -14,7 +16,7 @@ use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem};
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, chown};
 use std::path::Path;
 
 on_both_engines! {
@@ -227,32 +229,6 @@ fn unchanged_files_get_the_owner_and_the_acl_that_a_full_restore_gives_them() {
         &mut [0_u8; 100][..],
     )
     .unwrap();
-}
-
-#[test]
-fn restic_rollback_downloads_no_unchanged_file() {
-    const FILE_BYTES: usize = 300_000;
-    let mut bucket = Bucket::new(EngineKind::Restic);
-    let downloaded = bucket.count_downloaded_bytes();
-    let fixture = &bucket.fixture;
-    let path = |name: &str| fixture.path("source").join(name);
-    fs::create_dir_all(path("")).unwrap();
-    fs::write(path("changed"), "a").unwrap();
-    for name in ["linked", "plain", "read-only"] {
-        fs::write(path(name), random_bytes(FILE_BYTES)).unwrap();
-    }
-    fs::hard_link(path("linked"), path("second-name")).unwrap();
-    fs::set_permissions(path("read-only"), fs::Permissions::from_mode(0o444)).unwrap();
-    let chosen = bucket.run(backup(fixture, "first")).taken().remove(0);
-    edit_in_place(&path("changed"), b'x').unwrap();
-    let safety = bucket.run(safety_backup(fixture, &chosen)).taken().remove(0);
-
-    let before = downloaded();
-    bucket.run(restore(fixture, &chosen, &safety));
-    let bytes = downloaded() - before;
-    assert!(bytes < FILE_BYTES, "{bytes}");
-    assert_eq!(first_byte(fixture, "source/changed"), 'a');
-    assert_eq!(path("linked").metadata().unwrap().nlink(), 2);
 }
 
 fn rollback_of_one_file_downloads_a_small_part_of_the_volume(engine: EngineKind) {

@@ -480,11 +480,14 @@ fn message_distinguishes_unrestored_from_unverified_metadata() {
         status["notRestored"] = not_restored;
         summary(&facts(json!({}), status))
     };
-    let none = json!({ "owners": 0, "modes": 0, "times": 0, "xattrs": 0, "specialFiles": 0 });
-    assert!(message_for(none.clone()).ends_with("B)."));
-    let mut some = none;
-    some["owners"] = json!(3);
-    assert!(message_for(some).contains("3 file attributes or special files were not restored"));
+    assert!(message_for(json!({})).ends_with("B)."));
+
+    let sub_path = json!({ "times": 1, "examples": ["data: modification time"] });
+    assert!(message_for(sub_path).ends_with("B)."));
+
+    let owners = json!({ "owners": 3, "times": 1, "examples": ["key: owner 7:7"] });
+    let expected = "3 file attributes or special files were not restored (first: key: owner 7:7)";
+    assert!(message_for(owners).contains(expected));
     assert!(message_for(Value::Null).contains("were not verified"));
 }
 

@@ -33,6 +33,23 @@ async fn two_pvcs() -> TestEnv {
     env
 }
 
+/// The StatefulSet `db` has two replicas, whose only backups are two hours old.
+async fn protected_stateful_set() -> TestEnv {
+    let env = TestEnv::protected().await;
+    let mut spec = env.get("deployments/wiki")["spec"].take();
+    spec["selector"]["matchLabels"]["app"] = json!("db");
+    spec["template"]["metadata"]["labels"]["app"] = json!("db");
+    spec["template"]["spec"]["volumes"] = json!([]);
+    let claim =
+        json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } });
+    spec["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data" }, "spec": claim }]);
+    env.put("statefulsets/db", json!({ "spec": spec }));
+    env.settle().await;
+    env.ok("protect statefulset/db --schedule @yearly").await;
+    env.advance("2h").await;
+    env
+}
+
 fn contents(env: &TestEnv) -> String {
     env.files("data").into_keys().collect()
 }
@@ -545,18 +562,7 @@ async fn interrupted_rollback_is_finished_with_its_own_backups_and_not_with_newe
 
 #[tokio::test(start_paused = true)]
 async fn replica_that_was_added_after_the_backup_is_named_and_keeps_its_data() {
-    let env = TestEnv::protected().await;
-    let mut spec = env.get("deployments/wiki")["spec"].take();
-    spec["selector"]["matchLabels"]["app"] = json!("db");
-    spec["template"]["metadata"]["labels"]["app"] = json!("db");
-    spec["template"]["spec"]["volumes"] = json!([]);
-    let claim =
-        json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } });
-    spec["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data" }, "spec": claim }]);
-    env.put("statefulsets/db", json!({ "spec": spec }));
-    env.settle().await;
-    env.ok("protect statefulset/db --schedule @yearly").await;
-    env.advance("2h").await;
+    let env = protected_stateful_set().await;
     env.put("statefulsets/db", json!({ "spec": { "replicas": 3 } }));
     env.settle().await;
     let pvcs = ["data-db-0", "data-db-1", "data-db-2"];
@@ -576,6 +582,57 @@ async fn replica_that_was_added_after_the_backup_is_named_and_keeps_its_data() {
         pvcs.map(|pvc| env.files(pvc).contains_key("new")),
         [false, false, true]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_stays_pending_does_not_hold_the_others_back() {
+    let env = protected_stateful_set().await;
+    let first_run = env.names("snapshots");
+    let labels = env.get("persistentvolumeclaims/data-db-0")["metadata"]["labels"].take();
+    let spec = json!({
+        "storageClassName": "absent", "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } },
+    });
+    env.put(
+        "persistentvolumeclaims/data-db-2",
+        json!({ "metadata": { "labels": labels }, "spec": spec }),
+    );
+    env.settle().await;
+    for version in ["second", "third"] {
+        env.set_files("data-db-0", &[(version, 1)]);
+        env.run("backup db --timeout 1m").await;
+        env.advance("2h").await;
+    }
+
+    let assert_third_run_is_restored = async || {
+        env.set_files("data-db-0", &[("broken", 1)]);
+        let output = env.ok("rollback db --yes").await;
+        output.assert_has("keep their current data: data-db-2");
+        assert!(env.files("data-db-0").contains_key("third"), "{output}");
+    };
+    assert_third_run_is_restored().await;
+
+    // Retention eventually removes the only complete run.
+    for name in first_run {
+        env.delete(&format!("snapshots/{name}"));
+    }
+    env.settle().await;
+    assert_third_run_is_restored().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirmation_estimates_the_data_to_read_from_the_larger_of_the_chosen_and_the_newest_backup() {
+    let env = TestEnv::protected().await;
+    env.advance("2h").await;
+    env.set_files("data", &[("grown", 3 << 30)]);
+    env.ok("backup wiki").await;
+
+    let output = env.run("rollback wiki --at 1h").await;
+    output.assert_has("about 3.0 GiB");
+    env.ok(&format!(
+        "{} --yes",
+        output.command("restore").replace("FILE", "v1")
+    ))
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

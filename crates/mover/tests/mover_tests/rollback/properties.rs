@@ -1,29 +1,49 @@
-//! Compares a rollback with a full restore of the same backup, after generated changes to the volume.
+//! Compares a rollback with the original files and with a full restore, after generated changes to the volume.
 
 use super::{backup, edit_in_place, roll_back, succeeded, take};
 use crate::restores::restore_item;
-use crate::support::{Fixture, on_both_engines};
+use crate::support::{Fixture, on_both_engines, random_bytes};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{EngineKind, Operation};
+use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 use proptest::sample::select;
 use rustix::fs::{XattrFlags, llistxattr, setxattr};
+use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 on_both_engines! {
     |engine| engine;
-    rollback_equals_a_full_restore: "needs root", "needs kopia, root";
+    rollback_is_exact: "needs root", "needs kopia, root";
+    rollback_that_deletes_files_first_is_exact: "slow, needs root", "slow, needs kopia, root";
 }
 
 const FILES: [&str; 4] = ["a", "b", "dir/a", "dir/b"];
 const PATHS: [&str; 7] = ["a", "b", "dir/a", "dir/b", "dir", "link", "new"];
 /// Each rollback covers this many independent directories, because a rollback costs far more than a file.
 const DIRECTORIES: usize = 160;
+
+/// The first and the last are near the limits of ext4.
+const TIMES: [&str; 9] = [
+    "1901-12-13T20:45:53Z",
+    "1969-12-31T23:59:58.5Z",
+    "1970-01-01T00:00:00Z",
+    "1970-01-01T00:00:00.000000001Z",
+    "2023-11-14T22:13:20Z",
+    "2038-01-19T03:14:08Z",
+    "2106-02-07T06:28:15.999999999Z",
+    LATEST_KOPIA_TIME,
+    "2446-05-10T22:38:50Z",
+];
+const LATEST_KOPIA_TIME: &str = "2262-04-11T23:47:10Z";
+/// The last size has several chunks.
+const SIZES: [u64; 10] = [0, 1, 3, 4, 5, 4095, 4096, 4097, 512 << 10, 5 << 20];
 
 #[derive(Debug, Clone, Copy)]
 enum Change {
@@ -36,12 +56,38 @@ enum Change {
     Rename(&'static str),
     Edit(u8),
     Resize(u64),
+    /// Sets a time shortly after that of the other files.
     Touch {
-        milliseconds: u64,
+        milliseconds: i64,
     },
+    Time(Timestamp),
     Owner(u32, u32),
     Mode(u32),
     Attribute,
+}
+
+/// How the names of [`PATHS`] are spelled in the volume.
+#[derive(Debug, Clone, Copy)]
+enum Spelling {
+    Plain,
+    Padded { bytes: usize },
+    Suffixed(&'static [u8]),
+}
+
+type Changes = Vec<(&'static str, Change)>;
+
+/// What happens in one directory.
+#[derive(Debug)]
+struct History {
+    spelling: Spelling,
+    /// The modification time of new files.
+    time: Timestamp,
+    before_backup: Changes,
+    after_backup: Changes,
+}
+
+fn times() -> impl Strategy<Value = Timestamp> {
+    select(&TIMES[..]).prop_map(|text| text.parse::<Timestamp>().unwrap())
 }
 
 fn changes() -> impl Strategy<Value = Changes> {
@@ -53,69 +99,146 @@ fn changes() -> impl Strategy<Value = Changes> {
         path().prop_map(Change::HardLink),
         path().prop_map(Change::Rename),
         (0..3_u8).prop_map(Change::Edit),
-        (0..9_u64).prop_map(Change::Resize),
-        (0..3_000_u64).prop_map(|milliseconds| Change::Touch { milliseconds }),
+        select(&SIZES[..]).prop_map(Change::Resize),
+        (0..3_000_i64).prop_map(|milliseconds| Change::Touch { milliseconds }),
+        times().prop_map(Change::Time),
         (0..2_u32, 0..2_u32).prop_map(|(uid, gid)| Change::Owner(uid, gid)),
-        select(vec![0o400, 0o555, 0o660, 0o1777]).prop_map(Change::Mode),
+        select(vec![0, 0o400, 0o555, 0o660, 0o1777, 0o4755]).prop_map(Change::Mode),
     ];
-    prop::collection::vec((path(), change), 0..5)
+    prop::collection::vec((path(), change), 0..7)
 }
 
-/// Fails if the change does not apply to the entry's current type.
-fn apply(directory: &Path, name: &str, change: Change) -> io::Result<()> {
-    let path = &directory.join(name);
-    let remove = || fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
-    let touch = |milliseconds: u64| {
-        File::open(path)?.set_modified(UNIX_EPOCH + Duration::from_millis(1_700_000_000_000 + milliseconds))
+fn histories(engine: EngineKind) -> impl Strategy<Value = History> {
+    let mut suffixes = vec![" *?\"'\\x41\n\t. ".as_bytes(), "é\u{301}\u{fffd}🗄".as_bytes()];
+    if engine == EngineKind::Restic {
+        // Kopia refuses to back up a name that is not UTF-8.
+        suffixes.push(b"\xff");
+    }
+    let spelling = prop_oneof![
+        Just(Spelling::Plain),
+        select(vec![245_usize, 246, 250, 255]).prop_map(|bytes| Spelling::Padded { bytes }),
+        select(suffixes).prop_map(Spelling::Suffixed),
+    ];
+
+    (spelling, times(), changes(), changes()).prop_map(|(spelling, time, before_backup, after_backup)| {
+        History {
+            spelling,
+            time,
+            before_backup,
+            after_backup,
+        }
+    })
+}
+
+impl History {
+    fn spell(&self, path: &str) -> PathBuf {
+        let names = path.split('/').map(|name| match self.spelling {
+            Spelling::Plain => OsString::from(name),
+            Spelling::Padded { bytes } => format!("{name:_<bytes$}").into(),
+            Spelling::Suffixed(suffix) => OsString::from_vec([name.as_bytes(), suffix].concat()),
+        });
+        names.collect()
+    }
+
+    fn set_time(&self, path: &Path, mut time: Timestamp) -> io::Result<()> {
+        // A Kopia rollback refuses a long name with a later time, which `super::limits` tests.
+        if matches!(self.spelling, Spelling::Padded { .. }) {
+            time = time.min(LATEST_KOPIA_TIME.parse().unwrap());
+        }
+        File::open(path)?.set_modified(time.into())
+    }
+
+    fn apply_all(&self, directory: &Path, changes: &[(&str, Change)]) {
+        for (name, change) in changes {
+            let _ = self.apply(directory, name, *change);
+        }
+    }
+
+    /// Fails if the change does not apply to the entry's current type.
+    fn apply(&self, directory: &Path, name: &str, change: Change) -> io::Result<()> {
+        let path = &directory.join(self.spell(name));
+        let remove = || fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
+        if matches!(
+            change,
+            Change::File(_) | Change::Directory | Change::Symlink(_) | Change::HardLink(_)
+        ) {
+            let _ = remove();
+        }
+
+        match change {
+            Change::File(byte) => fs::write(path, [byte; 4]).and_then(|()| self.set_time(path, self.time)),
+            Change::Directory => fs::create_dir(path),
+            Change::Symlink(target) => symlink(self.spell(target), path),
+            Change::HardLink(other) => fs::hard_link(directory.join(self.spell(other)), path),
+            Change::Remove => remove(),
+            Change::Rename(to) => fs::rename(path, directory.join(self.spell(to))),
+            Change::Edit(byte) => edit_in_place(path, byte),
+            Change::Resize(bytes) => resize_without_holes(path, bytes),
+            Change::Touch { milliseconds } => {
+                self.set_time(path, self.time + SignedDuration::from_millis(milliseconds))
+            }
+            Change::Time(time) => self.set_time(path, time),
+            Change::Owner(uid, gid) => lchown(path, Some(uid), Some(gid)),
+            Change::Mode(mode) => fs::set_permissions(path, fs::Permissions::from_mode(mode)),
+            // No Kopia restore changes the attributes of an existing directory.
+            Change::Attribute if path.is_dir() => Ok(()),
+            Change::Attribute => Ok(setxattr(path, "user.note", b"x", XattrFlags::empty())?),
+        }
+    }
+}
+
+fn resize_without_holes(path: &Path, bytes: u64) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    let end = file.metadata()?.len();
+    file.write_all_at(&random_bytes(bytes.saturating_sub(end) as usize), end)?;
+    file.set_len(bytes)
+}
+
+/// What both engines store of an entry.
+fn stored_properties(path: &Path) -> String {
+    let found = path.symlink_metadata().unwrap();
+    let contents = if found.is_file() {
+        let hash = Sha256::digest(fs::read(path).unwrap());
+        format!(
+            "time {}.{:09}, hash {:?}",
+            found.mtime(),
+            found.mtime_nsec(),
+            &hash[..8]
+        )
+    } else {
+        format!("target {:?}", fs::read_link(path).ok())
     };
-    if matches!(
-        change,
-        Change::File(_) | Change::Directory | Change::Symlink(_) | Change::HardLink(_)
-    ) {
-        let _ = remove();
-    }
-    match change {
-        Change::File(byte) => fs::write(path, [byte; 4]).and_then(|()| touch(0)),
-        Change::Directory => fs::create_dir(path),
-        Change::Symlink(target) => symlink(target, path),
-        Change::HardLink(other) => fs::hard_link(directory.join(other), path),
-        Change::Remove => remove(),
-        Change::Rename(to) => fs::rename(path, directory.join(to)),
-        Change::Edit(byte) => edit_in_place(path, byte),
-        Change::Resize(bytes) => File::options().write(true).open(path)?.set_len(bytes),
-        Change::Touch { milliseconds } => touch(milliseconds),
-        Change::Owner(uid, gid) => lchown(path, Some(uid), Some(gid)),
-        Change::Mode(mode) => fs::set_permissions(path, fs::Permissions::from_mode(mode)),
-        // No Kopia restore changes the attributes of an existing directory.
-        Change::Attribute if path.is_dir() => Ok(()),
-        Change::Attribute => Ok(setxattr(path, "user.note", b"x", XattrFlags::empty())?),
-    }
+    format!(
+        "mode {:o}, owner {}:{}, {contents}",
+        found.mode(),
+        found.uid(),
+        found.gid()
+    )
 }
 
-/// The contents and metadata of each entry under `root`.
-fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
+/// What a restore may set differently from the original, depending on the engine.
+fn other_properties(path: &Path) -> String {
+    let found = path.symlink_metadata().unwrap();
+    // kopia rounds the time of a symlink that it writes up to a microsecond.
+    let precision = if found.is_symlink() { 1_000 } else { 1 };
+    let nanoseconds = found.mtime_nsec().unsigned_abs().next_multiple_of(precision);
+    format!(
+        "{} links, time {}, {} bytes of attribute names",
+        found.nlink(),
+        i128::from(found.mtime()) * 1_000_000_000 + i128::from(nanoseconds),
+        llistxattr(path, &mut [0_u8; 100][..]).unwrap(),
+    )
+}
+
+/// The `properties` of each entry under `root`.
+fn describe(root: &Path, properties: fn(&Path) -> String) -> BTreeMap<PathBuf, String> {
     let mut all = BTreeMap::new();
     let mut pending = vec![root.to_owned()];
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
-            let found = path.symlink_metadata().unwrap();
-            // kopia rounds the time of a symlink that it writes up to a microsecond.
-            let precision = if found.is_symlink() { 1_000 } else { 1 };
-            let modified = found.modified().unwrap().duration_since(UNIX_EPOCH).unwrap();
-            let description = format!(
-                "mode {:o}, owner {}:{}, {} links, time {}, {} bytes of attribute names, contents {:?}, target {:?}",
-                found.mode(),
-                found.uid(),
-                found.gid(),
-                found.nlink(),
-                modified.as_nanos().next_multiple_of(precision),
-                llistxattr(&path, &mut [0_u8; 100][..]).unwrap(),
-                found.is_file().then(|| fs::read(&path).unwrap()),
-                fs::read_link(&path).ok(),
-            );
-            all.insert(path.strip_prefix(root).unwrap().to_owned(), description);
-            if found.is_dir() {
+            all.insert(path.strip_prefix(root).unwrap().to_owned(), properties(&path));
+            if path.symlink_metadata().unwrap().is_dir() {
                 pending.push(path);
             }
         }
@@ -123,7 +246,16 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
     all
 }
 
-fn rollback_equals_a_full_restore(engine: EngineKind) {
+fn rollback_is_exact(engine: EngineKind) {
+    check_generated_histories(engine, 0);
+}
+
+fn rollback_that_deletes_files_first_is_exact(engine: EngineKind) {
+    check_generated_histories(engine, 32 << 20);
+}
+
+/// The volume also has a sparse file of `hole_bytes`, which decides whether the rollback deletes files first.
+fn check_generated_histories(engine: EngineKind, hole_bytes: u64) {
     // A failure names the few changes of its directory, so shrinking would only take time.
     let config = ProptestConfig {
         cases: 1,
@@ -131,39 +263,52 @@ fn rollback_equals_a_full_restore(engine: EngineKind) {
         failure_persistence: None,
         ..ProptestConfig::default()
     };
-    proptest!(config, |(histories in prop::collection::vec((changes(), changes()), DIRECTORIES))| {
-        compare(engine, &histories);
+    proptest!(config, |(generated in prop::collection::vec(histories(engine), DIRECTORIES))| {
+        let fixture = Fixture::with(engine);
+        File::create(fixture.path("source/sparse")).unwrap().set_len(hole_bytes).unwrap();
+        compare(&fixture, &generated);
     });
 }
 
-type Changes = Vec<(&'static str, Change)>;
-
-/// Each history has the changes of one directory before and after the backup.
-fn compare(engine: EngineKind, histories: &[(Changes, Changes)]) {
-    let fixture = Fixture::with(engine);
+fn compare(fixture: &Fixture, histories: &[History]) {
     let directory = |root: &str, number: usize| fixture.path(&format!("{root}/{number}"));
-    let apply_all = |number, changes: &[(&str, Change)]| {
-        for (name, change) in changes {
-            let _ = apply(&directory("source", number), name, *change);
-        }
-    };
-    for (number, (before, _)) in histories.iter().enumerate() {
-        fs::create_dir_all(directory("source", number).join("dir")).unwrap();
-        apply_all(number, &FILES.map(|name| (name, Change::File(1))));
-        apply_all(number, &[("link", Change::Symlink("a"))]);
-        apply_all(number, before);
+    let mut originals = Vec::new();
+    for (number, history) in histories.iter().enumerate() {
+        let source = directory("source", number);
+        fs::create_dir_all(source.join(history.spell("dir"))).unwrap();
+        history.apply_all(&source, &FILES.map(|name| (name, Change::File(1))));
+        history.apply_all(&source, &[("link", Change::Symlink("a"))]);
+        history.apply_all(&source, &history.before_backup);
+        originals.push(describe(&source, stored_properties));
     }
-    let chosen = take(&fixture, backup(&fixture, "first"));
-    for (number, (_, after)) in histories.iter().enumerate() {
-        apply_all(number, after);
+    let chosen = take(fixture, backup(fixture, "first"));
+
+    for (number, history) in histories.iter().enumerate() {
+        history.apply_all(&directory("source", number), &history.after_backup);
     }
-    roll_back(&fixture, &chosen);
+    roll_back(fixture, &chosen);
 
     fixture.directory("target", 0o755);
-    let item = restore_item(&fixture, &chosen, Existing::Reject);
+    let item = restore_item(fixture, &chosen, Existing::Reject);
     succeeded(fixture.run(Operation::Restore { item }));
+
     for (number, history) in histories.iter().enumerate() {
-        let [rolled_back, restored] = ["source", "target"].map(|root| describe(&directory(root, number)));
-        assert_eq!(rolled_back, restored, "{history:?}");
+        let rolled_back = directory("source", number);
+        let restored = directory("target", number);
+        assert_eq!(
+            describe(&rolled_back, stored_properties),
+            originals[number],
+            "{history:?}"
+        );
+        assert_eq!(
+            describe(&restored, stored_properties),
+            originals[number],
+            "{history:?}"
+        );
+        assert_eq!(
+            describe(&rolled_back, other_properties),
+            describe(&restored, other_properties),
+            "{history:?}"
+        );
     }
 }

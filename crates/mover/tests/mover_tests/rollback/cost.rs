@@ -1,0 +1,150 @@
+//! Tests that the downloads and processes of a rollback follow the changed contents.
+
+use super::{backup, edit_in_place, replace_volume, restore, roll_back, safety_backup, succeeded, take};
+use crate::bucket::Bucket;
+use crate::support::{Fixture, on_both_engines, random_bytes};
+use holdfast_protocol::outcome::TakenSnapshot;
+use holdfast_protocol::work::{EngineKind, Operation};
+use std::collections::HashSet;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
+use std::time::UNIX_EPOCH;
+
+on_both_engines! {
+    |engine| engine;
+    changed_metadata_causes_no_download: "needs root", "needs kopia, root";
+}
+
+/// Restic's largest chunk.
+const MAX_CHUNK_BYTES: usize = 8 << 20;
+
+/// Rolls back, and returns the bytes that the restore Job downloads.
+fn download_of_rollback(bucket: &mut Bucket, chosen: &TakenSnapshot) -> usize {
+    let safety = bucket
+        .run(safety_backup(&bucket.fixture, chosen))
+        .taken()
+        .remove(0);
+    let downloaded = bucket.count_downloaded_bytes();
+    bucket.run(restore(&bucket.fixture, chosen, &safety));
+    downloaded()
+}
+
+fn changed_metadata_causes_no_download(engine: EngineKind) {
+    const FILE_BYTES: usize = 500_000;
+    let mut bucket = Bucket::new(engine);
+    let source = bucket.fixture.path("source");
+    let files = ["fs-group", "read-only", "touched", "unchanged"].map(|name| source.join(name));
+    let [fs_group, read_only, touched, _] = &files;
+    for path in &files {
+        fs::write(path, random_bytes(FILE_BYTES)).unwrap();
+    }
+    if engine == EngineKind::Restic {
+        fs::hard_link(fs_group, source.join("second-name")).unwrap();
+    }
+    let metadata = || {
+        let found = files.each_ref().map(|path| path.metadata().unwrap());
+        found.map(|file| {
+            [
+                file.mode().into(),
+                file.gid().into(),
+                file.nlink(),
+                file.mtime().unsigned_abs(),
+            ]
+        })
+    };
+    let original = metadata();
+    let chosen = bucket.run(backup(&bucket.fixture, "first")).taken().remove(0);
+
+    edit_in_place(&source.join("a"), b'x').unwrap();
+    chown(fs_group, None, Some(2000)).unwrap();
+    fs::set_permissions(fs_group, Permissions::from_mode(0o664)).unwrap();
+    fs::set_permissions(read_only, Permissions::from_mode(0o444)).unwrap();
+    File::open(touched).unwrap().set_modified(UNIX_EPOCH).unwrap();
+
+    let bytes = download_of_rollback(&mut bucket, &chosen);
+    assert!(bytes < FILE_BYTES, "{bytes}");
+    assert_eq!(metadata(), original);
+    assert_eq!(fs::read(source.join("a")).unwrap()[0], b'a');
+}
+
+#[test]
+fn restic_downloads_only_the_chunks_that_differ() {
+    const DATA_BYTES: u64 = 12 << 20;
+    let mut bucket = Bucket::new(EngineKind::Restic);
+    let path = bucket.fixture.path("source/database");
+    fs::write(&path, random_bytes(DATA_BYTES as usize)).unwrap();
+
+    let mut check = |name: &str, change: fn(&File) -> std::io::Result<()>| {
+        let original = fs::read(&path).unwrap();
+        let chosen = bucket.run(backup(&bucket.fixture, name)).taken().remove(0);
+        change(&File::options().write(true).open(&path).unwrap()).unwrap();
+
+        let bytes = download_of_rollback(&mut bucket, &chosen);
+        assert!(bytes < MAX_CHUNK_BYTES + (1 << 20), "{name}: {bytes}");
+        assert!(fs::read(&path).unwrap() == original, "{name}");
+    };
+    check("appended", |file| file.write_all_at(b"changed", DATA_BYTES));
+    check("overwritten", |file| file.write_all_at(b"changed", 0));
+    check("truncated", |file| file.set_len(DATA_BYTES - 1));
+
+    let file = File::options().write(true).open(&path).unwrap();
+    file.set_len(2 * DATA_BYTES).unwrap();
+    check("sparse", |file| {
+        file.write_all_at(b"changed", 2 * DATA_BYTES - 100)
+    });
+    assert!(path.metadata().unwrap().blocks() * 512 < 2 * DATA_BYTES);
+}
+
+#[test]
+fn restic_changes_no_file_in_a_dry_run_or_through_a_hard_link() {
+    let fixture = Fixture::new();
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    let grown = "a".repeat(2000);
+    fs::write(fixture.path("source/a"), &grown).unwrap();
+
+    let mut item = replace_volume(&fixture, &chosen);
+    item.dry_run = true;
+    succeeded(fixture.run(Operation::Restore { item }));
+    assert_eq!(fs::read_to_string(fixture.path("source/a")).unwrap(), grown);
+
+    fs::hard_link(fixture.path("source/a"), fixture.path("grown")).unwrap();
+    fs::hard_link(fixture.path("source/sub/b"), fixture.path("private")).unwrap();
+    fs::set_permissions(fixture.path("private"), Permissions::from_mode(0o600)).unwrap();
+    roll_back(&fixture, &chosen);
+    assert_eq!(fixture.path("source/a").metadata().unwrap().len(), 1000);
+    assert_eq!(fs::read_to_string(fixture.path("grown")).unwrap(), grown);
+    assert_eq!(fixture.path("private").metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_reads_each_directory_of_both_backups_once() {
+    const DIRECTORIES: usize = 600;
+    let fixture = Fixture::with(EngineKind::Kopia);
+    for number in 0..DIRECTORIES {
+        fixture.directory(&format!("source/{number}"), 0o755);
+        fs::write(fixture.path(&format!("source/{number}/{number}")), "a").unwrap();
+    }
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    edit_in_place(&fixture.path("source/0/0"), b'x').unwrap();
+    let safety = take(&fixture, safety_backup(&fixture, &chosen));
+
+    let log = fixture.path("calls");
+    let record = format!(
+        "case \"$*\" in *' show k'*) echo \"$*\" >> '{}';; esac",
+        log.display()
+    );
+    succeeded(fixture.run_wrapped(&record, restore(&fixture, &chosen, &safety)));
+
+    let calls = fs::read_to_string(log).unwrap();
+    let ids: Vec<_> = calls
+        .split_whitespace()
+        .filter(|word| word.starts_with('k'))
+        .collect();
+    assert_eq!(ids.len(), ids.iter().collect::<HashSet<_>>().len());
+    assert_eq!(
+        calls.lines().count(),
+        4,
+        "one process for each level of each backup"
+    );
+}
