@@ -207,7 +207,6 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
                 "&#x27;--path=a b/c&#x27;",
             ),
             ("deletions", "would have no backup left"),
-            ("deletions", "Undelete all 4"),
             (
                 "approve?ns=a&source=repository/main",
                 "from the recycle bin on 2026-01-08 03:04",
@@ -710,5 +709,54 @@ async fn tenant_of_central_movers_is_offered_only_a_restore_into_a_new_pvc() {
         ] {
             assert!(!html.contains(refused), "{refused}: {html}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overview_starts_with_the_totals_and_counts_each_pvc_once() {
+    let browser = Browser::new(false).await;
+    let mut second = json!(policy());
+    second["metadata"] = json!({ "namespace": "a", "name": "second" });
+    second["spec"]["copyMethod"] = json!("Direct");
+    browser.env.apply(second);
+
+    let page = browser.get("").await;
+    assert!(page.find("class=\"tiles\"").unwrap() < page.find("class=\"problem\"").unwrap());
+    // PVC data has a row for each policy, and PVC db has a held deletion.
+    assert!(page.contains("2</b>PVCs need attention"), "{page}");
+    assert_eq!(page.matches("copied live (Direct)").count(), 1, "{page}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_page_says_how_to_free_and_change_an_existing_quota() {
+    let browser = Browser::new(true).await;
+    let usage = json!({ names::QUOTA_SIZE: "1Gi", names::QUOTA_COUNT: "9" });
+    browser.env.put(
+        "resourcequotas/a/cap",
+        json!({ "status": { "hard": usage, "used": usage } }),
+    );
+
+    let page = browser.get("quota?ns=a").await;
+    assert!(page.contains("How to free quota</h2><p>"), "{page}");
+    assert!(
+        page.contains("kubectl edit quota cap -n a") && !page.contains("create quota"),
+        "{page}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_page_accounts_for_every_backup_that_its_button_leaves_out() {
+    let browser = Browser::new(false).await;
+    let undeleting = json!({ "metadata": { "annotations": { names::UNDELETE: "true" } } });
+    browser.env.put("deletedsnapshots/a/one-0a1b2c3d", undeleting);
+
+    let page = browser.get("deletions").await;
+    for expected in [
+        "5 deleted backups",
+        "Undelete 3 of 5",
+        "1 backup that retention pruned",
+        "1 backup whose",
+    ] {
+        assert!(page.contains(expected), "{expected}: {page}");
     }
 }

@@ -1,9 +1,11 @@
 //! Tests the command of the chart's CronJob `holdfast-auto-protect`, and the errors for what it leaves undone.
 
 use holdfast_api::names;
+use holdfast_protocol::outcome::FailureClass;
 use http::StatusCode;
 use serde_json::json;
 
+use super::history::{create_pvc, has_snapshot_with};
 use super::{Fault, Op, Output, TestEnv};
 
 const CRON_JOB: &str = "cronjobs/holdfast-system/holdfast-auto-protect";
@@ -88,22 +90,151 @@ async fn only_its_own_policy_gets_a_missing_schedule() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pvc_that_needs_root_is_one_error_after_a_day() {
+async fn application_with_a_root_init_container_is_protected_as_its_own_user() {
     let env = enabled().await;
-    env.put(
-        "pods/wiki-0",
-        json!({ "spec": { "securityContext": { "runAsUser": 0 } } }),
+    let mut spec = env.get("deployments/wiki")["spec"].take();
+    spec["template"]["spec"]["securityContext"] = json!({ "runAsUser": 1001, "fsGroup": 1001 });
+    spec["template"]["spec"]["initContainers"] = json!([{
+        "name": "chown",
+        "securityContext": { "runAsUser": 0 },
+        "volumeMounts": [{ "name": "data", "mountPath": "/data" }],
+    }]);
+    env.delete("deployments/wiki");
+    env.settle().await;
+    env.put("deployments/wiki", json!({ "spec": spec }));
+
+    run_after(&env, "1h").await.assert_has("now backs up");
+    let jobs = env.server.writes(&http::Method::POST, "");
+    assert!(
+        jobs.iter()
+            .any(|job| job.body.to_string().contains(r#""runAsUser":1001"#))
     );
+    env.ok("status -o wide")
+        .await
+        .assert_has("COPY METHOD")
+        .assert_has("Direct");
+
+    let files = env.files("data");
+    env.set_files("data", &[("broken", 1 << 30)]);
+    env.ok("rollback wiki --yes").await;
+    assert_eq!(env.files("data"), files);
+
+    env.set_fault(Op::Backup, Fault::Fail(FailureClass::SourceUnreadable, "denied"));
+    run_after(&env, "1d").await;
+    assert_eq!(env.run("doctor").await.assert_has("--privileged").code, 6);
+}
+
+/// Adds the scheduled policy `from-git`, which backs up PVC `data`.
+fn apply_policy_from_git(env: &TestEnv) {
+    let metadata = json!({ "labels": { "kustomize.toolkit.fluxcd.io/name": "apps" } });
+    let policy = json!({
+        "repository": { "kind": "ClusterRepository", "name": "nas" },
+        "copyMethod": "Direct",
+        "sources": [{ "pvc": { "name": "data" } }],
+    });
+    env.put(
+        "snapshotpolicies/from-git",
+        json!({ "metadata": metadata, "spec": policy }),
+    );
+
+    let schedule = json!({ "policyRef": { "name": "from-git" }, "schedule": { "cron": "H 2 * * *" } });
+    env.put(
+        "snapshotschedules/from-git",
+        json!({ "metadata": metadata, "spec": schedule }),
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn redundant_automatic_policy_is_removed_without_its_backups() {
+    let env = enabled().await;
+    run_after(&env, "1h").await;
+    apply_policy_from_git(&env);
+    env.set_files("data", &[("v2", 1 << 30)]);
+    assert_eq!(env.findings("").await, ["Warning PolicyRedundant"]);
+
+    let report = env.ok("doctor").await;
+    env.ok(&report.command("backup")).await;
+    report.assert_has("kubectl delete kopiasched/wiki kopiasp/wiki -n shop");
+    env.delete("snapshotschedules/wiki");
+    env.delete("snapshotpolicies/wiki");
+    env.settle().await;
+    run_after(&env, "20m").await;
+
+    assert_eq!(env.names("snapshotpolicies"), ["from-git"]);
+    assert!(env.findings("").await.is_empty());
+    assert!(has_snapshot_with(&env, "v1"));
+    env.ok("restore deployment/wiki --to copy").await;
+    assert_eq!(env.files("copy"), env.files("data"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn automatic_policy_is_not_removed_while_a_pvc_depends_on_it() {
+    let env = enabled().await;
+    env.add_application("shop", "wiki", &["data", "media"]).await;
+    run_after(&env, "1h").await;
+    apply_policy_from_git(&env);
+    env.settle().await;
+
+    let report = env.ok("doctor").await;
+    assert!(
+        !report.assert_has("spec.sources").text.contains("kubectl delete"),
+        "{report}"
+    );
+
+    env.delete("snapshotschedules/from-git");
+    assert_eq!(env.findings("").await, ["Warning NoSchedule"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_of_a_later_policy_is_pointed_to_the_policy_that_has_the_backups() {
+    let env = enabled().await;
+    run_after(&env, "1h").await;
+    let files = env.files("data");
+    apply_policy_from_git(&env);
+
+    env.delete("persistentvolumeclaims/data");
+    let spec = json!({ "source": { "fromPolicy": { "name": "from-git" } }, "target": { "populator": {} } });
+    env.put("restores/fill", json!({ "spec": spec }));
+    let source = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": "fill" });
+    create_pvc(&env, "data", json!({ "dataSourceRef": source }));
+    env.advance("10m").await;
+
+    let report = env.run("doctor").await;
+    report
+        .assert_has("IdentityMismatch")
+        .assert_has("spec.source.fromPolicy.name to wiki");
+    assert!(!report.text.contains("kubectl delete"), "{report}");
+
+    env.put(
+        "restores/fill",
+        json!({ "spec": { "source": { "fromPolicy": { "name": "wiki" } } } }),
+    );
+    env.advance("10m").await;
+    assert_eq!(env.files("data"), files);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_is_left_out_is_one_error_after_a_day() {
+    let env = enabled().await;
+    let set_access_mode = |mode: &str| {
+        env.put(
+            "persistentvolumeclaims/data",
+            json!({ "spec": { "accessModes": [mode] } }),
+        );
+    };
+    set_access_mode("ReadWriteOncePod");
     env.put(
         "persistentvolumeclaims/unbound",
         json!({ "spec": { "storageClassName": "none" } }),
     );
-    run_after(&env, "1h").await.assert_has("may need root");
+    run_after(&env, "1h").await.assert_has("ReadWriteOncePod");
     env.ok("doctor -A").await;
     run_after(&env, "1d").await;
     let report = env.run("doctor -A").await;
     report.assert_has("1 error");
-    assert_eq!(env.answer(&report.command("protect"), &["yes"]).await.code, 0);
+
+    set_access_mode("ReadWriteOnce");
+    env.ok(&report.command("protect")).await;
     assert_eq!(
         env.get("snapshotpolicies/wiki")["spec"]["retention"]["keepDaily"],
         30

@@ -409,3 +409,23 @@ async fn run_is_judged_by_the_pvcs_that_the_policy_had_then() {
     env.run(RECOVER).await;
     assert_eq!(files(&env, "data"), "v3");
 }
+
+#[tokio::test(start_paused = true)]
+async fn recovery_does_not_warn_that_retention_would_delete_a_pinned_backup() {
+    let env = protected(&["data"]).await;
+    let first = env.names("snapshots").remove(0);
+    env.put(&format!("snapshots/{first}"), json!({ "spec": { "pin": true } }));
+    for _ in 0..3 {
+        env.advance("1m").await;
+        env.ok("backup wiki").await;
+    }
+
+    let env = env.replace_cluster().await;
+    env.init("--cluster --existing").await;
+    let output = env.ok(RECOVER).await;
+    assert!(!output.text.contains("would delete"), "{output}");
+    assert_eq!(
+        env.get("snapshotpolicies/wiki")["spec"]["retention"]["keepLatest"],
+        3
+    );
+}

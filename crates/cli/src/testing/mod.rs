@@ -9,6 +9,7 @@ mod auto_protect;
 mod coverage;
 mod history;
 mod listing;
+mod moved_workloads;
 mod properties;
 mod provenance;
 mod published_health;

@@ -142,3 +142,31 @@ async fn backup_whose_pvc_is_replaced_while_its_job_waits_records_the_new_volume
         "{status}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_is_created_from_its_data_source_again_has_an_uncertain_loss() {
+    for source in [
+        json!({ "kind": "PersistentVolumeClaim", "name": "template" }),
+        json!({ "apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "template" }),
+    ] {
+        let env = TestEnv::unprotected(&[], &[]).await;
+        let spec = json!({ "dataSourceRef": source });
+        create_pvc(&env, "data", spec.clone());
+        env.set_files("data", &[("work", 1 << 30)]);
+        env.ok("protect data --name wiki --keep latest=1").await;
+        assert_eq!(problem(&env).await, Value::Null);
+
+        env.delete(DATA);
+        env.advance("1m").await;
+        create_pvc(&env, "data", spec);
+        env.set_files("data", &[("template", 1 << 30)]);
+        env.ok("backup wiki").await;
+
+        assert_eq!(problem(&env).await, "PvcRecreated");
+        env.run("doctor -o json").await.assert_has("LineageUnknown");
+        assert!(has_snapshot_with(&env, "work"));
+
+        env.ok("accept pvc/data").await;
+        assert_eq!(problem(&env).await, Value::Null);
+    }
+}

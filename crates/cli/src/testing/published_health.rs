@@ -361,3 +361,19 @@ async fn failed_restore_test_is_a_problem_until_a_run_passes() {
     env.ok("verify wiki").await;
     assert_eq!(problems(&env).await, "");
 }
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_does_not_report_a_job_before_it_exists() {
+    let env = TestEnv::protected().await;
+
+    // The operator records the start before it creates the VolumeSnapshot and the Job.
+    let writes = env.server.writes(&http::Method::PATCH, "");
+    let start = writes
+        .iter()
+        .find(|write| write.path.contains("/snapshots/") && write.body["status"]["phase"] == "Running");
+    let conditions = start.unwrap().body["status"]["conditions"].to_string();
+    assert!(
+        conditions.contains("PVC data") && !conditions.contains("Job"),
+        "{conditions}"
+    );
+}

@@ -105,8 +105,11 @@ fn provision(objects: &mut Objects, claim: &Value) {
         "status": { "phase": "Pending" },
     });
     objects.merge(&keys::of(claim), &pending);
-    // A volume populator provides the volume of a PVC with a data source.
-    if spec["dataSourceRef"].is_null() && spec["volumeName"].is_null() {
+
+    // A volume populator provides the volume of a PVC with any other data source.
+    let source = spec["dataSourceRef"]["kind"].as_str();
+    let is_provisioned = matches!(source, None | Some("PersistentVolumeClaim" | "VolumeSnapshot"));
+    if is_provisioned && spec["volumeName"].is_null() {
         let volume = json!({
             "metadata": { "annotations": { "pv.kubernetes.io/provisioned-by": class["provisioner"] } },
             "spec": {

@@ -736,6 +736,29 @@ mod tests {
         assert!(!output.assert_has("Restic").text.contains("Store the password"));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn wrong_password_is_reported_under_the_flag_that_gave_it() {
+        use crate::testing::{Fault, Op, TestEnv};
+        use holdfast_protocol::outcome::FailureClass;
+
+        let env = TestEnv::new().await;
+        env.init("").await;
+        env.set_fault(Op::Connect, Fault::Fail(FailureClass::InvalidPassword, "invalid"));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "a wrong password").unwrap();
+
+        let flag = format!("--password-file {}", file.path().display());
+        let output = env
+            .run(&format!(
+                "init s3://backups/old --name old --existing --credentials-secret keys {flag}"
+            ))
+            .await;
+        assert!(
+            !output.assert_has(&flag).text.contains("Secret old-password"),
+            "{output}"
+        );
+    }
+
     #[test]
     fn stored_password_is_never_replaced() {
         let choose = |stored: Option<&str>, given: Option<&str>, has_backups| {

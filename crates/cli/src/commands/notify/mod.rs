@@ -38,6 +38,10 @@ pub struct Args {
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let endpoints = Endpoints::new(|name| std::env::var(name).ok())?;
+    notify(connection, args, &endpoints).await
+}
+
+async fn notify(connection: &Connection, args: &Args, endpoints: &Endpoints) -> Result<String> {
     let is_first_of_hour = clock::now().as_second() / 60 % 60 < INTERVAL_MINUTES;
     let mut state = match State::read(connection).await {
         Ok(state) => state,

@@ -2,6 +2,7 @@
 
 use holdfast_api::{Restore, names};
 use holdfast_core::reasons::Reason;
+use http::StatusCode;
 use jiff::SignedDuration;
 use kube::api::ListParams;
 use serde_json::json;
@@ -161,11 +162,11 @@ fn error_of_a_tenant_does_not_stand_for_that_of_another() {
 }
 
 #[test]
-fn message_accounts_for_an_unconfirmed_error() {
+fn message_does_not_count_an_unconfirmed_error() {
     let state = State::default();
     let changes = Changes::between(&state.errors, &after_backups(&[true]));
     let text = message::compose(&state, &changes, &after_backups(&[false]), now()).unwrap();
-    assert!(text.contains("have 1 error.\nNot shown: 1 error."), "{text}");
+    assert!(text.ends_with("have no errors.\n"), "{text}");
 }
 
 #[test]
@@ -406,4 +407,65 @@ async fn failed_delivery_is_an_error_without_the_url() {
     });
     futures::future::join_all(cases).await;
     assert!(Endpoints::new(|_| None).is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_to_an_unprotected_pvc_is_sent_by_the_next_check() {
+    let env = TestEnv::protected().await;
+    env.add_application("shop", "wiki", &["moved"]).await;
+
+    let connection = env.connection().in_namespace(names::OPERATOR_NAMESPACE);
+    let check = Box::pin(Check::run(&connection)).await;
+    let text = message_at(0, &mut State::default(), &check).unwrap();
+    assert!(text.contains("NEW [shop] PvcNotProtected: pvc/moved"), "{text}");
+}
+
+/// Runs the CronJob's command, and returns whether it sent a heartbeat. The webhook responds with the given status.
+async fn sends_heartbeat(env: &TestEnv, webhook: Option<StatusCode>) -> bool {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, heartbeats) = std::sync::mpsc::channel();
+    let methods = axum::routing::get(move || async move { sender.send(()).unwrap() })
+        .post(move || async move { webhook.unwrap() });
+    tokio::spawn(axum::serve(listener, axum::Router::new().route("/", methods)).into_future());
+
+    let is_set = |name: &str| name == "HEARTBEAT_URL" || (name == "WEBHOOK_URL" && webhook.is_some());
+    let endpoints = Endpoints::new(|name| is_set(name).then(|| url.clone())).unwrap();
+    let connection = env.connection().in_namespace(names::OPERATOR_NAMESPACE);
+    let result = Box::pin(notify(&connection, &Args { confirm_after: 0 }, &endpoints)).await;
+
+    assert_eq!(
+        result.is_ok(),
+        webhook.is_none_or(|status| status.is_success()),
+        "{result:?}"
+    );
+    heartbeats.try_recv().is_ok()
+}
+
+#[tokio::test]
+async fn heartbeat_stops_only_if_an_error_could_go_unnoticed() {
+    let env = TestEnv::without_reconcilers();
+    env.put("configmaps/holdfast-system/holdfast-notify", json!({}));
+    assert!(sends_heartbeat(&env, None).await);
+
+    let mut failed = json!({
+        "spec": { "source": { "snapshotRef": { "name": "old" } }, "target": { "pvcRef": { "name": "data" } } },
+        "status": { "phase": "Failed", "conditions": [condition("Ready", "False", "OperationFailed", "")] },
+    });
+    env.put("restores/back", failed.clone());
+    assert!(!sends_heartbeat(&env, Some(StatusCode::BAD_GATEWAY)).await);
+    assert!(sends_heartbeat(&env, Some(StatusCode::OK)).await);
+    assert!(!sends_heartbeat(&env, None).await);
+
+    // One namespace is too large to check.
+    failed["metadata"] = json!({ "annotations": { "padding": "x".repeat(250_000) } });
+    for number in 0..40 {
+        env.put(&format!("restores/attacker/back-{number}"), failed.clone());
+    }
+    assert!(sends_heartbeat(&env, Some(StatusCode::OK)).await);
+    let state = env.get("configmaps/holdfast-system/holdfast-notify");
+    assert!(state.to_string().contains("CheckFailed"), "{state}");
+
+    env.forbid("list", "snapshots");
+    assert!(!sends_heartbeat(&env, Some(StatusCode::OK)).await);
 }
