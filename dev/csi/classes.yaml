@@ -9,6 +9,13 @@ metadata: {name: holdfast-csi}
 provisioner: btrfs.holdfast.test
 volumeBindingMode: WaitForFirstConsumer
 ---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: holdfast-ext4}
+provisioner: btrfs.holdfast.test
+parameters: {csi.storage.k8s.io/fstype: ext4}
+volumeBindingMode: WaitForFirstConsumer
+---
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:

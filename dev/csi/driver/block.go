@@ -29,9 +29,13 @@ var loopDevices = map[string]loopDevice{}
 
 func imagePath(id string) string { return filepath.Join(subvolumePath(id), "image") }
 
-// sizeImage gives a new block volume its size. It does nothing for a file system.
+func needsImage(capability *csi.VolumeCapability) bool {
+	return capability.GetBlock() != nil || isExt4(capability)
+}
+
+// sizeImage gives a new block or ext4 volume its size. It does nothing for any other volume.
 func sizeImage(r *csi.CreateVolumeRequest) error {
-	if !slices.ContainsFunc(r.VolumeCapabilities, func(c *csi.VolumeCapability) bool { return c.GetBlock() != nil }) {
+	if !slices.ContainsFunc(r.VolumeCapabilities, needsImage) {
 		return nil
 	}
 	image, err := os.OpenFile(imagePath(r.Name), os.O_WRONLY|os.O_CREATE, 0o600)
@@ -111,8 +115,8 @@ func publishBlock(r *csi.NodePublishVolumeRequest) (err error) {
 	return nil
 }
 
-// unpublishBlock releases the device of an unmounted target path, if it has one.
-func unpublishBlock(target string) {
+// releaseLoopDevice releases the device of an unmounted target path, if it has one.
+func releaseLoopDevice(target string) {
 	if device, ok := loopDevices[target]; ok {
 		device.file.Close()
 		_ = os.Remove(fmt.Sprintf("%s.%s.device", subvolumePath(device.volume), filepath.Base(target)))

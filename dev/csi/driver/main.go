@@ -1,5 +1,5 @@
 // A CSI driver for tests: a volume is a btrfs subvolume, a snapshot a read-only btrfs snapshot.
-// The sizes of file systems are recorded and not enforced. All state is under -root.
+// Only block and ext4 volumes enforce their sizes. All state is under -root.
 package main
 
 import (
@@ -38,11 +38,15 @@ type driver struct {
 func subvolumePath(id string) string { return filepath.Join(*root, "v-"+filepath.Base(id)) }
 func exists(id string) bool          { _, err := os.Stat(subvolumePath(id)); return err == nil }
 
-func subvolume(args ...string) error {
-	if out, err := exec.Command("btrfs", append([]string{"subvolume"}, args...)...).CombinedOutput(); err != nil {
-		return status.Errorf(codes.Internal, "btrfs %v: %v: %s", args, err, out)
+func run(program string, args ...string) error {
+	if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
+		return status.Errorf(codes.Internal, "%s failed: %v: %s", program, err, out)
 	}
 	return nil
+}
+
+func subvolume(args ...string) error {
+	return run("btrfs", append([]string{"subvolume"}, args...)...)
 }
 
 func size(id string) int64 {
@@ -109,11 +113,19 @@ func (driver) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapab
 }
 
 func (driver) CreateVolume(_ context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+	if err := checkCopyDelay(r); err != nil {
+		return nil, err
+	}
+
 	from := r.VolumeContentSource
 	err := create(r.Name, from.GetSnapshot().GetSnapshotId()+from.GetVolume().GetVolumeId(), r.CapacityRange.GetRequiredBytes())
 	if err == nil {
 		err = sizeImage(r)
 	}
+	if err == nil {
+		err = formatImage(r)
+	}
+
 	volume := &csi.Volume{VolumeId: r.Name, CapacityBytes: size(r.Name), ContentSource: from, VolumeContext: r.Parameters}
 	return &csi.CreateVolumeResponse{Volume: volume}, err
 }
@@ -149,9 +161,17 @@ func (driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesReque
 }
 
 func (driver) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+	if err := claimSinglePod(r); err != nil {
+		return nil, err
+	}
+
 	if r.VolumeCapability.GetBlock() != nil {
 		return &csi.NodePublishVolumeResponse{}, publishBlock(r)
 	}
+	if isExt4(r.VolumeCapability) {
+		return &csi.NodePublishVolumeResponse{}, publishExt4(r)
+	}
+
 	err := os.MkdirAll(r.TargetPath, 0o750)
 	if err == nil && !mounted(r.TargetPath) {
 		err = unix.Mount(subvolumePath(r.VolumeId), r.TargetPath, "", unix.MS_BIND, "")
@@ -168,7 +188,7 @@ func (driver) NodeUnpublishVolume(_ context.Context, r *csi.NodeUnpublishVolumeR
 			return nil, err
 		}
 	}
-	unpublishBlock(r.TargetPath)
+	releaseLoopDevice(r.TargetPath)
 	if err := os.Remove(r.TargetPath); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}

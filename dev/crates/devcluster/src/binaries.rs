@@ -114,12 +114,12 @@ pub fn csi(workspace: &Path, kubectl: &Path) -> Result<PathBuf> {
     const UPSTREAM: &str = "github.com/kubernetes-csi";
     let module = workspace.join("dev/csi");
     // The driver's source is in this checkout, so the cache key is a digest of the inputs.
-    let inputs = [
-        fs::read(module.join("go.mod"))?,
-        fs::read(module.join("driver/block.go"))?,
-        fs::read(module.join("driver/main.go"))?,
-        fs::read(module.join("driver/topology.go"))?,
-    ];
+    let mut files = vec![module.join("go.mod")];
+    for entry in fs::read_dir(module.join("driver"))? {
+        files.push(entry?.path());
+    }
+    files.sort();
+    let inputs = files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
     let version = paths::hex(&Sha256::digest(inputs.concat())[..6]);
     let packages = [
         "holdfast.local/csi/driver".to_owned(),

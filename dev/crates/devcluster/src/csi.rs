@@ -29,7 +29,7 @@ pub fn enable(cluster: &mut Running) -> Result<()> {
     if !available("mkfs.btrfs") {
         packages::install(&["btrfs-progs"])?;
     }
-    // For the scenarios with block volumes.
+    // For ext4 volumes, and for the scenarios with block volumes.
     packages::e2fsprogs()?;
     // Before the build, so that a kernel without btrfs is noticed early.
     mount_pool(cluster, Node::First)?;
@@ -131,6 +131,9 @@ fn start_components(cluster: &mut Running, node: Node, binaries: &Path, pool: &P
         "plugin-registration-path",
         Path::new("/var/lib/kubelet/plugins_registry"),
     );
+    // With the default backoff, a delayed copy could take twice its delay.
+    let retry_interval = "--retry-interval-max=5s".to_owned();
+
     for (name, args) in [
         (
             "driver",
@@ -142,7 +145,10 @@ fn start_components(cluster: &mut Running, node: Node, binaries: &Path, pool: &P
             ],
         ),
         ("snapshot-controller", vec![kubeconfig.clone()]),
-        ("csi-provisioner", vec![address.clone(), kubeconfig.clone()]),
+        (
+            "csi-provisioner",
+            vec![address.clone(), kubeconfig.clone(), retry_interval],
+        ),
         ("csi-snapshotter", vec![address.clone(), kubeconfig]),
         (
             "csi-node-driver-registrar",

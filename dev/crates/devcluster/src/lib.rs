@@ -100,7 +100,7 @@ enum Action {
         /// Only the control plane: no node, no pods.
         #[arg(long)]
         control_plane_only: bool,
-        /// Add a CSI driver with snapshots and clones (StorageClass holdfast-csi). Needs Go.
+        /// Add a CSI driver with snapshots and clones (StorageClasses holdfast-csi and holdfast-ext4). Needs Go.
         #[arg(long, conflicts_with = "control_plane_only")]
         csi: bool,
         /// Number of nodes. With two, --csi also adds node-local volumes (StorageClass holdfast-csi-local).

@@ -69,6 +69,13 @@ pub fn keeps_every_kind_of_file() -> bool {
     }
 }
 
+/// The StorageClass of the scenarios that need CSI volumes: `HOLDFAST_E2E_CSI_CLASS`, or else `holdfast-csi`.
+pub fn csi_class() -> &'static str {
+    static CLASS: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    CLASS
+        .get_or_init(|| std::env::var("HOLDFAST_E2E_CSI_CLASS").unwrap_or_else(|_| "holdfast-csi".to_owned()))
+}
+
 /// A PVC of the default StorageClass.
 pub fn pvc(namespace: &str, name: &str) -> Value {
     json!({

@@ -21,7 +21,7 @@ fn snapshot_api(lab: &Lab, kind: &str) -> Api<DynamicObject> {
 pub async fn start(name: &str) -> Result<Scenario> {
     let lab = Lab::for_test().await?;
     let classes: Api<StorageClass> = Api::all(lab.client.clone());
-    let mut class = classes.get("holdfast-csi").await?;
+    let mut class = classes.get(objects::csi_class()).await?;
     let scenario = Scenario::with_repository(&lab, name, None).await?;
     let ns = &scenario.namespace;
     class.metadata = ObjectMeta {
@@ -39,7 +39,7 @@ pub async fn start(name: &str) -> Result<Scenario> {
         .await?;
 
     let mut pvc = objects::pvc(ns, "disk");
-    pvc["spec"]["storageClassName"] = json!("holdfast-csi");
+    pvc["spec"]["storageClassName"] = json!(objects::csi_class());
     lab.create(pvc).await?;
     let mut spec = objects::shell_job(ns, "app", &lab.tools_image, &["disk".into()], "sleep 3600")["spec"]["template"]["spec"].take();
     spec["terminationGracePeriodSeconds"] = json!(1);

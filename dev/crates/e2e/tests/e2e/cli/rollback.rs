@@ -467,7 +467,7 @@ async fn application_can_use_its_files_after_its_user_has_changed() -> Result<()
     // The kubelet applies `fsGroup` only to a CSI volume.
     app.kubectl("delete deployment/app pvc/wiki --timeout=5m").await?;
     let mut pvc = objects::pvc(&app.scenario.namespace, "wiki");
-    pvc["spec"]["storageClassName"] = json!("holdfast-csi");
+    pvc["spec"]["storageClassName"] = json!(objects::csi_class());
     app.scenario.lab.create(pvc).await?;
     let run_as = |app: &mut App, id: u32| {
         let pod = &mut app.template["spec"]["securityContext"];

@@ -10,7 +10,6 @@ use kube::Api;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 
-const CLASS: &str = "holdfast-csi";
 const CENTRAL: &str = names::OPERATOR_NAMESPACE;
 
 /// Runs a command line with kubectl and the plugin on `PATH`.
@@ -179,7 +178,7 @@ impl Tenant {
 
 fn pvc(namespace: &str, name: &str) -> Value {
     let mut pvc = objects::pvc(namespace, name);
-    pvc["spec"]["storageClassName"] = json!(CLASS);
+    pvc["spec"]["storageClassName"] = json!(objects::csi_class());
     pvc
 }
 
@@ -355,7 +354,7 @@ async fn selected_paths_populator_pin_and_verification_work() -> Result<()> {
                 .await?;
             alice.restore("fill", json!({ "populator": {} }), |_| {}).await?;
             let mut claim = restores::populated_pvc(alice.ns(), "filled", "fill");
-            claim["spec"]["storageClassName"] = json!(CLASS);
+            claim["spec"]["storageClassName"] = json!(objects::csi_class());
             alice.user.create(claim).await?;
             let found = alice.read("filled", "cat notes/owner").await?;
             ensure!(found == alice.ns(), "{found}");

@@ -34,7 +34,7 @@ impl Application {
             user: User::new(&scenario)?,
         };
         let mut pvc = objects::pvc(ns, "pages");
-        pvc["spec"]["storageClassName"] = json!("holdfast-csi");
+        pvc["spec"]["storageClassName"] = json!(objects::csi_class());
         fs::write(this.flux.file("pvc.yaml"), pvc.to_string())?;
         let deployment = objects::idle_deployment(ns, "wiki", &lab.tools_image, "pages");
         fs::write(this.flux.file("deployment.yaml"), deployment.to_string())?;

@@ -44,7 +44,7 @@ impl Wiki {
     /// A CSI PVC whose size is not the default of a restore.
     pub fn pvc(&self, name: &str) -> Value {
         let mut pvc = objects::pvc(&self.scenario.namespace, name);
-        pvc["spec"]["storageClassName"] = json!("holdfast-csi");
+        pvc["spec"]["storageClassName"] = json!(objects::csi_class());
         pvc["spec"]["resources"]["requests"]["storage"] = json!("2Gi");
         pvc
     }

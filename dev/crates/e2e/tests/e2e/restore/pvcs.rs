@@ -95,7 +95,7 @@ async fn restored_pvc_of_a_stateful_set_is_backed_up_again() -> Result<()> {
     let lab = Lab::for_test().await?;
     let s = Scenario::with_repository(&lab, "lost-replica", None).await?;
     let mut claim = objects::pvc(&s.namespace, "v0");
-    claim["spec"]["storageClassName"] = json!("holdfast-csi");
+    claim["spec"]["storageClassName"] = json!(objects::csi_class());
     let mut spec = pod(&s, "v0")["spec"].take();
     spec["volumes"].take();
     let labels = json!({ "app": "db" });
@@ -241,7 +241,7 @@ async fn tight_quota_is_freed_by_a_failed_restore_and_is_enough_without_root() -
     let s = Scenario::with_repository(&lab, "tight-quota", None).await?;
     s.back_up("one", POLICY).await?;
     // The volumes of this class belong to root.
-    let target = json!({ "pvc": { "name": "copy", "storageClassName": "holdfast-csi" } });
+    let target = json!({ "pvc": { "name": "copy", "storageClassName": objects::csi_class() } });
     let mut failing = newest(&s, target.clone());
     failing["metadata"]["name"] = json!("failing");
     failing["spec"]["selection"] = json!({ "paths": ["absent"] });

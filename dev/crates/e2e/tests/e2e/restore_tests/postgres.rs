@@ -17,7 +17,7 @@ async fn database(name: &str, user: i64, mounts: &[(&str, &str)]) -> Result<Read
     set["kind"] = json!("StatefulSet");
     set["spec"]["volumeClaimTemplates"] = mounts
         .iter()
-        .map(|(name, _)| claim_template(name, "holdfast-csi"))
+        .map(|(name, _)| claim_template(name, objects::csi_class()))
         .collect();
     let pod = &mut set["spec"]["template"]["spec"];
     pod["volumes"] = json!([{ "name": "socket", "emptyDir": {} }]);

@@ -62,7 +62,7 @@ impl Layout {
         let class = if self == Self::Root {
             "holdfast-hostpath-wait"
         } else {
-            "holdfast-csi"
+            objects::csi_class()
         };
         pvc["spec"]["storageClassName"] = json!(class);
         pvc
