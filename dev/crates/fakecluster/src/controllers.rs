@@ -176,7 +176,8 @@ pub fn run_pod(objects: &mut Objects, owner: &Value, name: &str) -> bool {
     can_start
 }
 
-fn create_pod(objects: &mut Objects, owner: &Value, pod_name: &str) {
+/// Creates a pending pod from the template of `owner`.
+pub fn create_pod(objects: &mut Objects, owner: &Value, pod_name: &str) {
     let mut pod = owner["spec"]["template"].clone();
     pod["metadata"]["ownerReferences"] = owned_by(owner);
     if owner["kind"] == "Job" {

@@ -2,7 +2,7 @@
 
 use crate::api::objects::Objects;
 use crate::api::update::text;
-use crate::controllers::{claim_of, pod_status, run_pod};
+use crate::controllers::{claim_of, create_pod, pod_status, run_pod};
 use crate::keys::{self, beside, items, name};
 use crate::mover::{Fault, Files, Mover, Op, Storage};
 use holdfast_protocol::work::MoverJobSpec;
@@ -62,6 +62,23 @@ impl Jobs {
             );
             return None;
         }
+        if job["spec"]["parallelism"] == 0 {
+            return None;
+        }
+
+        let spec = job["spec"]["template"]["metadata"]["annotations"][JOB_SPEC_ANNOTATION].as_str();
+        let spec = spec.map(|text| MoverJobSpec::parse(text).unwrap());
+        let op = spec.as_ref().map_or(Op::Test, |spec| Op::of(&spec.operation));
+        let namespace = text(&job["metadata"]["namespace"]);
+        let applies = |(only, of, _): &&(Option<String>, Op, Fault)| {
+            *of == op && only.iter().all(|only| only == namespace)
+        };
+        let fault = self.faults.iter().rfind(applies).map(|(_, _, fault)| fault);
+        if let Some(Fault::FailMount(cause)) = fault {
+            fail_mount(objects, job, &pod_name, cause);
+            return None;
+        }
+
         let is_running = run_pod(objects, job, &pod_name);
         let status = json!({ "active": 1, "ready": u8::from(is_running), "startTime": job["metadata"]["creationTimestamp"] });
         objects.merge(&keys::of(job), &json!({ "status": status }));
@@ -69,9 +86,6 @@ impl Jobs {
             return None;
         }
         let pod = objects.find(&pod_key).clone();
-        let spec = pod["metadata"]["annotations"][JOB_SPEC_ANNOTATION].as_str();
-        let spec = spec.map(|text| MoverJobSpec::parse(text).unwrap());
-        let op = spec.as_ref().map_or(Op::Test, |spec| Op::of(&spec.operation));
         let started = *self
             .started
             .entry(job["metadata"]["uid"].to_string())
@@ -84,11 +98,6 @@ impl Jobs {
         if now < started + RUN_TIME {
             return Some(started + RUN_TIME);
         }
-        let namespace = text(&job["metadata"]["namespace"]);
-        let applies = |(only, of, _): &&(Option<String>, Op, Fault)| {
-            *of == op && only.iter().all(|only| only == namespace)
-        };
-        let fault = self.faults.iter().rfind(applies).map(|(_, _, fault)| fault);
         if op == Op::Serve || matches!(fault, Some(Fault::Stall)) {
             return None;
         }
@@ -112,6 +121,32 @@ impl Jobs {
         finish(objects, job, &pod, outcome.error.is_none(), &outcome.encode());
         None
     }
+}
+
+/// Gives the Job a pod that stays pending, and the event that says why.
+fn fail_mount(objects: &mut Objects, job: &Value, pod_name: &str, cause: &str) {
+    let pod_key = beside(job, "pods", pod_name);
+    if !objects.find(&pod_key).is_null() {
+        return;
+    }
+
+    create_pod(objects, job, pod_name);
+    let pod = objects.find(&pod_key).clone();
+    let status = pod_status(
+        &pod,
+        "Pending",
+        &json!({ "waiting": { "reason": "ContainerCreating" } }),
+    );
+    objects.merge(&pod_key, &json!({ "status": status }));
+    objects.merge(&keys::of(job), &json!({ "status": { "active": 1 } }));
+
+    let volume = data_volume(objects, &pod).unwrap_or_default();
+    let event = json!({
+        "involvedObject": { "uid": pod["metadata"]["uid"] },
+        "reason": "FailedMount",
+        "message": format!("MountVolume.SetUp failed for volume \"{volume}\" : {cause}"),
+    });
+    objects.merge(&beside(job, "events", pod_name), &event);
 }
 
 /// When a finished Job is deleted.

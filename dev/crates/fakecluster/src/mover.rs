@@ -74,6 +74,8 @@ impl Op {
 pub enum Fault {
     /// The pod runs without doing anything, until the fault is cleared.
     Stall,
+    /// The kubelet cannot mount the source or target for this cause, until the fault is cleared.
+    FailMount(&'static str),
     /// The mover fails with this message before it changes anything.
     Fail(FailureClass, &'static str),
     /// A restore fails, and leaves the volume half restored.

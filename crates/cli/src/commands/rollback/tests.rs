@@ -316,6 +316,43 @@ async fn restore_of_a_dead_rollback_is_cancelled_and_its_pod_ends_before_the_saf
 }
 
 #[tokio::test(start_paused = true)]
+async fn check_that_cannot_mount_the_volume_ends_and_says_how_to_stop_the_application() {
+    let env = changed().await;
+    env.set_fault(Op::Check, Fault::FailMount("device already mounted"));
+
+    expect(&env, "rollback wiki --timeout 10m", "Nothing was changed", "")
+        .await
+        .assert_has("device already mounted")
+        .assert_has("    kubectl scale deployment/wiki -n shop --replicas=0")
+        .assert_has("--replicas=2");
+    assert_eq!(contents(&env), "v2");
+    assert!(env.names("restores").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_mover_pod_is_announced_unless_it_ran_the_own_check() {
+    for is_own in [true, false] {
+        let env = changed().await;
+        let mut pod = other_pod(&env);
+        let linger = async {
+            env.reached("check").await;
+            let check = env.list("restores")[0]["metadata"]["uid"].clone();
+            let owner = if is_own { check } else { json!("other") };
+            pod["metadata"]["labels"] =
+                json!({ names::OP_LABEL: names::OP_RESTORE, names::OWNER_UID_LABEL: owner });
+            env.put("pods/mover", pod);
+
+            env.reached("scale 0").await;
+            tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+            env.delete("pods/mover");
+        };
+
+        let (output, ()) = tokio::join!(expect(&env, ROLLBACK, DONE, ALL_STEPS), linger);
+        assert_eq!(output.text.contains("Waiting for pod mover"), !is_own, "{output}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_one_rollback_of_a_workload_runs_at_a_time() {
     let env = changed().await;
     env.set_fault(Op::Restore, Fault::Stall);

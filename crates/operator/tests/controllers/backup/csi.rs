@@ -153,10 +153,6 @@ async fn writable_source_lets_fs_group_change_only_the_copy() {
         json!({ "claimName": NAME, "readOnly": false })
     );
     assert_eq!(source(&pod["containers"][0]["volumeMounts"])["readOnly"], true);
-
-    let direct = csi(json!({ "sources": sources, "copyMethod": "Direct" }));
-    advance(&direct).await;
-    assert_eq!(direct.job_of("a"), None);
 }
 
 #[tokio::test]

@@ -576,3 +576,15 @@ async fn crash_at_any_write_neither_skips_a_hook_nor_leaves_the_application_paus
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_clone_fails_before_the_application_resumes() {
+    for (minutes, commands, phase) in [(14, "freeze", "Running"), (16, "freeze thaw", "Failed")] {
+        let test = Test::freezing("Clone");
+        test.settle().await;
+        super::mounts::copy_slowly(&test.fixture, minutes);
+
+        assert_eq!(test.settle().await, commands);
+        assert_eq!(test.snapshot()["status"]["phase"], phase);
+    }
+}

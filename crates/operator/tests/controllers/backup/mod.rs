@@ -7,6 +7,7 @@ pub mod hooks;
 pub mod identity;
 pub mod identity_migration;
 pub mod interrupted;
+mod mounts;
 pub mod progress;
 pub mod selectors;
 mod spec_fields;

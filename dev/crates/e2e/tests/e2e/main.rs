@@ -10,6 +10,7 @@ mod cli;
 mod credential_projection;
 mod csi;
 mod deletion;
+mod ext4;
 mod full;
 mod gitops;
 mod history;

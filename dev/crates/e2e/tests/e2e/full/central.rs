@@ -632,3 +632,35 @@ async fn tenant_reaches_neither_keys_nor_other_data_nor_extra_storage() -> Resul
     })
     .await
 }
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
+async fn journal_of_a_central_copy_is_replayed() -> Result<()> {
+    with("central-journal", async |shared| {
+        let alice = &shared.alice;
+        let mut claim = pvc(alice.ns(), "journal");
+        claim["spec"]["storageClassName"] = json!("holdfast-ext4");
+        alice.user.create(claim).await?;
+        let writer = objects::idle_deployment(alice.ns(), "writer", &shared.lab.tools_image, "journal");
+        alice.user.create(writer).await?;
+        alice
+            .run("kubectl rollout status deployment/writer --timeout=5m")
+            .await?;
+
+        let mut policy = objects::policy(alice.ns(), "journal", &shared.name, "journal", None);
+        policy["spec"]["repository"]["kind"] = json!("ClusterRepository");
+        policy["spec"]["copyMethod"] = json!(null);
+        alice.user.create(policy).await?;
+
+        let script = format!("cd /volumes/journal && {}", crate::ext4::WRITE_KEY);
+        alice
+            .run(&format!("kubectl exec deployment/writer -- sh -c '{script}'"))
+            .await?;
+        alice.scenario.back_up("one", "journal").await?;
+
+        let found = crate::csi::restored(&alice.scenario, "one", crate::ext4::READ_KEY).await?;
+        ensure!(found == crate::ext4::KEY, "{found}");
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,339 @@
+//! Tests how a backup pod mounts its source, and what happens if the mount fails or the copy is slow.
+
+use crate::backup::csi::{PVC, SOURCE, advance, csi, put};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::jobs::pod_fields::{merge, policy_path};
+use holdfast_api::names;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+const PODS: &str = "/api/v1/namespaces/backup/pods";
+const IN_PROGRESS: &str = "rpc error: code = Aborted desc = clone from snapshot is pending";
+
+fn minutes_ago(minutes: i64) -> Timestamp {
+    Timestamp::now() - SignedDuration::from_mins(minutes)
+}
+
+/// Like [`csi`], with a Kopia repository that needs no `fsGroup`.
+fn on_nfs(spec: Value) -> Fixture {
+    let fixture = csi(spec);
+    fixture.server.edit(&repository_path(), |repository| {
+        repository["spec"]["engine"] = json!("Kopia");
+        repository["spec"]["backend"]["filesystem"]["volume"] =
+            json!({ "nfs": { "server": "nas", "path": "/r" } });
+    });
+    fixture
+}
+
+fn writable_live_volume() -> Value {
+    json!({ "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" }, "readOnly": false }] })
+}
+
+fn run_application(fixture: &Fixture, security_context: Value) {
+    let spec = json!({
+        "securityContext": security_context,
+        "containers": [{ "name": "main", "volumeMounts": [{ "name": "v", "mountPath": "/data" }] }],
+        "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
+    });
+    put(
+        fixture,
+        PODS,
+        "app",
+        json!({ "spec": spec, "status": { "phase": "Running" } }),
+    );
+}
+
+fn snapshot(fixture: &Fixture) -> Value {
+    fixture.server.get(&snapshot_path("a")).unwrap()
+}
+
+fn path_of(job: &Value) -> String {
+    format!("{JOBS}/{}", job["metadata"]["name"].as_str().unwrap())
+}
+
+/// The Job that mounts the copy before the backup pod does.
+fn replay_job(fixture: &Fixture) -> Option<Value> {
+    let mut jobs = fixture.server.under(JOBS).into_iter().map(|(_, job)| job);
+    jobs.find(|job| job["metadata"]["ownerReferences"][0]["kind"] == "Job")
+}
+
+fn security_context(job: &Value) -> &Value {
+    &job["spec"]["template"]["spec"]["securityContext"]
+}
+
+fn source_in(list: &Value) -> &Value {
+    let mut items = list.as_array().unwrap().iter();
+    items.find(|item| item["name"] == "source-0").unwrap()
+}
+
+/// Whether the node mounts the source writable. The container never does.
+fn is_writable(job: &Value) -> bool {
+    let pod = &job["spec"]["template"]["spec"];
+    assert_eq!(source_in(&pod["containers"][0]["volumeMounts"])["readOnly"], true);
+    source_in(&pod["volumes"])["persistentVolumeClaim"]["readOnly"] != true
+}
+
+/// Creates the first pod of the backup, which has been pending for this long. Its UID is `pod`.
+fn pend(fixture: &Fixture, minutes: i64) {
+    let job = replay_job(fixture).or(fixture.job_of("a")).unwrap();
+    let uid = &job["metadata"]["uid"];
+    let mut pod = job["spec"]["template"].clone();
+    pod["metadata"]["uid"] = json!("pod");
+    pod["metadata"]["namespace"] = json!("backup");
+    pod["metadata"]["labels"]["batch.kubernetes.io/controller-uid"] = uid.clone();
+    pod["metadata"]["ownerReferences"] =
+        json!([{ "apiVersion": "batch/v1", "kind": "Job", "name": "a", "uid": uid, "controller": true }]);
+    let creating = json!({ "name": "mover", "state": { "waiting": { "reason": "ContainerCreating" } } });
+    pod["status"] = json!({ "phase": "Pending", "containerStatuses": [creating] });
+    put(fixture, PODS, "pending", pod);
+
+    fixture
+        .server
+        .edit(&path_of(&job), |job| job["status"] = json!({ "active": 1 }));
+    for path in [format!("{JOBS}/a"), format!("{PODS}/pending")] {
+        fixture.server.set_created(&path, minutes_ago(minutes));
+    }
+}
+
+fn report(fixture: &Fixture, uid: &str, reason: &str, message: &str) {
+    let event = json!({
+        "involvedObject": { "uid": uid }, "lastTimestamp": minutes_ago(0), "reason": reason, "message": message,
+    });
+    put(
+        fixture,
+        "/api/v1/namespaces/backup/events",
+        &reason.to_lowercase(),
+        event,
+    );
+}
+
+/// Lets the backup's first pod wait this long for its clone, about which the driver says `error`.
+fn provision(fixture: &Fixture, minutes: i64, error: &str) {
+    pend(fixture, minutes);
+    fixture.server.edit(PVC, |pvc| {
+        pvc["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] = json!("csi");
+    });
+    let pvc = fixture.server.get(PVC).unwrap();
+    report(
+        fixture,
+        pvc["metadata"]["uid"].as_str().unwrap(),
+        "ProvisioningFailed",
+        error,
+    );
+}
+
+/// Lets the backup's first pod wait this long for a clone that is in progress.
+pub fn copy_slowly(fixture: &Fixture, minutes: i64) {
+    provision(fixture, minutes, IN_PROGRESS);
+}
+
+fn bind_copy(fixture: &Fixture, at: Timestamp) {
+    put(fixture, "/api/v1/persistentvolumes", "copy", json!({}));
+    fixture.server.set_created("/api/v1/persistentvolumes/copy", at);
+    fixture
+        .server
+        .edit(PVC, |pvc| pvc["spec"]["volumeName"] = json!("copy"));
+}
+
+#[tokio::test]
+async fn copy_is_mounted_writable_and_its_fs_group_becomes_supplemental() {
+    for method in ["Snapshot", "Clone"] {
+        let mover = json!({ "podSecurityContext": { "fsGroup": 568 } });
+        let fixture = on_nfs(json!({ "copyMethod": method, "mover": mover }));
+        advance(&fixture).await;
+
+        let job = fixture.job_of("a").unwrap();
+        assert!(is_writable(&job));
+        assert_eq!(security_context(&job)["fsGroup"], Value::Null);
+        assert_eq!(security_context(&job)["supplementalGroups"], json!([568]));
+        assert_eq!(replay_job(&fixture), None);
+    }
+}
+
+#[tokio::test]
+async fn pod_that_needs_an_fs_group_starts_after_another_has_mounted_the_copy() {
+    for fixture in [
+        csi(json!({})),
+        on_nfs(json!({ "mover": { "cache": { "mode": "Persistent" } } })),
+        on_nfs(json!({ "mover": { "cache": { "storageClassName": "fast", "capacity": "1Gi" } } })),
+    ] {
+        advance(&fixture).await;
+        let replay = replay_job(&fixture).unwrap();
+        assert!(is_writable(&replay));
+        assert_eq!(security_context(&replay)["fsGroup"], Value::Null);
+        assert_eq!(
+            replay["spec"]["template"]["spec"]["volumes"]
+                .as_array()
+                .unwrap()
+                .len(),
+            1
+        );
+        assert_eq!(fixture.job_of("a").unwrap()["spec"]["parallelism"], 0);
+
+        fixture.end(&path_of(&replay), "", true);
+        let fixture = fixture.restarted();
+        advance(&fixture).await;
+
+        let job = fixture.job_of("a").unwrap();
+        assert_eq!(job["spec"]["parallelism"], 1);
+        assert!(!is_writable(&job));
+        assert_eq!(security_context(&job)["fsGroup"], 65_532);
+        assert_eq!(replay_job(&fixture), None);
+    }
+}
+
+#[tokio::test]
+async fn copy_is_never_read_if_its_first_mount_fails() {
+    let fixture = csi(json!({}));
+    advance(&fixture).await;
+    fixture.end(&path_of(&replay_job(&fixture).unwrap()), "", false);
+    advance(&fixture).await;
+    assert_eq!(fixture.job_of("a").unwrap()["spec"]["parallelism"], 0);
+
+    fixture.server.set_created(&format!("{JOBS}/a"), minutes_ago(16));
+    advance(&fixture).await;
+    assert_eq!(snapshot(&fixture)["status"]["phase"], "Failed");
+    assert_eq!(fixture.job_of("a"), None);
+}
+
+#[tokio::test]
+async fn read_only_many_copy_and_live_volume_stay_read_only() {
+    let inherited = on_nfs(json!({}));
+    inherited
+        .server
+        .edit(SOURCE, |pvc| pvc["spec"]["accessModes"] = json!(["ReadOnlyMany"]));
+    let configured = csi(json!({ "staging": { "accessModes": ["ReadOnlyMany"] } }));
+
+    for fixture in [inherited, configured, on_nfs(json!({ "copyMethod": "Direct" }))] {
+        advance(&fixture).await;
+        assert!(!is_writable(&fixture.job_of("a").unwrap()));
+        assert_eq!(replay_job(&fixture), None);
+    }
+}
+
+#[tokio::test]
+async fn openshift_may_assign_only_the_fs_group_that_the_application_has() {
+    for (fs_group, is_shared) in [(1_000_650_000, true), (999, false)] {
+        let mut fixture = on_nfs(json!({}));
+        fixture.ctx.settings.openshift = true;
+        run_application(&fixture, json!({ "fsGroup": fs_group }));
+        advance(&fixture).await;
+
+        assert_eq!(is_writable(&fixture.job_of("a").unwrap()), is_shared);
+        let fixed_user = replay_job(&fixture).map(|job| security_context(&job)["runAsUser"].clone());
+        assert_eq!(fixed_user, (!is_shared).then_some(json!(65_532)));
+    }
+}
+
+#[tokio::test]
+async fn writable_live_volume_gets_no_fs_group_and_keeps_its_selinux_label() {
+    let fixture = csi(writable_live_volume());
+    let label = json!({ "level": "s0:c1,c2" });
+    run_application(&fixture, json!({ "fsGroup": 999, "seLinuxOptions": label }));
+    advance(&fixture).await;
+
+    let job = fixture.job_of("a").unwrap();
+    assert!(is_writable(&job));
+    assert_eq!(security_context(&job)["fsGroup"], Value::Null);
+    assert_eq!(security_context(&job)["supplementalGroups"], json!([999, 65_532]));
+    assert_eq!(security_context(&job)["seLinuxOptions"], label);
+}
+
+#[tokio::test]
+async fn writable_live_volume_is_refused_if_the_pod_would_have_an_fs_group_or_privileges() {
+    let mut spec = writable_live_volume();
+    spec["mover"] = json!({ "cache": { "mode": "Persistent" } });
+    let mut openshift = on_nfs(writable_live_volume());
+    openshift.ctx.settings.openshift = true;
+    let unconfined = on_nfs(writable_live_volume());
+    run_application(&unconfined, json!({ "seLinuxOptions": { "type": "spc_t" } }));
+
+    for (fixture, reason, text) in [
+        (on_nfs(spec), "PolicyNotReady", "cache"),
+        (openshift, "PolicyNotReady", "OpenShift"),
+        (
+            unconfined,
+            "PrivilegedMoverNotPermitted",
+            names::PRIVILEGED_MOVERS,
+        ),
+    ] {
+        advance(&fixture).await;
+        fixture.assert_cause(&snapshot(&fixture), "Ready", reason, text);
+        assert_eq!(fixture.job_of("a"), None);
+    }
+}
+
+#[tokio::test]
+async fn failed_mount_is_quoted_and_only_the_live_volume_gets_its_remedy() {
+    let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+    run_application(&fixture, json!({}));
+    advance(&fixture).await;
+    pend(&fixture, 1);
+
+    for (volume, remedy) in [("repository", "CSI driver"), ("v", "/spec/sources/0/readOnly")] {
+        let error = format!("MountVolume.SetUp failed for volume \"{volume}\" : exit status 32");
+        report(&fixture, "pod", "FailedMount", &error);
+        advance(&fixture).await;
+        fixture.assert_cause(&snapshot(&fixture), "Ready", "PodNotStarted", &error);
+        fixture.assert_cause(&snapshot(&fixture), "Ready", "PodNotStarted", remedy);
+    }
+
+    fixture.server.edit(&policy_path(), |policy| {
+        merge(&mut policy["spec"], &writable_live_volume())
+    });
+    advance(&fixture).await;
+    assert!(is_writable(&fixture.job_of("a").unwrap()));
+}
+
+#[tokio::test]
+async fn copy_in_progress_is_awaited_for_a_day_unless_a_timeout_is_set() {
+    for (timeout, error, minutes, phase) in [
+        (None, IN_PROGRESS, 23 * 60, "Running"),
+        (None, IN_PROGRESS, 25 * 60, "Failed"),
+        (Some("10m"), IN_PROGRESS, 16, "Failed"),
+        (
+            None,
+            "rpc error: code = InvalidArgument desc = cannot clone",
+            16,
+            "Failed",
+        ),
+    ] {
+        let spec = json!({ "copyMethod": "Clone", "staging": { "timeout": timeout } });
+        for fixture in [csi(spec.clone()), on_nfs(spec)] {
+            fixture.runs("a").await;
+            provision(&fixture, minutes, error);
+            fixture.runs("a").await;
+
+            let status = snapshot(&fixture)["status"].take();
+            assert_eq!(status["phase"], phase, "{status}");
+            assert!(status.to_string().contains(error), "{status}");
+            assert_eq!(fixture.server.get(PVC).is_some(), phase == "Running");
+        }
+    }
+}
+
+#[tokio::test]
+async fn startup_deadline_begins_when_the_copy_is_complete() {
+    for (reason, minutes_since_binding, phase) in [
+        ("FailedMount", 1, "Running"),
+        ("FailedMount", 16, "Failed"),
+        // Some drivers bind the PVC at once, and refuse to attach the volume while they copy.
+        ("FailedAttachVolume", 120, "Running"),
+    ] {
+        let fixture = on_nfs(json!({ "copyMethod": "Clone" }));
+        fixture.runs("a").await;
+        copy_slowly(&fixture, 120);
+        bind_copy(&fixture, minutes_ago(minutes_since_binding));
+        report(
+            &fixture,
+            "pod",
+            reason,
+            "failed for volume \"copy\" : rpc error: code = Aborted desc = not ready",
+        );
+        fixture.runs("a").await;
+
+        let status = snapshot(&fixture)["status"].take();
+        assert_eq!(status["phase"], phase, "{status}");
+        assert!(status.to_string().contains("not ready"), "{status}");
+    }
+}
