@@ -1,12 +1,21 @@
 //! Runs the plugin against one loopback port that acts as an HTTP proxy, a SOCKS proxy and the API server.
 
-use std::io::{BufRead as _, BufReader, Read, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead as _, BufReader, Read, Write};
+use std::net::TcpListener;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{aws_lc_rs, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, ServerConfig, ServerConnection, SignatureScheme, StreamOwned,
+};
+use serde_json::{Value, json};
 
 fn read_bytes(stream: &mut impl Read, count: usize) -> Result<Vec<u8>> {
     let mut bytes = vec![0; count];
@@ -21,19 +30,19 @@ fn read_field(stream: &mut impl Read, offset: usize) -> Result<String> {
 }
 
 /// Accepts any tunnel, answers every request with an object, and logs the handshakes and request headers.
-fn serve(mut stream: &TcpStream, log: &Sender<String>) -> Result<()> {
+fn serve(stream: impl Read + Write, log: &Sender<String>) -> Result<()> {
     let mut reader = BufReader::new(stream);
     // SOCKS 5 with a password: RFC 1928 and RFC 1929.
     if reader.fill_buf()?.first() == Some(&5) {
         read_field(&mut reader, 1)?;
-        stream.write_all(&[5, 2])?;
+        reader.get_mut().write_all(&[5, 2])?;
         let user = read_field(&mut reader, 1)?;
         let password = read_field(&mut reader, 0)?;
-        stream.write_all(&[1, 0])?;
+        reader.get_mut().write_all(&[1, 0])?;
         let host = read_field(&mut reader, 4)?;
         read_bytes(&mut reader, 2)?;
         log.send(format!("SOCKS {host} {user} {password}\n"))?;
-        stream.write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0])?;
+        reader.get_mut().write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0])?;
     }
     loop {
         let mut head = String::new();
@@ -51,7 +60,7 @@ fn serve(mut stream: &TcpStream, log: &Sender<String>) -> Result<()> {
             format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
         };
         log.send(head)?;
-        stream.write_all(response.as_bytes())?;
+        reader.get_mut().write_all(response.as_bytes())?;
     }
 }
 
@@ -66,28 +75,124 @@ fn suspend(server: &str, proxy_url: &str, variables: &[(&str, &str)]) -> Result<
             std::thread::spawn(move || serve(&stream, &log));
         }
     });
-    let cluster = json!({ "server": server, "proxy-url": proxy_url });
+
+    let resolve = |text: &str| text.replace("ADDRESS", &address);
+    let cluster = json!({ "server": resolve(server), "proxy-url": resolve(proxy_url) });
+    let variables: Vec<_> = variables
+        .iter()
+        .map(|(name, value)| (*name, resolve(value)))
+        .collect();
+    run_suspend(&cluster, &json!({ "token": "secret" }), &variables)?;
+
+    Ok(received.try_iter().collect())
+}
+
+/// Runs `suspend` with this cluster and user in the kubeconfig. Fails with the plugin's output.
+fn run_suspend(cluster: &Value, user: &Value, variables: &[(&str, String)]) -> Result<()> {
     let kubeconfig = json!({
         "current-context": "test",
         "contexts": [{ "name": "test", "context": { "cluster": "c", "user": "u", "namespace": "shop" } }],
         "clusters": [{ "name": "c", "cluster": cluster }],
-        "users": [{ "name": "u", "user": { "token": "secret" } }],
+        "users": [{ "name": "u", "user": user }],
     });
     let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(&file, kubeconfig.to_string().replace("ADDRESS", &address))?;
+    std::fs::write(&file, kubeconfig.to_string())?;
+
     let output = Command::new(env!("CARGO_BIN_EXE_kubectl-holdfast"))
         .args(["suspend", "p"])
         .env_clear()
         // kubectl ignores a file that does not exist.
         .env("KUBECONFIG", format!("/absent:{}", file.path().display()))
-        .envs(
-            variables
-                .iter()
-                .map(|(name, value)| (name, value.replace("ADDRESS", &address))),
-        )
+        .envs(variables.iter().cloned())
         .output()?;
     ensure!(output.status.success(), "{output:?}");
-    Ok(received.try_iter().collect())
+    Ok(())
+}
+
+/// Accepts only the client with this certificate and its private key. Unlike the API server, rustls's own verifier
+/// cannot read a version 1 certificate.
+#[derive(Debug)]
+struct KnownClient {
+    certificate: CertificateDer<'static>,
+    public_key: SubjectPublicKeyInfoDer<'static>,
+}
+
+impl ClientCertVerifier for KnownClient {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        assert_eq!(certificate[..], self.certificate[..]);
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(rustls::Error::General("expected TLS 1.3".to_owned()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        _: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+        verify_tls13_signature_with_raw_key(message, &self.public_key, signature, &algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ECDSA_NISTP256_SHA256]
+    }
+}
+
+#[test]
+fn version_1_client_certificate_is_sent_to_a_trusted_server_only() -> Result<()> {
+    let identity = std::path::absolute("tests/fixture/version-1.pem")?;
+    let key = aws_lc_rs::sign::any_supported_type(&PrivateKeyDer::from_pem_file(&identity)?)?;
+    let client = KnownClient {
+        certificate: CertificateDer::from_pem_file(&identity)?,
+        public_key: key.public_key().expect("a public key").into_owned(),
+    };
+    let server = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    let server_key = PrivateKeyDer::Pkcs8(server.signing_key.serialize_der().into());
+    let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(Arc::new(client))
+        .with_single_cert(vec![server.cert.der().clone()], server_key)?;
+
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("https://{}", listener.local_addr()?);
+    let (log, _received) = channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let log = log.clone();
+            let connection = ServerConnection::new(Arc::new(config.clone()));
+            std::thread::spawn(move || serve(StreamOwned::new(connection?, stream), &log));
+        }
+    });
+
+    let authority = tempfile::NamedTempFile::new()?;
+    let cluster = json!({ "server": url, "certificate-authority": authority.path() });
+    let user = json!({ "client-certificate": identity, "client-key": identity });
+    std::fs::write(&authority, server.cert.pem())?;
+    run_suspend(&cluster, &user, &[])?;
+
+    let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    std::fs::write(&authority, other.cert.pem())?;
+    let error = run_suspend(&cluster, &user, &[]).expect_err("the server is not trusted");
+    assert!(error.to_string().contains("invalid peer certificate"), "{error}");
+    Ok(())
 }
 
 #[test]

@@ -138,6 +138,7 @@ async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
         ("GET", "/TOKEN0/", HOST, None),
         ("GET", "/TOKEN/", "evil.example:8080", None),
         ("GET", "/TOKEN/", "localhost.evil.example", None),
+        ("GET", "/TOKEN/", "[fd00::1]:8080", None),
         ("GET", "/TOKEN/", HOST, Some("http://evil.example")),
         ("POST", action, HOST, None),
         ("POST", action, HOST, Some("null")),
@@ -162,6 +163,12 @@ async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
         );
     }
     assert!(browser.writes().is_empty());
+
+    let (status, _, text) = browser
+        .send("GET", "/TOKEN/", &[("host", "[::1]:9000")], "")
+        .await;
+    assert_eq!(status, 200, "{text}");
+
     let (status, headers, text) = browser
         .send("GET", "/TOKEN/", &[("host", "localhost:9000")], "")
         .await;

@@ -93,3 +93,33 @@ pub fn is_using(pod: &Pod, pvcs: &[&str]) -> bool {
 pub fn has_volume(pod: &PodSpec, pvcs: &[&str]) -> bool {
     pvcs.iter().any(|pvc| uses_pvc(pod, pvc))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::client::Body;
+
+    /// The API server rejects a request without a container if the pod has a sidecar.
+    #[tokio::test]
+    async fn log_request_names_the_mover_container() -> Result<()> {
+        let echo_url = tower::service_fn(|request: http::Request<Body>| async move {
+            http::Response::builder().body(Body::from(request.uri().to_string().into_bytes()))
+        });
+        let connection = Connection {
+            client: kube::Client::new(echo_url, "shop"),
+            namespace: "shop".to_owned(),
+        };
+        let mut pod = Pod::default();
+        pod.metadata.name = Some("backup".to_owned());
+
+        let mut url = String::new();
+        read_log(&connection, &pod, LogParams::default(), |line| {
+            url.push_str(line);
+            Ok(())
+        })
+        .await?;
+
+        assert!(url.contains("container=mover"), "{url}");
+        Ok(())
+    }
+}

@@ -24,11 +24,12 @@ pub fn listen(serve: impl AsyncFnOnce(TcpListener) + Send + 'static) -> SocketAd
 }
 
 /// Handles each connection on its own thread. Disconnects are expected.
-fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Copy + Send + 'static) -> SocketAddr {
+fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static) -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         while let Ok((client, _)) = listener.accept() {
+            let handle = handle.clone();
             thread::spawn(move || handle(client));
         }
     });
@@ -95,17 +96,29 @@ pub fn impersonate(host: &str, inner: SocketAddr) -> (String, String) {
 
 /// Starts a reverse proxy that rejects request bodies over 1 MiB, as nginx does by default.
 pub fn limit_bodies(inner: SocketAddr) -> SocketAddr {
-    const STATUS: &str = "413 Request Entity Too Large";
+    reverse_proxy(inner, |_, length| {
+        (length > 1 << 20).then_some("413 Request Entity Too Large")
+    })
+}
+
+/// Starts a reverse proxy. `intercept` gets each request's head in lowercase and the length of its body. It returns the
+/// status with which the proxy itself answers, or `None` to forward the request.
+pub fn reverse_proxy(
+    inner: SocketAddr,
+    intercept: impl Fn(&str, u64) -> Option<&'static str> + Clone + Send + 'static,
+) -> SocketAddr {
     accept(move |mut client| {
         let mut reader = BufReader::new(&client);
         let (head, length) = read_head(&mut reader)?;
         let mut body = reader.take(length);
-        if length > 1 << 20 {
+
+        if let Some(status) = intercept(&head.to_lowercase(), length) {
             io::copy(&mut body, &mut io::sink())?;
             let page =
-                format!("<html>\r\n<head><title>{STATUS}</title></head>\r\n<body>\r\n</body>\r\n</html>\r\n");
-            return write!(client, "HTTP/1.1 {STATUS}\r\nConnection: close\r\n\r\n{page}");
+                format!("<html>\r\n<head><title>{status}</title></head>\r\n<body>\r\n</body>\r\n</html>\r\n");
+            return write!(client, "HTTP/1.1 {status}\r\nConnection: close\r\n\r\n{page}");
         }
+
         let mut server = TcpStream::connect(inner)?;
         write!(server, "{}\r\nConnection: close\r\n\r\n", head.trim_end())?;
         io::copy(&mut body, &mut server)?;

@@ -393,6 +393,19 @@ mod tests {
         assert!(parse_ldd("\tstatically linked\n").is_empty());
     }
 
+    /// The scenarios run movers as many users, but only in the images that this module builds.
+    #[test]
+    fn release_images_also_start_in_the_root_directory() {
+        let dockerfile = include_str!("../../../../Dockerfile");
+        let stages = dockerfile.split("\nFROM ");
+        let images: Vec<_> = stages.filter(|stage| stage.contains("\nENTRYPOINT ")).collect();
+
+        assert_eq!(images.len(), 2);
+        for image in images {
+            assert!(image.contains("\nWORKDIR /\n"), "{image}");
+        }
+    }
+
     #[test]
     fn image_build_is_reproducible() {
         let dir = tempfile::tempdir().expect("a directory");

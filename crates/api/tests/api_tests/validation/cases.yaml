@@ -153,6 +153,7 @@ groups:
     valid:
       - [backend.s3.prefix, no-slash]
       - [backend.s3.endpoint, "s3.example.org:9000"]
+      - [backend.s3.endpoint, "https://[fd00::1]:9000"]
       - [backend.s3.tls, {caBundleRef: {configMapName: ca}}]
       - [parameters.blobRetention, {compliance: {period: 720h}}]
       - [parameters.blobRetention, {disabled: true}]
@@ -160,6 +161,7 @@ groups:
       - [backend.s3.auth, {}]
       - [backend.s3.auth.workloadIdentity, {serviceAccountName: a}, s3.auth needs exactly one]
       - [backend.s3.endpoint, "https://s3.example.org/bucket"]
+      - [backend.s3.endpoint, "fd00::1:9000"]
       - [backend.s3.pointInTime, "2026-01-01T00:00:00Z"]
       - [backend.s3.prefix, /a]
       - [backend.s3.prefix, a//b]

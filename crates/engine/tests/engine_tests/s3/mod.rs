@@ -2,6 +2,7 @@
 //!
 //! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
 
+mod conditional_writes;
 mod prefetch;
 mod proxy;
 mod restic_locks;
@@ -378,6 +379,31 @@ fn private_ca_is_trusted_only_when_configured(engine: &dyn Engine) {
         location.access.insecure_skip_verify = true;
         let again = engine.open(&Location::S3(location), &password()).unwrap();
         assert_eq!(again.list().unwrap().snapshots.len(), 1);
+    });
+}
+
+/// `openssl req -x509` marks its certificate as a CA. Go accepts such a server certificate, and rustls does not.
+#[test]
+fn restic_asks_for_a_separate_ca_if_the_server_uses_a_ca_certificate() {
+    with_bucket(|_, inner| {
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap().pem();
+        let served = certificate.clone();
+        let server = listen(async move |listener| {
+            let _ = tls::serve(listener, &served, &key.serialize_pem(), inner).await;
+        });
+
+        let mut location = bucket(server, "repository", "");
+        location.access.disable_tls = false;
+        location.ca_bundle = Some(certificate);
+        let error = Restic.open(&Location::S3(location), &password()).err().unwrap();
+
+        assert!(
+            error.plain().is_some_and(|text| text.contains("separate CA")),
+            "{error:?}"
+        );
     });
 }
 
