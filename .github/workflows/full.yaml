@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, clippy, unit, model, control-plane, e2e, backends, two-nodes, drills, release]
+        stage: [lint, clippy, unit, model, control-plane, e2e, backends, two-nodes, ipv6, drills, release]
     uses: ./.github/workflows/test.yaml
     with:
       stage: ${{ matrix.stage }}

@@ -75,7 +75,10 @@ pub(crate) fn start(running: &mut Running, devtools: &Path) -> Result<()> {
         format!("--volumes={}", volumes.display()),
     ];
     match running.paths.mode {
-        Mode::Privileged => args.extend(["dns".to_owned(), format!("{}:53", running.state.address)]),
+        Mode::Privileged => args.extend([
+            "dns".to_owned(),
+            SocketAddr::new(running.state.node_address(), 53).to_string(),
+        ]),
         Mode::Rootless => args.extend([
             "runner".to_owned(),
             format!("--programs={}", running.paths.programs().display()),

@@ -12,6 +12,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose,
 };
 
+use crate::IpFamily;
 use crate::paths::ClusterPaths;
 
 /// The directory of a cluster's keys and certificates.
@@ -85,10 +86,11 @@ impl Pki {
             "kubernetes.default.svc",
             "kubernetes.default.svc.cluster.local",
             "127.0.0.1",
-            super::control_plane::KUBERNETES_SERVICE,
         ];
         let mut server_names: Vec<String> = server_names.map(str::to_owned).to_vec();
         server_names.push(address.to_string());
+        server_names
+            .extend([IpFamily::V4, IpFamily::V6].map(|family| family.kubernetes_service().to_string()));
         let mut server = CertificateParams::new(server_names)?;
         server.distinguished_name = name("kube-apiserver", None);
         server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

@@ -12,11 +12,6 @@ use super::certs::Pki;
 use super::{Mode, Running, processes};
 use crate::sh::succeeds;
 
-/// The first address of the Service range: the API server's own Service.
-pub const KUBERNETES_SERVICE: &str = "10.96.0.1";
-/// The Service CIDR. Clusters can share it because only their own network namespaces route it.
-pub const SERVICE_RANGE: &str = "10.96.0.0/16";
-
 /// Starts the control plane and waits until it is ready.
 pub fn start(running: &mut Running, pki: &Pki, etcd: &Path, api_server_flags: &[String]) -> Result<()> {
     let step = running.step("control plane");
@@ -68,13 +63,16 @@ fn start_etcd(running: &mut Running, pki: &Pki, etcd: &Path) -> Result<()> {
 
 fn api_server(running: &mut Running, pki: &Pki, flags: &[String]) -> Result<()> {
     let file = |flag: &str, name: &str| format!("--{flag}={}", pki.file(name).display());
-    let address = running.state.address;
+    let address = running.state.node_address();
     let ports = running.state.ports();
     let mut args = vec![
         format!("--etcd-servers={}", etcd_url(running, ports.etcd)),
         format!("--secure-port={}", ports.api_server),
         format!("--advertise-address={address}"),
-        format!("--service-cluster-ip-range={SERVICE_RANGE}"),
+        format!(
+            "--service-cluster-ip-range={}",
+            running.state.ip_family.service_range()
+        ),
         "--allow-privileged=true".into(),
         "--authorization-mode=Node,RBAC".into(),
         "--enable-admission-plugins=NodeRestriction".into(),

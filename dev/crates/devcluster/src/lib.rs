@@ -13,6 +13,7 @@ mod control_plane;
 pub mod csi;
 mod down;
 pub mod image;
+mod ip_family;
 mod netns;
 mod node;
 mod packages;
@@ -40,6 +41,7 @@ use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, flux, helm, nextest, storage_servers, weed};
 pub use self::conda::{INSTALL as INSTALL_MICROMAMBA, is_available as has_micromamba};
+pub use self::ip_family::IpFamily;
 use self::node::Node;
 pub use self::packages::{chromium, e2fsprogs, lua, promtool, restic, sqlite, tinyproxy};
 use self::processes::Namespaces;
@@ -106,8 +108,11 @@ enum Action {
         /// Number of nodes. With two, --csi also adds node-local volumes (StorageClass holdfast-csi-local).
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2), conflicts_with = "control_plane_only")]
         nodes: u8,
+        /// Give pods and Services only IPv6 addresses.
+        #[arg(long, conflicts_with_all = ["nodes", "control_plane_only"])]
+        ipv6: bool,
         /// Run without a node, even if this process has the privileges for one.
-        #[arg(long, conflicts_with_all = ["csi", "nodes"])]
+        #[arg(long, conflicts_with_all = ["csi", "nodes", "ipv6"])]
         rootless: bool,
         /// Name of the cluster within this checkout.
         #[arg(long, default_value = DEFAULT_CLUSTER)]
@@ -154,11 +159,12 @@ pub fn run(args: Args) -> Result<()> {
             name,
             csi,
             nodes,
+            ipv6,
             rootless,
         } => {
             let workspace = workspace()?;
-            if csi || nodes == 2 {
-                preflight::require_node("a cluster with --csi or --nodes")?;
+            if csi || ipv6 || nodes == 2 {
+                preflight::require_node("a cluster with --csi, --ipv6 or --nodes")?;
             }
             let mode = Mode::choose(rootless);
             preflight::check(&workspace, mode, kubernetes.as_deref(), rootless::LEFT_OUT)?;
@@ -168,6 +174,7 @@ pub fn run(args: Args) -> Result<()> {
                 minor: kubernetes,
                 control_plane_only,
                 mode,
+                ip_family: if ipv6 { IpFamily::V6 } else { IpFamily::V4 },
             })?;
             if nodes == 2 {
                 second_node::add(&mut cluster)?;

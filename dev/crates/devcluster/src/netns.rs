@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, bail};
 
+use crate::ip_family::{IPV6_NODE, IpFamily};
 use crate::node::Node;
 use crate::paths::ClusterPaths;
 use crate::sh::{cmd, run, succeeds};
@@ -25,7 +26,7 @@ pub struct VethPair {
 
 /// Creates the namespace and veth pair. Hold the machine lock, or concurrent calls could pick the same
 /// addresses.
-pub fn create(paths: &ClusterPaths) -> Result<VethPair> {
+pub fn create(paths: &ClusterPaths, family: IpFamily) -> Result<VethPair> {
     let name = paths.netns();
     let used = run(
         "list the host's addresses",
@@ -55,6 +56,18 @@ pub fn create(paths: &ClusterPaths) -> Result<VethPair> {
     // Service addresses are translated after routing, so a default route is required.
     inside(&["route", "add", "default", "via", &via])?;
     shell("enable IP forwarding on the node", &name, FORWARD)?;
+
+    if family == IpFamily::V6 {
+        // Duplicate address detection would delay the first connection of each pod.
+        let script = format!(
+            "echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad
+            echo 1 > /proc/sys/net/ipv6/conf/all/forwarding
+            ip -6 addr add {IPV6_NODE}/128 dev eth0 nodad
+            ip -6 route add {} dev eth0",
+            family.service_range()
+        );
+        shell("enable IPv6 on the node", &name, &script)?;
+    }
     Ok(pair)
 }
 

@@ -5,7 +5,7 @@
 //! clusters.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,13 +13,10 @@ use anyhow::{Context, Result};
 
 use super::certs::Pki;
 use super::processes::{self, Namespaces};
-use super::{NODE, Running, SECOND_NODE, netns};
+use super::{IpFamily, NODE, Running, SECOND_NODE, netns};
 use crate::image;
 use crate::paths::ClusterPaths;
 use crate::sh::{self, run, succeeds};
-
-/// The pod CIDR of both nodes. Clusters can share it because each has its own network namespace.
-const POD_RANGE: &str = "10.244.0.0/15";
 
 /// A node of a local cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +50,7 @@ impl Node {
         self.component(&cluster.netns())
     }
 
-    /// The CIDR of the node's pods.
+    /// The CIDR of the node's pods in an IPv4 cluster.
     pub fn pod_range(self) -> &'static str {
         self.pick("10.244.0.0/16", "10.245.0.0/16")
     }
@@ -68,8 +65,8 @@ impl Node {
         paths
     }
 
-    fn address(self, running: &Running) -> Ipv4Addr {
-        self.pick(running.state.address, netns::SECOND_NODE)
+    fn address(self, running: &Running) -> IpAddr {
+        self.pick(running.state.node_address(), netns::SECOND_NODE.into())
     }
 }
 
@@ -155,7 +152,12 @@ fn keeper(running: &mut Running, node: Node) -> Result<()> {
 fn start_containerd(running: &mut Running, node: Node, programs: &Path) -> Result<()> {
     let paths = node.paths(&running.paths);
     let socket = paths.containerd_socket();
-    let pods = node.pod_range();
+    let family = running.state.ip_family;
+    let pods = match family {
+        IpFamily::V4 => node.pod_range(),
+        IpFamily::V6 => family.pod_range(),
+    };
+    let default_route = family.default_route();
     let data = paths.data;
     let run_dir = paths.run;
     fs::create_dir_all(&run_dir)?;
@@ -167,7 +169,7 @@ fn start_containerd(running: &mut Running, node: Node, programs: &Path) -> Resul
             r#"{{"cniVersion": "1.0.0", "name": "holdfast", "plugins": [
   {{"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
    "ipam": {{"type": "host-local", "dataDir": "{}", "ranges": [[{{"subnet": "{pods}"}}]],
-            "routes": [{{"dst": "0.0.0.0/0"}}]}}}}
+            "routes": [{{"dst": "{default_route}"}}]}}}}
 ]}}
 "#,
             data.join("ipam").display()
@@ -285,7 +287,7 @@ evictionHard:
             ca = pki.file("ca.crt").display(),
             socket = paths.containerd_socket().display(),
             resolv = resolv.display(),
-            address = running.state.address,
+            address = running.state.node_address(),
         ),
     )?;
     let args = vec![
@@ -313,7 +315,7 @@ fn kube_proxy(running: &mut Running, node: Node, pki: &Pki) -> Result<()> {
 kind: KubeProxyConfiguration
 mode: iptables
 hostnameOverride: {name}
-clusterCIDR: {POD_RANGE}
+clusterCIDR: "{pods}"
 clientConnection: {{kubeconfig: "{kubeconfig}"}}
 healthzBindAddress: "127.0.0.1:10256"
 metricsBindAddress: "127.0.0.1:10249"
@@ -326,6 +328,7 @@ conntrack:
   tcpCloseWaitTimeout: 0s
 "#,
             name = node.name(),
+            pods = running.state.ip_family.pod_range(),
             kubeconfig = pki.kubeconfig("kube-proxy").display(),
         ),
     )?;

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use crate::certs::Pki;
 use crate::node::{self, Node};
 use crate::progress::print_line;
-use crate::{Running, binaries, csi, down, netns, processes, up};
+use crate::{IpFamily, Running, binaries, csi, down, netns, processes, up};
 
 /// The power state of the second node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -32,6 +32,11 @@ pub fn add(cluster: &mut Running) -> Result<()> {
     ensure!(
         !csi::is_enabled(cluster),
         "cannot add a node to cluster {}, because its CSI driver is running: delete the cluster first",
+        cluster.paths.name
+    );
+    ensure!(
+        cluster.state.ip_family == IpFamily::V4,
+        "cannot add a node to cluster {}, because it uses IPv6: choose another --name",
         cluster.paths.name
     );
     netns::create_second(&cluster.paths)?;

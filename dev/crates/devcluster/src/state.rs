@@ -3,7 +3,7 @@
 //! It is replaced atomically after each process starts, so cleanup also works after a crash.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::processes::Process;
 use crate::Mode;
+use crate::ip_family::{IPV6_NODE, IpFamily};
 use crate::paths::{self, ClusterPaths};
 use crate::rootless::Ports;
 
@@ -29,6 +30,8 @@ pub struct State {
     pub address: Ipv4Addr,
     /// The host end of the veth pair, or loopback.
     pub host_address: Ipv4Addr,
+    #[serde(default)]
+    pub ip_family: IpFamily,
     /// Set only for a rootless cluster.
     pub loopback_ports: Option<Ports>,
     pub started_at: jiff::Timestamp,
@@ -82,6 +85,14 @@ impl State {
 
     pub fn api_server(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address, self.ports().api_server)
+    }
+
+    /// The first node's address, at which pods reach the API server and the DNS server.
+    pub fn node_address(&self) -> IpAddr {
+        match self.ip_family {
+            IpFamily::V4 => self.address.into(),
+            IpFamily::V6 => IPV6_NODE.into(),
+        }
     }
 
     /// The components that have exited.

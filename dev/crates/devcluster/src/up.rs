@@ -13,8 +13,8 @@ use super::netns::VethPair;
 use super::rootless::Ports;
 use super::state::State;
 use super::{
-    Mode, Running, addons, binaries, cargo, control_plane, down, netns, node, packages, preflight, processes,
-    sysctls,
+    IpFamily, Mode, Running, addons, binaries, cargo, control_plane, down, netns, node, packages, preflight,
+    processes, sysctls,
 };
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER, RUN_ROOT};
 use crate::progress::{print_detail, print_line, seconds};
@@ -30,6 +30,8 @@ pub struct Options {
     /// Whether to leave out everything that runs pods.
     pub control_plane_only: bool,
     pub mode: Mode,
+    /// IPv6 needs the privileged mode.
+    pub ip_family: IpFamily,
 }
 
 impl Options {
@@ -193,6 +195,11 @@ fn existing(options: &Options, paths: &ClusterPaths) -> Result<Option<Running>> 
              choose another --name"
         );
     }
+    if options.ip_family == IpFamily::V6 && running.state.ip_family == IpFamily::V4 {
+        bail!(
+            "cluster {name} uses IPv4: delete it with `cargo xtask cluster down --name {name}`, or choose another --name"
+        );
+    }
     publish(&running)?;
     assert_eq!(paths.id, running.paths.id);
     Ok(Some(running))
@@ -210,7 +217,7 @@ fn assemble(
             if options.has_node() {
                 sysctls::save()?;
             }
-            (netns::create(paths)?, None)
+            (netns::create(paths, options.ip_family)?, None)
         }
         Mode::Rootless => {
             let (host, inner) = (Ipv4Addr::LOCALHOST, Ipv4Addr::LOCALHOST);
@@ -227,6 +234,7 @@ fn assemble(
             control_plane_only: options.control_plane_only,
             address: pair.inner,
             host_address: pair.host,
+            ip_family: options.ip_family,
             loopback_ports,
             started_at: jiff::Timestamp::now(),
             ready: false,

@@ -27,7 +27,8 @@ pub const BYTES: &str = "standin.holdfast/bytes";
 /// A second name in the certificate of [`s3_behind_tls`], which the cluster's DNS does not resolve.
 pub const EXTERNAL_HOST: &str = "s3.corp.test";
 
-const PORT: u16 = 9000;
+/// The port of the S3 server.
+pub const PORT: u16 = 9000;
 
 /// Starts the S3 server in a new namespace and returns its `host:port`. It accepts [`KEYS`].
 pub async fn s3(lab: &Lab, name: &str) -> Result<String> {

@@ -23,9 +23,9 @@ use crate::tls;
 /// Arguments of `holdfast-testkit s3`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Where to listen.
-    #[arg(long, default_value = "0.0.0.0:9000")]
-    listen: SocketAddr,
+    /// Where to listen. The first address that works is used.
+    #[arg(long, default_values = ["[::]:9000", "0.0.0.0:9000"])]
+    listen: Vec<SocketAddr>,
     /// Directory that holds the buckets.
     #[arg(long)]
     folder: PathBuf,
@@ -53,10 +53,10 @@ pub async fn run(args: &Args) -> Result<()> {
         std::fs::create_dir_all(&folder)
             .with_context(|| format!("cannot create the bucket directory {}", folder.display()))?;
     }
-    let listener = TcpListener::bind(args.listen)
+    let listener = TcpListener::bind(args.listen.as_slice())
         .await
-        .with_context(|| format!("cannot listen on {}", args.listen))?;
-    println!("serving {} on {}", args.folder.display(), args.listen);
+        .with_context(|| format!("cannot listen on {:?}", args.listen))?;
+    println!("serving {} on {}", args.folder.display(), listener.local_addr()?);
     let buckets = |listener| {
         serve(
             listener,

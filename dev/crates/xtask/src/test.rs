@@ -115,6 +115,7 @@ impl Args {
         if !self.keep {
             clusters.push((Stage::E2e, scenarios::CLUSTER.to_owned()));
             clusters.push((Stage::TwoNodes, scenarios::TWO_NODE_CLUSTER.to_owned()));
+            clusters.push((Stage::Ipv6, scenarios::IPV6_CLUSTER.to_owned()));
         }
         for minor in control_planes::minors(self) {
             clusters.push((Stage::ControlPlane, control_planes::name(minor)));
@@ -128,6 +129,7 @@ impl Args {
             (Stage::ControlPlane, Need::ControlPlane),
             (Stage::E2e, Need::LocalCluster),
             (Stage::TwoNodes, Need::LocalCluster),
+            (Stage::Ipv6, Need::LocalCluster),
             (Stage::Drills, Need::ControlPlane),
         ];
         self.runs(stage)
@@ -265,6 +267,7 @@ impl Context<'_> {
         drop(cleanup);
         run_tests(Stage::Backends);
         self.run_stage(Stage::TwoNodes, || scenarios::two_nodes(self));
+        self.run_stage(Stage::Ipv6, || scenarios::ipv6(self));
         self.run_stage(Stage::Drills, || stages::drills(self));
         self.run_stage(Stage::Release, || stages::release(self));
     }

@@ -3,7 +3,7 @@
 //! `<service>.<namespace>.svc.cluster.local` resolves to the ClusterIP, or to the ready endpoints of a
 //! headless Service. Any other name gets NXDOMAIN.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result};
 use futures::StreamExt as _;
@@ -16,6 +16,8 @@ use tokio::net::UdpSocket;
 
 const ZONE: [&str; 3] = ["svc", "cluster", "local"];
 const TYPE_A: u16 = 1;
+const TYPE_AAAA: u16 = 28;
+const CLASS_INTERNET: u16 = 1;
 const TYPE_ANY: u16 = 255;
 const NXDOMAIN: u8 = 3;
 const TTL_SECONDS: u32 = 5;
@@ -63,7 +65,7 @@ fn addresses(
     services: &Store<Service>,
     slices: &Store<EndpointSlice>,
     name: &[String],
-) -> Option<Vec<Ipv4Addr>> {
+) -> Option<Vec<IpAddr>> {
     let [service, namespace, zone @ ..] = name else {
         return None;
     };
@@ -80,13 +82,13 @@ fn addresses(
 }
 
 /// The ready endpoints of a headless Service.
-fn ready(slices: &Store<EndpointSlice>, service: &str, namespace: &str) -> Vec<Ipv4Addr> {
+fn ready(slices: &Store<EndpointSlice>, service: &str, namespace: &str) -> Vec<IpAddr> {
     let of_service = |slice: &EndpointSlice| {
         let labels = slice.metadata.labels.as_ref();
         let named = labels.and_then(|labels| labels.get("kubernetes.io/service-name"));
         slice.metadata.namespace.as_deref() == Some(namespace) && named.is_some_and(|name| name == service)
     };
-    let mut found: Vec<Ipv4Addr> = slices
+    let mut found: Vec<IpAddr> = slices
         .state()
         .iter()
         .filter(|slice| of_service(slice))
@@ -104,12 +106,12 @@ fn ready(slices: &Store<EndpointSlice>, service: &str, namespace: &str) -> Vec<I
     found.sort_unstable();
     found.dedup();
     // Fit into one UDP datagram.
-    found.truncate(20);
+    found.truncate(12);
     found
 }
 
 /// Builds the response to `query`, or `None` if the query is malformed.
-fn answer(query: &[u8], find: impl Fn(&[String]) -> Option<Vec<Ipv4Addr>>) -> Option<Vec<u8>> {
+fn answer(query: &[u8], find: impl Fn(&[String]) -> Option<Vec<IpAddr>>) -> Option<Vec<u8>> {
     let header = query.get(..12)?;
     let is_reply = header[2] & 0x80 != 0;
     if is_reply || header[4..6] != [0, 1] {
@@ -120,10 +122,9 @@ fn answer(query: &[u8], find: impl Fn(&[String]) -> Option<Vec<Ipv4Addr>>) -> Op
     let kind = u16::from_be_bytes([query[after], query[after + 1]]);
     let found = find(&name);
     let code = if found.is_some() { 0 } else { NXDOMAIN };
-    let found = match kind {
-        TYPE_A | TYPE_ANY => found.unwrap_or_default(),
-        _ => Vec::new(),
-    };
+    let mut found = found.unwrap_or_default();
+    found.retain(|address| kind == TYPE_ANY || kind == record_type(*address));
+
     let mut reply = Vec::with_capacity(query.len() + 16 * found.len());
     reply.extend_from_slice(&header[..2]);
     // Set QR, AA and RA; without RA some resolvers try another server.
@@ -133,13 +134,27 @@ fn answer(query: &[u8], find: impl Fn(&[String]) -> Option<Vec<Ipv4Addr>>) -> Op
     reply.extend_from_slice(&[0; 4]);
     reply.extend_from_slice(question);
     for address in found {
+        let data = match address {
+            IpAddr::V4(address) => address.octets().to_vec(),
+            IpAddr::V6(address) => address.octets().to_vec(),
+        };
+
         // Compression pointer to the question's name at byte 12.
-        reply.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1]);
+        reply.extend_from_slice(&[0xc0, 12]);
+        reply.extend_from_slice(&record_type(address).to_be_bytes());
+        reply.extend_from_slice(&CLASS_INTERNET.to_be_bytes());
         reply.extend_from_slice(&TTL_SECONDS.to_be_bytes());
-        reply.extend_from_slice(&[0, 4]);
-        reply.extend_from_slice(&address.octets());
+        reply.extend_from_slice(&u16::try_from(data.len()).ok()?.to_be_bytes());
+        reply.extend_from_slice(&data);
     }
     Some(reply)
+}
+
+fn record_type(address: IpAddr) -> u16 {
+    match address {
+        IpAddr::V4(_) => TYPE_A,
+        IpAddr::V6(_) => TYPE_AAAA,
+    }
 }
 
 /// The labels of the name at `at`, in lower case, and where it ends.
@@ -176,8 +191,8 @@ mod tests {
         query
     }
 
-    fn find(name: &[String]) -> Option<Vec<Ipv4Addr>> {
-        (name.join(".") == "s3.a.svc.cluster.local").then(|| vec![Ipv4Addr::new(10, 96, 1, 2)])
+    fn find(name: &[String]) -> Option<Vec<IpAddr>> {
+        (name.join(".") == "s3.a.svc.cluster.local").then(|| vec![IpAddr::from([10, 96, 1, 2])])
     }
 
     #[test]
@@ -189,7 +204,7 @@ mod tests {
 
     #[test]
     fn other_record_types_are_empty_and_other_names_are_nxdomain() {
-        let reply = answer(&question("s3.a.svc.cluster.local", 28), find).expect("a reply");
+        let reply = answer(&question("s3.a.svc.cluster.local", TYPE_AAAA), find).expect("a reply");
         assert_eq!(reply[3..8], [0x80, 0, 1, 0, 0]);
         let reply = answer(&question("example.com", TYPE_A), find).expect("a reply");
         assert_eq!(reply[3] & 0x0f, NXDOMAIN);

@@ -108,6 +108,7 @@ impl Harness {
             name: name.to_owned(),
             minor: None,
             control_plane_only,
+            ip_family: cluster::IpFamily::V4,
             mode,
         };
         Ok((cluster::up_with(&options, api_server_flags)?, guard))

@@ -20,7 +20,7 @@ use self::application::Wiki;
 use self::incident::{Incident, OnScheduleDelete};
 use self::quota::Quota;
 use self::terminal::Terminal;
-use crate::cluster::{self, Mode, Options};
+use crate::cluster::{self, IpFamily, Mode, Options};
 use crate::deploy;
 use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
@@ -108,6 +108,7 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
             name: args.name.clone(),
             minor: None,
             control_plane_only: false,
+            ip_family: IpFamily::V4,
             mode: args.mode(),
         };
         // Starting the cluster is mostly downloading and waiting, so compile at the same time.

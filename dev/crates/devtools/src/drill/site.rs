@@ -53,6 +53,7 @@ impl<'a> Site<'a> {
             name: name.to_owned(),
             minor: None,
             control_plane_only: false,
+            ip_family: cluster::IpFamily::V4,
             mode: cluster::Mode::Privileged,
         };
         let running = cluster::up_with(&options, api_server_flags)?;

@@ -79,6 +79,7 @@ fn run_version(context: &Context, minor: &str, tests: &[&Test], set_up: &Mutex<(
         name: name.clone(),
         minor: Some(minor.to_owned()),
         control_plane_only: true,
+        ip_family: cluster::IpFamily::V4,
         mode: context.args.mode(),
     })?;
     // Not `current_exe`: the build may have replaced the running binary.

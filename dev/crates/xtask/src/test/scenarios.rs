@@ -8,11 +8,13 @@ use super::runner::Env;
 use super::selection::{Need, Test};
 use super::stages::Stage;
 use super::{Cleanup, Context, Engine};
+use crate::cluster::{IpFamily, Running};
 use crate::{cluster, deploy, image, sh};
 
 /// The name of the test cluster, distinct from the developer's default cluster.
 pub const CLUSTER: &str = "test";
 pub const TWO_NODE_CLUSTER: &str = "two-nodes";
+pub const IPV6_CLUSTER: &str = "ipv6";
 const KUBECONFIG: &str = "HOLDFAST_E2E_KUBECONFIG";
 
 /// The operator's environment in the default tier. The full tier keeps the production defaults.
@@ -61,13 +63,7 @@ fn install(context: &Context, tests: &[&Test]) -> Result<Env> {
             // Reusing a leftover cluster would hide startup failures.
             drop(Cleanup(workspace, &[CLUSTER.to_owned()]));
         }
-        let mut running = cluster::up(&cluster::Options {
-            workspace: workspace.clone(),
-            name: CLUSTER.to_owned(),
-            minor: Some(args.minor().to_owned()),
-            control_plane_only: false,
-            mode: cluster::Mode::Privileged,
-        })?;
+        let mut running = start_cluster(context, CLUSTER, IpFamily::V4)?;
         if tests.iter().any(|test| test.needs.contains(&Need::Csi)) {
             cluster::csi::enable(&mut running)?;
         }
@@ -111,13 +107,7 @@ pub fn two_nodes(context: &Context) -> Result<Outcome> {
     // A killed run may have left the cluster behind.
     drop(Cleanup(&context.workspace, &names));
     let _cleanup = (!context.args.keep).then(|| Cleanup(&context.workspace, &names));
-    let mut running = cluster::up(&cluster::Options {
-        workspace: context.workspace.clone(),
-        name: TWO_NODE_CLUSTER.to_owned(),
-        minor: Some(context.args.minor().to_owned()),
-        control_plane_only: false,
-        mode: cluster::Mode::Privileged,
-    })?;
+    let mut running = start_cluster(context, TWO_NODE_CLUSTER, IpFamily::V4)?;
     cluster::second_node::add(&mut running)?;
     cluster::csi::enable(&mut running)?;
     // Before the installation, so that the operator is not on the node that the scenarios drain and power off.
@@ -138,6 +128,37 @@ pub fn two_nodes(context: &Context) -> Result<Outcome> {
         ("HOLDFAST_E2E_POWER", power.into()),
     ];
     Ok(run(context, "two-nodes", &tests, &env))
+}
+
+/// Runs the `ipv6` stage on a cluster of its own.
+pub fn ipv6(context: &Context) -> Result<Outcome> {
+    let tests = context.select(Stage::Ipv6)?;
+    if tests.is_empty() {
+        return Ok(Outcome::default());
+    }
+
+    let names = [IPV6_CLUSTER.to_owned()];
+    // A killed run may have left the cluster behind.
+    drop(Cleanup(&context.workspace, &names));
+    let _cleanup = (!context.args.keep).then(|| Cleanup(&context.workspace, &names));
+
+    let mut running = start_cluster(context, IPV6_CLUSTER, IpFamily::V6)?;
+    image::load(&running, &deploy::build_testkit(&context.workspace, "localhost")?)?;
+    deploy::deploy_local(&mut running, &[])?;
+
+    let env: Env = vec![(KUBECONFIG, running.kubeconfig().into())];
+    Ok(run(context, "ipv6", &tests, &env))
+}
+
+fn start_cluster(context: &Context, name: &str, ip_family: IpFamily) -> Result<Running> {
+    cluster::up(&cluster::Options {
+        workspace: context.workspace.clone(),
+        name: name.to_owned(),
+        minor: Some(context.args.minor().to_owned()),
+        control_plane_only: false,
+        ip_family,
+        mode: cluster::Mode::Privileged,
+    })
 }
 
 fn run(context: &Context, label: &str, tests: &[&Test], env: &Env) -> Outcome {

@@ -37,6 +37,7 @@ pub enum Need {
     Csi,
     Databases,
     TwoNodes,
+    Ipv6,
     Chromium,
 }
 
@@ -78,6 +79,10 @@ impl Need {
                     && Path::new(cluster::image::SQLITE).exists(),
                 "needs the Debian packages postgresql and sqlite3",
             )),
+            Self::Ipv6 => Self::LocalCluster.unmet(args).or(unless(
+                Path::new("/proc/sys/net/ipv6").exists(),
+                "needs a kernel with IPv6",
+            )),
             Self::Csi | Self::TwoNodes => Self::LocalCluster
                 .unmet(args)
                 .or_else(|| unless(has_go(), "needs Go, which builds the CSI driver")),
@@ -104,6 +109,7 @@ impl Need {
             | Self::LocalCluster
             | Self::Csi
             | Self::Databases
+            | Self::Ipv6
             | Self::TwoNodes => Vec::new(),
         })
     }
@@ -162,6 +168,8 @@ impl Test {
         let needs = |need| self.needs.contains(&need);
         if needs(Need::TwoNodes) {
             Stage::TwoNodes
+        } else if needs(Need::Ipv6) {
+            Stage::Ipv6
         } else if needs(Need::Cluster) {
             Stage::E2e
         } else if needs(Need::ControlPlane) {
@@ -212,6 +220,7 @@ mod tests {
             ("model::test", "needs control-plane", Stage::ControlPlane),
             ("test", "slow, needs cluster, csi", Stage::E2e),
             ("test", "needs cluster, two-nodes", Stage::TwoNodes),
+            ("test", "needs cluster, ipv6", Stage::Ipv6),
         ] {
             assert_eq!(Test::new("binary", name, declaration)?.stage(), stage);
         }

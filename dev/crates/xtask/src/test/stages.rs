@@ -34,6 +34,8 @@ pub enum Stage {
     Backends,
     /// Scenarios with node-local storage, and with a drained or lost node.
     TwoNodes,
+    /// Scenarios on a cluster whose pods and Services have only IPv6 addresses.
+    Ipv6,
     /// The demo, disaster recovery, migration and faults.
     Drills,
     /// The release files, doctests, and each crate on its own.

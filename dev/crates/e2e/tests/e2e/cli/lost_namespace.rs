@@ -5,7 +5,9 @@ use anyhow::{Context as _, Result};
 use holdfast_api::names;
 use holdfast_e2e::scenario::{Scenario, remove_namespace, shell, suffix};
 use holdfast_e2e::{Lab, objects, testkit};
+use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
+use std::net::{Ipv6Addr, SocketAddr};
 
 /// Policy `wiki` backs up both.
 const PVCS: [&str; 2] = ["index", "pages"];
@@ -227,6 +229,67 @@ async fn application_that_was_deployed_first_gets_its_data_back() -> Result<()> 
     );
     shell(&lab, &delete, lab.kubeconfig.parent()).await?;
     remove_namespace(&lab, &name).await
+}
+
+/// The backup reaches the bucket by its name, and the recovery by its address.
+#[tokio::test]
+#[ignore = "needs cluster, ipv6"]
+async fn namespace_is_backed_up_scanned_and_recovered_over_ipv6() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let store = format!("ipv6-s3-{}", suffix());
+    let by_name = testkit::s3(&lab, &store).await?;
+    let service = lab.api::<Service>(&store).get("archive").await?;
+    let ip = service.spec.and_then(|spec| spec.cluster_ip).unwrap_or_default();
+    let ip: Ipv6Addr = ip.parse().context("the cluster does not use IPv6")?;
+    let by_address = SocketAddr::new(ip.into(), testkit::PORT);
+
+    let scenario = Scenario {
+        lab: lab.clone(),
+        namespace: format!("ipv6-{}", suffix()),
+    };
+    let user = User::new(&scenario)?;
+    let password = tempfile::NamedTempFile::new()?;
+    std::fs::write(&password, objects::PASSWORD)?;
+    let init = format!(
+        "init s3://{}/wiki --credentials-secret keys --engine {:?} --password-file {} --timeout 5m",
+        testkit::BUCKET,
+        objects::engine(),
+        password.path().display()
+    );
+
+    create_namespace(&scenario).await?;
+    install(&scenario, "good").await?;
+    user.expect(&format!("{init} --endpoint http://{by_name}"), 0, "is ready")
+        .await?;
+    user.expect(
+        "protect deployment/wiki --schedule @yearly --timeout 5m",
+        0,
+        "succeeded",
+    )
+    .await?;
+
+    kubectl(
+        &scenario,
+        &format!("delete namespace {} --timeout=5m", scenario.namespace),
+    )
+    .await?;
+    create_namespace(&scenario).await?;
+
+    user.expect(
+        &format!("{init} --endpoint http://{by_address} --existing"),
+        0,
+        "restore --all",
+    )
+    .await?;
+    user.expect("restore --all --yes --timeout 5m", 0, "2 restored")
+        .await?;
+    start_application(&scenario).await?;
+    assert_eq!(read(&scenario).await?, "good\ngood");
+    // A browse session listens on the loopback address of its pod.
+    assert_eq!(user.expect("cat pages en/home", 0, "").await?, "good\n");
+
+    scenario.end().await?;
+    remove_namespace(&lab, &store).await
 }
 
 /// The arguments of the first command in `output` with this subcommand, with a timeout instead of a namespace.
