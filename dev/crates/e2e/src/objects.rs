@@ -69,11 +69,17 @@ pub fn keeps_every_kind_of_file() -> bool {
     }
 }
 
-/// The StorageClass of the scenarios that need CSI volumes: `HOLDFAST_E2E_CSI_CLASS`, or else `holdfast-csi`.
-pub fn csi_class() -> &'static str {
-    static CLASS: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+/// The StorageClass in `HOLDFAST_E2E_CSI_CLASS`, if that variable is set.
+pub fn selected_csi_class() -> Option<&'static str> {
+    static CLASS: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
     CLASS
-        .get_or_init(|| std::env::var("HOLDFAST_E2E_CSI_CLASS").unwrap_or_else(|_| "holdfast-csi".to_owned()))
+        .get_or_init(|| std::env::var("HOLDFAST_E2E_CSI_CLASS").ok())
+        .as_deref()
+}
+
+/// The StorageClass of the scenarios that need CSI volumes.
+pub fn csi_class() -> &'static str {
+    selected_csi_class().unwrap_or("holdfast-csi")
 }
 
 /// A PVC of the default StorageClass.

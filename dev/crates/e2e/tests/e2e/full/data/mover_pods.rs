@@ -133,9 +133,11 @@ async fn inherited_user_backs_up_and_restores_private_files() -> Result<()> {
         "timeout 100 sh -c 'until [ -s private ]; do sleep 1; done'",
     )
     .await?;
+    let cache =
+        json!({ "mode": "Persistent", "capacity": "1Gi", "storageClassName": objects::selected_csi_class() });
     let mover = json!({
         "inheritSecurityContextFrom": { "pvcConsumer": {} },
-        "cache": is_kopia().then(|| json!({ "mode": "Persistent", "capacity": "1Gi" })),
+        "cache": is_kopia().then_some(cache),
     });
     patch(
         &s,
