@@ -1,7 +1,6 @@
 //! Runs the real kopia CLI as an independent client of a test repository.
 
 use holdfast_engine::kopia::Kopia;
-use holdfast_testkit::script;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -11,12 +10,10 @@ pub fn binary() -> PathBuf {
     holdfast_devcluster::tools::kopia().unwrap()
 }
 
-/// The Kopia engine with its default settings, except that it creates repositories with [`script::FAST_KEYS`].
+/// The Kopia engine with its default settings.
 pub fn kopia() -> Kopia {
-    let wrapper = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kopia-with-fast-keys");
-    script::wrap(&wrapper, script::FAST_KEYS, &binary());
     Kopia {
-        binary: Some(wrapper),
+        binary: Some(binary()),
         ..Kopia::default()
     }
 }

@@ -109,9 +109,17 @@ impl Bucket {
     }
 
     pub fn create(&mut self) {
-        self.fixture.unique_id = None;
-        let created = self.run(Operation::Bootstrap { create: true });
-        self.fixture.use_repository(&created);
+        match self.fixture.engine {
+            EngineKind::Kopia => {
+                self.fixture.unique_id = None;
+                let created = self.run(Operation::Bootstrap { create: true });
+                self.fixture.use_repository(&created);
+            }
+            EngineKind::Restic => {
+                let repository = self.fixture.path("repository");
+                self.fixture.unique_id = Some(crate::restic_key::create_repository(&repository));
+            }
+        }
     }
 
     /// The mover's command for `spec`, with this bucket as the backend.

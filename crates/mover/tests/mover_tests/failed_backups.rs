@@ -179,8 +179,7 @@ fn full_volume_is_reported(engine: EngineKind) {
     let mut fixture = Fixture::empty();
     fixture.engine = engine;
     let _volume = SmallVolume::at(fixture.path("repository"));
-    let created = fixture.run(Operation::Bootstrap { create: true });
-    fixture.unique_id.clone_from(&created.outcome().unique_id);
+    fixture.create_repository();
     write_random(&fixture.path("source/large"), SIZE);
     let run = fixture.run(Operation::Backup {
         items: vec![fixture.item("uid")],

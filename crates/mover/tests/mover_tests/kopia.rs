@@ -81,6 +81,14 @@ fn new_repository_has_epochs_of_six_hours() {
 
 #[test]
 #[ignore = "needs kopia"]
+fn new_repository_has_the_default_key_derivation_of_kopia() {
+    let format = fs::read(fixture().path("repository/kopia.repository.f")).unwrap();
+    let format: serde_json::Value = serde_json::from_slice(&format).unwrap();
+    assert_eq!(format["keyAlgo"], "scrypt-65536-8-1");
+}
+
+#[test]
+#[ignore = "needs kopia"]
 fn creates_backs_up_and_deletes() {
     let fixture = fixture();
     let again = fixture.run(Operation::Bootstrap { create: false });

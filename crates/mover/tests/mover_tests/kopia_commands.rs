@@ -4,7 +4,6 @@ use crate::restores::{restore_item, wanted};
 use crate::support::{Fixture, Run};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{EngineKind, Operation};
-use holdfast_testkit::script::FAST_KEYS;
 use std::fs;
 
 /// Runs an operation that must succeed, and compares its kopia commands, which are sorted because some overlap.
@@ -12,10 +11,7 @@ use std::fs;
 fn assert_commands(fixture: &Fixture, operation: Operation, expected: &str) -> Run {
     let log = fixture.path("calls");
     fs::write(&log, "").unwrap();
-    let run = fixture.run_wrapped(
-        &format!("echo \"$*\" >> '{}'\n{FAST_KEYS}", log.display()),
-        operation,
-    );
+    let run = fixture.run_wrapped(&format!("echo \"$*\" >> '{}'", log.display()), operation);
     assert_eq!(run.class(), None, "{}", run.message);
     let is_name =
         |word: &&str| !word.starts_with('-') && word.chars().all(|c| c.is_ascii_lowercase() || c == '-');

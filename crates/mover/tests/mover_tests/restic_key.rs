@@ -11,20 +11,34 @@ use sha2::{Digest as _, Sha256};
 use std::fs;
 use std::path::Path;
 
+/// Writes the key and the config of a new repository, which is all that it has in a bucket. Returns its unique ID.
+pub fn create_repository(repository: &Path) -> String {
+    let unique_id = Id::random().to_hex().as_str().to_owned();
+    fs::create_dir(repository.join("keys")).unwrap();
+    write_key_and_config(repository, &repository.join("keys/new"), &unique_id);
+    unique_id
+}
+
 /// Replaces the key of an empty repository, and keeps the owners and modes of its files.
 ///
 /// The master key and the config are also new, because reading the old ones would take another derivation.
 pub fn replace(repository: &Path, unique_id: &str) {
+    let mut keys = fs::read_dir(repository.join("keys")).unwrap();
+    write_key_and_config(repository, &keys.next().unwrap().unwrap().path(), unique_id);
+}
+
+/// Writes a new key to `key_path`, and then names the file after its hash.
+fn write_key_and_config(repository: &Path, key_path: &Path, unique_id: &str) {
     let master = MasterKey::new();
-    let keys = repository.join("keys");
-    let path = fs::read_dir(&keys).unwrap().next().unwrap().unwrap().path();
-    let mut file: KeyFile = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-    file.n = 16;
+    let parameters = json!({ "kdf": "scrypt", "N": 16, "r": 8, "p": 1, "salt": "", "data": "" });
+    let mut file: KeyFile = serde_json::from_value(parameters).unwrap();
+    file.salt = random_bytes(64);
     file.data = encrypt(file.kdf_key(&PASSWORD).unwrap().to_keys().into(), &json!(master));
+
     let bytes = serde_json::to_vec(&file).unwrap();
-    fs::write(&path, &bytes).unwrap();
+    fs::write(key_path, &bytes).unwrap();
     let id = Id::new(Sha256::digest(&bytes).into());
-    fs::rename(path, keys.join(id.to_hex().as_str())).unwrap();
+    fs::rename(key_path, key_path.with_file_name(id.to_hex().as_str())).unwrap();
 
     // Any irreducible polynomial of degree 53 is valid.
     let config = json!({ "version": 2, "id": unique_id, "chunker_polynomial": "3da3358b4dc173" });

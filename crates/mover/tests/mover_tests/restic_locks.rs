@@ -74,8 +74,7 @@ fn operations_of_a_read_only_repository_write_no_lock() {
 fn full_repository_allows_restores_and_deletions() {
     let mut fixture = Fixture::empty();
     let _volume = SmallVolume::at(fixture.path("repository"));
-    let created = fixture.run(Operation::Bootstrap { create: true });
-    fixture.unique_id.clone_from(&created.outcome().unique_id);
+    fixture.create_repository();
     let taken = fixture.back_up(0..1).remove(0);
     fs::write(fixture.path("repository/filler"), vec![1; 4 << 20]).unwrap_err();
     fixture.directory("target", 0o755);

@@ -5,7 +5,6 @@ use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSn
 use holdfast_protocol::work::{
     BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, SourceId,
 };
-use holdfast_testkit::script;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read as _;
@@ -132,9 +131,25 @@ impl Fixture {
     pub fn with(engine: EngineKind) -> Self {
         let mut fixture = Self::empty();
         fixture.engine = engine;
-        let run = fixture.run(Operation::Bootstrap { create: true });
-        fixture.use_repository(&run);
+        fixture.create_repository();
         fixture
+    }
+
+    /// Creates an empty repository that is cheap to open in the directory `repository`.
+    pub fn create_repository(&mut self) {
+        match self.engine {
+            EngineKind::Kopia => {
+                let created = self.run(Operation::Bootstrap { create: true });
+                self.use_repository(&created);
+            }
+            EngineKind::Restic => {
+                let repository = self.path("repository");
+                self.unique_id = Some(crate::restic_key::create_repository(&repository));
+                for directory in ["data", "index", "locks", "snapshots"] {
+                    self.directory(&format!("repository/{directory}"), 0o775);
+                }
+            }
+        }
     }
 
     /// Makes later runs use the repository that a bootstrap has just created.
@@ -235,13 +250,6 @@ impl Fixture {
     fn prepared(&self, spec: &MoverJobSpec, mut command: Command) -> Command {
         fs::write(self.path("work.json"), serde_json::to_string(spec).unwrap()).unwrap();
         let _ = fs::remove_file(self.path("termination"));
-        if spec.repository.engine == EngineKind::Kopia
-            && spec.operation == (Operation::Bootstrap { create: true })
-        {
-            let kopia = self.path("kopia-with-fast-keys");
-            script::wrap(&kopia, script::FAST_KEYS, crate::kopia::binary().as_ref());
-            command.env("KOPIA_BIN", kopia);
-        }
         command
             .env("HOLDFAST_WORK_PATH", self.path("work.json"))
             .env("HOLDFAST_SECRET_DIR", self.path("secret"))

@@ -256,8 +256,7 @@ fn repository_fills_up(engine: EngineKind) {
     let mut fixture = Fixture::empty();
     fixture.engine = engine;
     let volume = SmallVolume::at(fixture.path("repository"));
-    let created = fixture.run(Operation::Bootstrap { create: true });
-    fixture.unique_id.clone_from(&created.outcome().unique_id);
+    fixture.create_repository();
     let older = fixture.back_up(0..1).remove(0);
     add_random_file(&fixture, 5 << 20);
     let run = fixture.run(Operation::Backup {

@@ -3,12 +3,6 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Commands for [`wrap`] that give new repositories kopia's other key derivation, PBKDF2. Every kopia process derives
-/// the key, and with the default, scrypt, a process takes twice as long. The cluster scenarios use the default.
-pub const FAST_KEYS: &str = r#"case "$*" in *'repository create'*)
-  set -- "$@" --format-block-key-derivation-algorithm=pbkdf2-sha256-600000
-esac"#;
-
 /// Creates or atomically replaces an executable file.
 ///
 /// # Panics

@@ -4,6 +4,7 @@
 //! `N passed, N failed, N skipped`, and the exit code is 0 only if something ran and nothing failed.
 
 mod control_planes;
+mod fast_kopia;
 mod interrupt;
 mod report;
 mod results;

@@ -21,7 +21,7 @@ case "$*" in *'cache prefetch'*) [ -e "$here/fail" ] && touch "$here/failed" && 
 
 fn wrap(kopia: &Path, directory: &Path) -> Kopia {
     let binary = directory.join("kopia");
-    script::wrap(&binary, &[WRAPPER, script::FAST_KEYS].concat(), kopia);
+    script::wrap(&binary, WRAPPER, kopia);
     Kopia {
         binary: Some(binary),
         ..Kopia::default()

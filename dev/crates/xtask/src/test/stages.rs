@@ -6,11 +6,13 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 
+use super::fast_kopia::FastKopia;
 use super::report::Outcome;
 use super::runner::{self, Env};
 use super::selection::{Need, Test};
 use super::{Cleanup, Context, Engine};
 use crate::cluster::Mode;
+use crate::progress::print_line;
 use crate::{cargo, checks, cluster, dist, sh};
 
 /// A group of tests or checks. Each tier is a prefix of this list.
@@ -143,17 +145,31 @@ pub fn unit(context: &Context) -> Result<Outcome> {
     // Tests of outages, stalls and locks mostly wait.
     let threads = std::thread::available_parallelism()?.get() + 2;
     let env: Env = vec![("NEXTEST_TEST_THREADS", threads.to_string().into())];
-    outcome.extend(runner.nextest(context, "unit", "unit", &isolated, env)?);
+    outcome.extend(run_isolated(context, Stage::Unit, &isolated, env)?);
     Ok(outcome)
 }
 
 /// Runs the tests of another stage that needs no cluster.
 pub fn tests(context: &Context, stage: Stage) -> Result<Outcome> {
-    let tests = context.select(stage)?;
+    run_isolated(context, stage, &context.select(stage)?, Env::new())
+}
+
+/// Runs each test in its own process, with [`FastKopia`] except in the full tier.
+fn run_isolated(context: &Context, stage: Stage, tests: &[&Test], mut env: Env) -> Result<Outcome> {
+    let needs_kopia = tests.iter().any(|test| test.needs.contains(&Need::Kopia));
+    let fast_kopia = if needs_kopia && !context.args.full {
+        FastKopia::copy_of(&cluster::tools::kopia()?)?
+    } else {
+        None
+    };
+
+    if let Some(kopia) = &fast_kopia {
+        print_line("These tests use a copy of kopia with a cheap key derivation; --full uses the original.");
+        env.push(("KOPIA_BIN", kopia.path().into()));
+    }
+
     let name = stage.to_string();
-    context
-        .runner()?
-        .nextest(context, &name, &name, &tests, Env::new())
+    context.runner()?.nextest(context, &name, &name, tests, env)
 }
 
 pub fn drills(context: &Context) -> Result<Outcome> {

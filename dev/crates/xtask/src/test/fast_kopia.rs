@@ -1,0 +1,97 @@
+//! Makes a temporary copy of kopia that derives keys quickly, for the tests that need no cluster.
+//!
+//! Every kopia process derives the repository's key with scrypt, which is nine tenths of its work in a small repository.
+//! Unlike restic, kopia has the cost in its code and not in the repository, and no flag lowers it. The copy differs from
+//! the installed kopia in that one number, so neither can open the other's repositories.
+//!
+//! The scenarios, the full tier and every image use the installed kopia.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use tempfile::TempDir;
+
+/// scrypt's parameter N in kopia's algorithm `scrypt-65536-8-1`.
+const PRODUCTION_COST: u32 = 65_536;
+const TEST_COST: u32 = 16;
+
+/// The copy, which is deleted when this value is dropped.
+pub struct FastKopia {
+    directory: TempDir,
+}
+
+impl FastKopia {
+    /// Copies the program `installed`. Returns `None` if its code is not recognized, as on processors other than x86-64.
+    ///
+    /// # Errors
+    /// If the program cannot be read or the temporary directory is not writable.
+    pub fn copy_of(installed: &Path) -> Result<Option<Self>> {
+        let program = fs::read(installed).with_context(|| format!("cannot read {}", installed.display()))?;
+        let Some(program) = with_test_cost(program) else {
+            return Ok(None);
+        };
+
+        let directory = tempfile::tempdir().context("cannot create a directory for a copy of kopia")?;
+        let copy = Self { directory };
+        let path = copy.path();
+        fs::write(&path, program).with_context(|| format!("cannot write {}", path.display()))?;
+
+        // Some tests run kopia as another user.
+        for path in [copy.directory.path(), path.as_path()] {
+            fs::set_permissions(path, Permissions::from_mode(0o755))?;
+        }
+        Ok(Some(copy))
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.directory.path().join("kopia")
+    }
+}
+
+fn with_test_cost(mut program: Vec<u8>) -> Option<Vec<u8>> {
+    let original = scrypt_parameters(PRODUCTION_COST);
+    let start = program
+        .windows(original.len())
+        .position(|code| code == original)?;
+
+    program[start..start + original.len()].copy_from_slice(&scrypt_parameters(TEST_COST));
+    Some(program)
+}
+
+/// The x86-64 instructions that fill in the four fields of kopia's `scryptKeyDeriver`.
+fn scrypt_parameters(cost: u32) -> Vec<u8> {
+    let mut code = vec![0x48, 0xc7, 0x00]; // mov [rax], N
+    code.extend(cost.to_le_bytes());
+    code.extend([0x48, 0xc7, 0x40, 8, 8, 0, 0, 0]); // mov [rax + 8], r
+    code.extend([0x48, 0xc7, 0x40, 16, 1, 0, 0, 0]); // mov [rax + 16], p
+    code.extend([0x48, 0xc7, 0x40, 24, 16, 0, 0, 0]); // mov [rax + 24], minimum length of the salt
+    code
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn program(cost: u32) -> Vec<u8> {
+        [b"before".to_vec(), scrypt_parameters(cost), b"after".to_vec()].concat()
+    }
+
+    #[test]
+    fn only_the_cost_in_the_copy_changes() -> Result<()> {
+        let installed = tempfile::NamedTempFile::new()?;
+        fs::write(&installed, program(PRODUCTION_COST))?;
+
+        let copy = FastKopia::copy_of(installed.path())?.context("the code is not recognized")?;
+
+        assert_eq!(fs::read(copy.path())?, program(TEST_COST));
+        assert_eq!(fs::read(&installed)?, program(PRODUCTION_COST));
+        Ok(())
+    }
+
+    #[test]
+    fn other_code_is_not_recognized() {
+        assert_eq!(with_test_cost(program(2 * PRODUCTION_COST)), None);
+    }
+}
