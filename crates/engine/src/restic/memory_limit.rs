@@ -38,11 +38,11 @@ impl MemoryBudget {
         self.usage.lock()
     }
 
-    fn acquire(&self, bytes: u64) {
+    fn acquire(&self, bytes: u64, stall_timeout: Duration) {
         let mut usage = self.usage();
         while usage.read + usage.unwritten > 0 && usage.read + usage.unwritten + bytes > BUDGET {
             let _idle = crate::activity::Idle::current_thread();
-            if self.changed.wait_for(&mut usage, STALL_TIMEOUT).timed_out() {
+            if self.changed.wait_for(&mut usage, stall_timeout).timed_out() {
                 usage.unwritten = 0;
             }
         }
@@ -121,7 +121,7 @@ impl ReadBackend for Throttled {
         if tpe != FileType::Pack || cacheable {
             return read();
         }
-        self.budget.acquire(length.into());
+        self.budget.acquire(length.into(), STALL_TIMEOUT);
         match read() {
             Ok(bytes) if bytes.len() as u64 == u64::from(length) => Ok(Bytes::from_owner(Part {
                 bytes,
@@ -157,6 +157,7 @@ impl WriteBackend for Throttled {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::Barrier;
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Instant;
 
@@ -167,13 +168,20 @@ mod tests {
         let budget = MemoryBudget::default();
         let now = AtomicU64::new(0);
         let peak = AtomicU64::new(0);
+        let acquired = AtomicU64::new(0);
+        let first_two_readers = Barrier::new(2);
+
         std::thread::scope(|scope| {
             for _ in 0..20 {
                 scope.spawn(|| {
                     for _ in 0..3 {
-                        budget.acquire(PACK);
+                        budget.acquire(PACK, Duration::MAX);
                         let usage = now.fetch_add(PACK, Ordering::SeqCst) + PACK;
                         peak.fetch_max(usage, Ordering::SeqCst);
+                        if acquired.fetch_add(1, Ordering::SeqCst) < 2 {
+                            first_two_readers.wait();
+                        }
+
                         budget.decoded(PACK);
                         for _ in 0..8 {
                             std::thread::sleep(Duration::from_millis(1));
@@ -193,13 +201,15 @@ mod tests {
     #[test]
     fn oversized_pack_and_gaps_do_not_deadlock() {
         let budget = MemoryBudget::default();
-        budget.acquire(BUDGET * 2);
+        budget.acquire(BUDGET * 2, Duration::MAX);
         budget.decoded(BUDGET * 2);
         // Only one byte of the pack was needed.
         budget.written(1);
+
+        let stall_timeout = Duration::from_millis(50);
         let started = Instant::now();
-        budget.acquire(BUDGET);
-        assert!(started.elapsed() >= STALL_TIMEOUT);
+        budget.acquire(BUDGET, stall_timeout);
+        assert!(started.elapsed() >= stall_timeout);
         let usage = budget.usage();
         assert_eq!((usage.read, usage.unwritten), (BUDGET, 0));
     }

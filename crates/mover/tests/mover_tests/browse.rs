@@ -7,14 +7,43 @@ use holdfast_protocol::work::{EngineKind, Operation, short_id};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpStream;
-use std::process::{Child, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 
-struct Mover(Child);
+/// A running session.
+struct Mover {
+    process: Child,
+    address: String,
+    log: BufReader<ChildStdout>,
+}
+
+impl Mover {
+    fn start(fixture: &Fixture, session: Operation) -> Self {
+        let mut command = fixture.command(&fixture.spec(session));
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
+
+        let mut log = BufReader::new(process.stdout.take().unwrap());
+        let address = log
+            .by_ref()
+            .lines()
+            .find_map(|line| line.unwrap().strip_prefix("listening on ").map(str::to_owned))
+            .unwrap();
+        Self {
+            process,
+            address,
+            log,
+        }
+    }
+
+    /// Reads until the process ends.
+    fn remaining_log(&mut self) -> String {
+        std::io::read_to_string(&mut self.log).unwrap()
+    }
+}
 
 impl Drop for Mover {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
@@ -69,7 +98,7 @@ fn history(fixture: &Fixture) -> Vec<String> {
     taken.into_iter().map(|taken| taken.snapshot_id).collect()
 }
 
-fn session() -> Operation {
+fn session(idle_seconds: u64) -> Operation {
     let source = source();
     Operation::Browse {
         wanted: SnapshotQuery {
@@ -87,7 +116,7 @@ fn session() -> Operation {
         session: Session {
             token_hash: digest(b"token"),
             port: 0,
-            idle_seconds: 2,
+            idle_seconds,
             other_clusters: false,
         },
     }
@@ -97,14 +126,8 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
     let fixture = Fixture::with(engine);
     let ids = history(&fixture);
     let ids: Vec<_> = ids.iter().map(String::as_str).collect();
-    let mut command = fixture.command(&fixture.spec(session()));
-    let mut mover = Mover(command.stdout(Stdio::piped()).spawn().unwrap());
-    let mut log = BufReader::new(mover.0.stdout.take().unwrap())
-        .lines()
-        .map(Result::unwrap);
-    let address = log
-        .find_map(|line| line.strip_prefix("listening on ").map(str::to_owned))
-        .unwrap();
+    let mut mover = Mover::start(&fixture, session(3600));
+    let address = mover.address.clone();
     assert!(address.starts_with("127.0.0.1:"), "{address}");
     let connect = || BufReader::new(TcpStream::connect(&address).unwrap());
 
@@ -175,10 +198,27 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
         let answer = ask(&mut second, &ids, &read(hidden, "sub/b"));
         assert!(answer.contains("has no backup"), "{answer}");
     }
-    drop(stream);
-    let rest = log.collect::<Vec<_>>().join("\n");
-    assert!(rest.contains("idle") && !rest.contains("secret-name"), "{rest}");
-    assert!(mover.0.wait().unwrap().success());
+
+    mover.process.kill().unwrap();
+    let log = mover.remaining_log();
+    assert!(!log.contains("secret-name"), "{log}");
+}
+
+#[test]
+fn session_ends_while_its_client_is_silent() {
+    let fixture = Fixture::new();
+    let mut mover = Mover::start(&fixture, session(1));
+
+    // On a busy machine, the session can end before the client connects.
+    let mut client = TcpStream::connect(&mover.address);
+    if let Ok(stream) = &mut client {
+        let token = "token".to_owned();
+        let _ = send(stream, &Request::Open { token });
+    }
+
+    let log = mover.remaining_log();
+    assert!(log.contains("idle"), "{log}");
+    assert!(mover.process.wait().unwrap().success());
 }
 
 #[test]

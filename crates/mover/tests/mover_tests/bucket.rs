@@ -1,14 +1,16 @@
 //! Serves a test's repository through an S3 server that records requests and can have an outage.
 
-use crate::support::{Fixture, Run};
+use crate::support::{Fixture, Run, ids_in, wait_until};
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
 use holdfast_testkit::s3;
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::path::Path;
-use std::process::Command;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -23,7 +25,32 @@ pub struct Bucket {
     pub fixture: Fixture,
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
-    _server: Runtime,
+    _server: Server,
+}
+
+/// An S3 server. Dropping it discards the requests that it has not handled yet.
+struct Server {
+    address: SocketAddr,
+    _runtime: Runtime,
+}
+
+impl Server {
+    fn start(root: PathBuf, state: Arc<Mutex<State>>) -> Self {
+        let runtime = Runtime::new().unwrap();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = listener.local_addr().unwrap();
+
+        let admit: s3::ErrorInjector = {
+            let root = root.clone();
+            Arc::new(move |path| state.lock().unwrap().admit(&root, path))
+        };
+        runtime.spawn(async move { s3::serve_with_errors(listener, &root, KEY_ID, SECRET, admit).await });
+
+        Self {
+            address,
+            _runtime: runtime,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -32,6 +59,8 @@ struct State {
     requests: Vec<String>,
     /// The number of downloads that succeed before the outage starts.
     downloads_left: Option<usize>,
+    /// The outage starts when the Restic repository has fewer snapshots.
+    min_snapshots: Option<usize>,
     is_down: bool,
     /// The number of downloads that fail although the server is up.
     failures_left: usize,
@@ -49,6 +78,9 @@ impl State {
         {
             self.is_down |= *left == 0;
             *left = left.saturating_sub(1);
+        }
+        if let Some(count) = self.min_snapshots {
+            self.is_down |= ids_in(&root.join("repository")).len() < count;
         }
         if self.failures_left > 0 && is_download(root, path) {
             self.failures_left -= 1;
@@ -88,19 +120,12 @@ impl Bucket {
         fixture.engine = engine;
         fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), KEY_ID).unwrap();
         fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
-        let server = Runtime::new().unwrap();
-        let listener = server.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
-        let address = listener.local_addr().unwrap();
+
         let state = Arc::new(Mutex::new(State::default()));
-        let admit: s3::ErrorInjector = {
-            let (state, root) = (Arc::clone(&state), fixture.path(""));
-            Arc::new(move |path| state.lock().unwrap().admit(&root, path))
-        };
-        let root = fixture.path("");
-        server.spawn(async move { s3::serve_with_errors(listener, &root, KEY_ID, SECRET, admit).await });
+        let server = Server::start(fixture.path(""), Arc::clone(&state));
         let mut bucket = Self {
             fixture,
-            address,
+            address: server.address,
             state,
             _server: server,
         };
@@ -123,11 +148,15 @@ impl Bucket {
     }
 
     /// The mover's command for `spec`, with this bucket as the backend.
-    pub fn command(&self, mut spec: MoverJobSpec) -> Command {
+    pub fn command(&self, spec: MoverJobSpec) -> Command {
+        self.command_at(self.address, spec)
+    }
+
+    fn command_at(&self, address: SocketAddr, mut spec: MoverJobSpec) -> Command {
         spec.repository.backend = BackendAccess::S3(BucketAccess {
             name: "repository".to_owned(),
             prefix: String::new(),
-            endpoint: Some(self.address.to_string()),
+            endpoint: Some(address.to_string()),
             region: None,
             disable_tls: true,
             insecure_skip_verify: false,
@@ -145,6 +174,21 @@ impl Bucket {
         let run = self.fixture.finish(self.command(self.fixture.spec(operation)));
         assert_eq!(run.class(), None, "{}", run.message);
         run
+    }
+
+    /// Runs an operation until a planned outage has stopped it and `is_ready` is true, kills it, and ends the outage.
+    pub fn kill_during_outage(&self, operation: Operation, is_ready: impl Fn() -> bool) {
+        // The last requests of the killed mover must not be served, or counted as those of the next run.
+        let server = Server::start(self.fixture.path(""), Arc::clone(&self.state));
+        let mut command = self.command_at(server.address, self.fixture.spec(operation));
+        let mut mover = command.process_group(0).stdout(Stdio::null()).spawn().unwrap();
+
+        wait_until("the outage stops the mover", || self.is_down() && is_ready());
+        kill_process_group(Pid::from_child(&mover), Signal::KILL).unwrap();
+        mover.wait().unwrap();
+
+        drop(server);
+        self.recover();
     }
 
     /// Sends later requests through a relay. The returned function gives the bytes of all responses so far.
@@ -182,6 +226,11 @@ impl Bucket {
         self.state.lock().unwrap().downloads_left = Some(downloads);
     }
 
+    /// Answers every request with HTTP 503 once fewer than `count` Restic snapshots are left.
+    pub fn go_down_below_snapshots(&self, count: usize) {
+        self.state.lock().unwrap().min_snapshots = Some(count);
+    }
+
     /// Answers the next downloads with HTTP 503.
     pub fn fail_downloads(&self, count: usize) {
         self.state.lock().unwrap().failures_left = count;
@@ -199,6 +248,7 @@ impl Bucket {
     pub fn recover(&self) {
         let mut state = self.state.lock().unwrap();
         state.downloads_left = None;
+        state.min_snapshots = None;
         state.is_down = false;
     }
 }

@@ -34,6 +34,10 @@ struct Server {
 
 impl Server {
     fn start(statuses: &[u16]) -> Self {
+        Self::start_with(statuses, || {})
+    }
+
+    fn start_with(statuses: &[u16], before_response: impl Fn() + Clone + Send + 'static) -> Self {
         let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -63,6 +67,7 @@ impl Server {
                 let stream = StreamOwned::new(connection, stream.unwrap());
                 let statuses = Arc::clone(&statuses);
                 let sender = sender.clone();
+                let before_response = before_response.clone();
                 std::thread::spawn(move || {
                     let mut stream = BufReader::new(stream);
                     while let Some(request) = read(&mut stream) {
@@ -74,6 +79,7 @@ impl Server {
                         };
                         drop(statuses);
                         let _ = sender.send(request);
+                        before_response();
                         let head = format!("HTTP/1.1 {status} x\r\nlocation: https://elsewhere/\r\n");
                         let _ = stream
                             .get_mut()
@@ -271,7 +277,8 @@ fn empty_repository_posts_one_empty_chunk() {
 #[test]
 fn transient_error_is_retried_with_fresh_token() {
     let fixture = Fixture::new();
-    let server = Server::start(&[503, 401]);
+    let token = fixture.path("token");
+    let server = Server::start_with(&[503, 401], move || fs::write(&token, "renewed").unwrap());
     let spec = fixture.with_results(
         Operation::List {
             measure: None,
@@ -279,14 +286,14 @@ fn transient_error_is_retried_with_fresh_token() {
         },
         server.endpoint(),
     );
-    let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
-    let first = server.requests.recv_timeout(Duration::from_secs(30)).unwrap();
-    fs::write(fixture.path("token"), "renewed").unwrap();
-    assert!(child.wait().unwrap().success());
-    assert_eq!(first.authorization, "Bearer secret-token");
-    let later: Vec<_> = server.requests.try_iter().map(|r| r.authorization).collect();
-    assert_eq!(later.len(), 2);
-    assert_eq!(later.last().map(String::as_str), Some("Bearer renewed"));
+
+    assert_eq!(fixture.run_spec(&spec).code, Some(0));
+
+    let tokens: Vec<_> = server.requests.try_iter().map(|r| r.authorization).collect();
+    assert_eq!(
+        tokens,
+        ["Bearer secret-token", "Bearer renewed", "Bearer renewed"]
+    );
 }
 
 #[test]
@@ -314,13 +321,15 @@ fn nothing_is_sent_to_untrusted_endpoint() {
     let server = Server::start(&[307]);
     let other = Server::start(&[]);
     let run = |endpoint: ResultsEndpoint| {
-        let run = fixture.run_spec(&fixture.with_results(
+        let mut command = fixture.command(&fixture.with_results(
             Operation::List {
                 measure: None,
                 size: false,
             },
             endpoint,
         ));
+        command.env("HOLDFAST_RESULTS_PATIENCE_SECONDS", "1");
+        let run = fixture.finish(command);
         assert_eq!(
             (run.code, run.class()),
             (Some(1), Some(FailureClass::OperationFailed))
@@ -333,7 +342,7 @@ fn nothing_is_sent_to_untrusted_endpoint() {
         ca: other.ca.clone(),
         ..server.endpoint()
     });
-    for text in ["within 2 s", "NetworkPolicies", "port 8443"] {
+    for text in ["within 1 s", "NetworkPolicies", "port 8443"] {
         assert!(wrong_ca.contains(text), "{wrong_ca}");
     }
     run(ResultsEndpoint {

@@ -47,7 +47,7 @@ impl Bucket {
     }
 
     /// Takes Restic backups, and makes all snapshot files a day old.
-    fn fill_restic(&self, items: Vec<BackupItem>) -> Vec<TakenSnapshot> {
+    pub fn fill_restic(&self, items: Vec<BackupItem>) -> Vec<TakenSnapshot> {
         // A restic repository has the same layout in a directory, which is faster to fill.
         for directory in ["data", "index", "snapshots"] {
             self.fixture.directory(&format!("repository/{directory}"), 0o700);

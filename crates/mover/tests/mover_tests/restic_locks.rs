@@ -26,7 +26,8 @@ fn lock_count(fixture: &Fixture) -> usize {
 fn lock_of_a_killed_mover_delays_no_backup_restore_or_deletion() {
     let fixture = Fixture::new();
     let sparse = fixture.path("source/sparse");
-    fs::File::create(&sparse).unwrap().set_len(8 << 30).unwrap();
+    // The backup cannot finish before it is killed.
+    fs::File::create(&sparse).unwrap().set_len(1 << 40).unwrap();
     let items = vec![fixture.item("killed")];
     let mut command = fixture.command(&fixture.spec(Operation::Backup { items }));
     let mut mover = command.stdout(Stdio::null()).spawn().unwrap();

@@ -8,14 +8,12 @@ use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{DataCheck, Existing, Rejection, RestoreItem, RestoreResult, Unrestored};
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
-use rustix::process::{Pid, Signal, kill_process_group};
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
-use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::thread::{self, sleep};
-use std::time::{Duration, Instant, SystemTime};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 on_both_engines! {
     |engine| &Scenario::new(engine);
@@ -34,6 +32,8 @@ const FILES: usize = 40;
 const FILE_BYTES: usize = 80 << 10;
 /// The files of one directory share a Restic pack, which is downloaded with one request.
 const FILES_PER_DIRECTORY: usize = 4;
+/// The fixture's two small files and the symlink. Kopia stores them in the pack of the other files.
+const SMALL_ENTRIES: usize = 3;
 
 /// A snapshot of [`FILES`] random files, the fixture's two small files and a symlink, and an empty target.
 struct Scenario {
@@ -45,6 +45,11 @@ fn file_name(number: usize) -> String {
     format!("data/{}/file-{number:02}", number / FILES_PER_DIRECTORY)
 }
 
+fn is_selected(item: &RestoreItem, number: usize) -> bool {
+    let name = file_name(number);
+    item.paths.is_empty() || item.paths.iter().any(|path| Path::new(&name).starts_with(path))
+}
+
 fn write_with_time(path: PathBuf, contents: &[u8], time: SystemTime) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(&path, contents).unwrap();
@@ -54,14 +59,6 @@ fn write_with_time(path: PathBuf, contents: &[u8], time: SystemTime) {
 /// The modification time of the snapshot's files.
 fn backup_time() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::new(1_700_000_000, 123_456_789)
-}
-
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(300), "timed out: {what}");
-        sleep(Duration::from_millis(20));
-    }
 }
 
 impl Scenario {
@@ -125,11 +122,31 @@ impl Scenario {
         }
     }
 
-    fn restored_files(&self) -> usize {
-        let read = |root: &str, number| fs::read(self.fixture().path(root).join(file_name(number))).ok();
-        (0..FILES)
-            .filter(|number| read("source", *number) == read("target", *number))
-            .count()
+    fn has_contents(&self, number: usize) -> bool {
+        let read = |root: &str| fs::read(self.fixture().path(root).join(file_name(number))).ok();
+        read("source") == read("target")
+    }
+
+    /// Whether the next attempt must skip the file. Restic compares its contents, and Kopia relies on its time.
+    fn is_finished(&self, number: usize) -> bool {
+        let metadata = self.target(&file_name(number)).metadata();
+        let has_time = metadata.is_ok_and(|found| found.modified().unwrap() == backup_time());
+        self.has_contents(number) && (has_time || self.fixture().engine == EngineKind::Restic)
+    }
+
+    fn finished_files(&self) -> usize {
+        (0..FILES).filter(|number| self.is_finished(*number)).count()
+    }
+
+    /// The most downloads that a restore of the files with these numbers may make.
+    fn download_limit(&self, numbers: impl Iterator<Item = usize>) -> usize {
+        match self.fixture().engine {
+            EngineKind::Kopia => numbers.count() + SMALL_ENTRIES,
+            EngineKind::Restic => {
+                let packs: BTreeSet<_> = numbers.map(|number| number / FILES_PER_DIRECTORY).collect();
+                packs.len()
+            }
+        }
     }
 
     fn command(&self, item: &RestoreItem) -> Command {
@@ -140,28 +157,37 @@ impl Scenario {
     /// Kills an attempt once it has downloaded about this many files.
     fn interrupt(&self, item: &RestoreItem, files: usize) {
         self.bucket.go_down_after(self.downloads(files));
-        let mut command = self.command(item);
-        let mut mover = command.process_group(0).stdout(Stdio::null()).spawn().unwrap();
+        let operation = Operation::Restore { item: item.clone() };
         // Up to four downloads are for the small files and the symlink.
-        wait_until("the files are written", || {
-            self.bucket.is_down() && self.restored_files() + 4 >= files
-        });
-        kill_process_group(Pid::from_child(&mover), Signal::KILL).unwrap();
-        mover.wait().unwrap();
-        self.bucket.recover();
-        assert!(self.restored_files() < FILES);
+        self.bucket
+            .kill_during_outage(operation, || self.finished_files() + 4 >= files);
+        assert!(self.finished_files() < FILES);
     }
 
-    /// Runs an attempt that must succeed, and asserts that it downloads at most about this many files.
+    /// Runs an attempt that must succeed without downloading a finished file.
+    ///
+    /// Both engines write many files at once, so only the target can tell which of them an interruption left unfinished.
     #[track_caller]
-    fn finish(&self, item: &RestoreItem, files: usize) -> Run {
+    fn resume(&self, item: &RestoreItem) -> Run {
+        let unfinished = (0..FILES).filter(|number| is_selected(item, *number) && !self.is_finished(*number));
+        self.finish(item, self.download_limit(unfinished))
+    }
+
+    /// Runs an attempt that must succeed, and that may download each file once.
+    #[track_caller]
+    fn restore_all(&self, item: &RestoreItem) {
+        self.finish(item, self.download_limit(0..FILES));
+    }
+
+    #[track_caller]
+    fn finish(&self, item: &RestoreItem, download_limit: usize) -> Run {
         let mut run = None;
         let downloads = self
             .bucket
             .downloads_of(|| run = Some(self.bucket.run(Operation::Restore { item: item.clone() })));
-        println!("{downloads} of {} downloads", self.downloads(FILES));
-        // Each of kopia's eight workers may have been writing a file, and the three small entries share their pack.
-        assert!(downloads <= self.downloads(files + 11), "{downloads} downloads");
+
+        println!("{downloads} of at most {download_limit} downloads");
+        assert!(downloads <= download_limit);
         run.unwrap()
     }
 }
@@ -186,7 +212,7 @@ fn killed_restore_downloads_only_the_remaining_files(scenario: &Scenario) {
         )
         .unwrap();
     }
-    let run = scenario.finish(&scenario.item, FILES - 32);
+    let run = scenario.resume(&scenario.item);
     let expected = RestoreResult::Restored {
         snapshot_id: scenario.item.snapshot_id.clone(),
         files: FILES as u64 + 2,
@@ -211,7 +237,7 @@ fn old_files_with_the_size_and_time_of_the_snapshot_are_replaced(scenario: &Scen
         FILES
     );
     scenario.interrupt(&rollback, 24);
-    scenario.finish(&rollback, FILES - 24);
+    scenario.resume(&rollback);
     scenario.fixture().assert_restored("");
 }
 
@@ -228,7 +254,7 @@ fn resumed_merge_keeps_other_files_and_leaves_none_of_its_own(scenario: &Scenari
         fs::write(&temporary, "a part").unwrap();
         private(&temporary);
     }
-    scenario.finish(&merge, FILES - 24);
+    scenario.resume(&merge);
     fs::remove_file(of_application).unwrap();
     scenario.fixture().assert_restored("");
 }
@@ -244,7 +270,7 @@ fn resumed_restore_keeps_existing_files_if_asked_to(scenario: &Scenario) {
         &[0; FILE_BYTES],
         SystemTime::now(),
     );
-    scenario.finish(&item, FILES);
+    scenario.restore_all(&item);
     assert!(fs::read(&kept).unwrap() == [1; FILE_BYTES]);
     fs::copy(scenario.fixture().path("source").join(file_name(0)), kept).unwrap();
     scenario.fixture().assert_restored("");
@@ -262,7 +288,7 @@ fn edited_restore_does_not_trust_the_files_that_it_kept(scenario: &Scenario) {
             fs::remove_file(path).unwrap();
         }
     }
-    scenario.finish(&scenario.with(Existing::Replace, false), FILES);
+    scenario.restore_all(&scenario.with(Existing::Replace, false));
     scenario.fixture().assert_restored("");
 }
 
@@ -270,7 +296,7 @@ fn selected_paths_are_resumed_in_a_new_volume(scenario: &Scenario) {
     let mut item = scenario.item.clone();
     item.paths = vec![file_name(0), "data/1".to_owned(), "data/2".to_owned()];
     scenario.interrupt(&item, 8);
-    scenario.finish(&item, 1);
+    scenario.resume(&item);
     for path in &item.paths {
         scenario.fixture().assert_restored(path);
     }
@@ -284,20 +310,16 @@ fn resumed_rollback_fits_a_nearly_full_volume(scenario: &Scenario) {
     scenario.fill_target();
     let rollback = scenario.with(Existing::Replace, true);
     scenario.interrupt(&rollback, 32);
-    scenario.finish(&rollback, FILES - 32);
+    scenario.resume(&rollback);
     scenario.fixture().assert_restored("");
 }
 
 fn short_outage_does_not_end_the_attempt(scenario: &Scenario) {
-    scenario.bucket.go_down_after(scenario.downloads(8));
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            wait_until("the outage starts", || scenario.bucket.is_down());
-            sleep(Duration::from_secs(3));
-            scenario.bucket.recover();
-        });
-        scenario.finish(&scenario.with(Existing::Replace, true), FILES);
-    });
+    // Restic's S3 client sends a request six times, so it gives up on at least one pack.
+    let packs = FILES / FILES_PER_DIRECTORY;
+    scenario.bucket.fail_downloads(6 * packs);
+
+    scenario.restore_all(&scenario.with(Existing::Replace, true));
     scenario.fixture().assert_restored("");
 }
 
@@ -315,7 +337,7 @@ fn long_outage_is_transient_and_the_next_attempt_finishes(scenario: &Scenario) {
         );
     }
     scenario.bucket.recover();
-    scenario.finish(&rollback, FILES - 24);
+    scenario.resume(&rollback);
     scenario.fixture().assert_restored("");
 }
 

@@ -11,6 +11,7 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 pub const PASSWORD: &str = "correct horse battery staple";
@@ -255,7 +256,6 @@ impl Fixture {
             .env("HOLDFAST_SECRET_DIR", self.path("secret"))
             .env("HOLDFAST_TOKEN_PATH", self.path("token"))
             .env("HOLDFAST_TERMINATION_PATH", self.path("termination"))
-            .env("HOLDFAST_RESULTS_PATIENCE_SECONDS", "2")
             .env("RUST_BACKTRACE", "0");
         command
     }
@@ -347,6 +347,15 @@ impl Fixture {
     /// Snapshot ids, read directly from the repository's files.
     pub fn ids(&self) -> Vec<String> {
         ids_in(&self.path("repository"))
+    }
+}
+
+/// Polls `condition`. The time limit only ends a test that would hang.
+pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < Duration::from_secs(300), "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 

@@ -7,6 +7,7 @@ use super::webhook::{Webhook, job, material, server_names};
 use holdfast_api::backups::{Backup, RestoreJob};
 use holdfast_api::names;
 use holdfast_quota::admission::configure;
+use holdfast_quota_core::reservations::RESERVATION_TTL;
 use holdfast_runtime::tls::{CA_RENEW_BEFORE, CA_VALIDITY, Material, OVERLAP, renew};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
@@ -204,6 +205,7 @@ async fn native_quota_rejection_leaks_no_reservation() {
         .until_used("cap", &[(native, "2"), (SIZE, "0"), (COUNT, "0")])
         .await;
     let before = webhook.decisions();
+    let submitted = Instant::now();
     let (code, message) = rejection(webhook.submit("three", false).await);
     assert_eq!(code, 403, "{message}");
     assert!(
@@ -222,18 +224,17 @@ async fn native_quota_rejection_leaks_no_reservation() {
         1,
         "the webhook reserved quota"
     );
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(
-        webhook.admission.release_recorded(),
-        1,
-        "the reservation has not expired yet"
-    );
+
     tenant
         .fixture
         .until("the reservation to end", async || {
             webhook.admission.release_recorded() == 0
         })
         .await;
+    assert!(
+        submitted.elapsed() >= RESERVATION_TTL,
+        "the reservation ended early"
+    );
     tenant.until_states(&[("InFlight Admitted", 2)]).await;
     webhook.close().await;
     tenant.end().await;

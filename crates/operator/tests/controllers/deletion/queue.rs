@@ -141,7 +141,7 @@ async fn is_synced(lists: StatusCode) -> bool {
     false
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn empty_list_syncs_cache_and_failed_list_does_not() {
     assert!(is_synced(StatusCode::OK).await);
     assert!(!is_synced(StatusCode::INTERNAL_SERVER_ERROR).await);

@@ -36,12 +36,12 @@ async fn syncs(defined: bool) -> bool {
     false
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_crd_is_treated_as_empty_list() {
     assert!(syncs(false).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn list_404_with_existing_crd_blocks_sync() {
     assert!(!syncs(true).await);
 }
