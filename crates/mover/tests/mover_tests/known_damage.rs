@@ -110,7 +110,7 @@ fn restic_missing_pack_is_uploaded_again() {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn kopia_missing_pack_is_uploaded_again() {
     missing_pack_is_uploaded_again(EngineKind::Kopia);
 }

@@ -200,8 +200,8 @@ fn newest_backups_that_record_their_owners_are_listed_with_them() {
 #[test]
 fn posts_large_listing_in_chunks() {
     let fixture = Fixture::new();
-    let path = format!("/pvc/{}", "a folder with a long name/".repeat(120));
-    let path = path.trim_end_matches('/');
+    let path = format!("/pvc/{}", "a folder with a long name ".repeat(120));
+    let path = path.trim_end();
     let mut taken = BTreeMap::new();
     // As many items as fit in one job spec.
     for numbers in (0..200).collect::<Vec<_>>().chunks(35) {

@@ -106,39 +106,62 @@ fn kopia_extra_blobs_are_deleted_only_on_request() {
     assert_copy_restores(&fixture, &taken);
 }
 
+/// Copies a backup, deletes the original, and asserts that the next run changes nothing. Returns the approval token.
+fn hold_deletion(fixture: &Fixture, taken: &TakenSnapshot) -> String {
+    replicate(fixture, None);
+    write(fixture, EXTRA);
+    let before = files(fixture, "copy");
+    assert_eq!(fixture.run(batch(vec![member(taken)])).result_codes(), "D");
+
+    let rules = DeleteExtra {
+        approved: Some("stale".to_owned()),
+        ..DeleteExtra::default()
+    };
+    let Replicated::Missing {
+        count: 1,
+        first,
+        token,
+    } = replicate(fixture, Some(rules))
+    else {
+        panic!("the deletion was replicated")
+    };
+    assert_eq!(first, taken.snapshot_id);
+    assert_eq!(files(fixture, "copy"), before);
+    token
+}
+
 #[test]
 #[ignore = "needs kopia"]
 fn kopia_unexplained_deletion_leaves_the_copy_unchanged() {
-    for approve in [false, true] {
-        let (fixture, taken) = with_backup();
-        replicate(&fixture, None);
-        write(&fixture, EXTRA);
-        let before = files(&fixture, "copy");
-        assert_eq!(fixture.run(batch(vec![member(&taken)])).result_codes(), "D");
-        let mut rules = DeleteExtra {
-            approved: Some("stale".to_owned()),
-            ..DeleteExtra::default()
-        };
-        let Replicated::Missing {
-            count: 1,
-            first,
-            token,
-        } = replicate(&fixture, Some(rules.clone()))
-        else {
-            panic!("the deletion was replicated")
-        };
-        assert_eq!((&first, files(&fixture, "copy")), (&taken.snapshot_id, before));
-        assert_copy_restores(&fixture, &taken);
-        if approve {
-            rules.approved = Some(token);
-        } else {
-            rules.deleted.insert(snapshot_key(&source(), taken.start_time));
-        }
-        assert!(matches!(
-            replicate(&fixture, Some(rules)),
-            Replicated::Copied { deleted: 1, .. }
-        ));
-    }
+    let (fixture, taken) = with_backup();
+    hold_deletion(&fixture, &taken);
+    assert_copy_restores(&fixture, &taken);
+
+    let explained = DeleteExtra {
+        deleted: [snapshot_key(&source(), taken.start_time)].into(),
+        ..DeleteExtra::default()
+    };
+    let result = replicate(&fixture, Some(explained));
+    assert!(
+        matches!(result, Replicated::Copied { deleted: 1, .. }),
+        "{result:?}"
+    );
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_approved_deletion_reaches_the_copy() {
+    let (fixture, taken) = with_backup();
+    let approved = DeleteExtra {
+        approved: Some(hold_deletion(&fixture, &taken)),
+        ..DeleteExtra::default()
+    };
+
+    let result = replicate(&fixture, Some(approved));
+    assert!(
+        matches!(result, Replicated::Copied { deleted: 1, .. }),
+        "{result:?}"
+    );
 }
 
 #[test]
@@ -234,7 +257,7 @@ fn kopia_interrupted_copy_is_completed() {
 #[test]
 #[ignore = "needs kopia"]
 fn kopia_occupied_destination_is_rejected_unchanged() {
-    let (fixture, _) = with_backup();
+    let fixture = Fixture::with(EngineKind::Kopia);
     let assert_rejected = |expected: &str| {
         let before = files(&fixture, "copy");
         let run = run(&fixture, Some(DeleteExtra::default()));
@@ -244,15 +267,20 @@ fn kopia_occupied_destination_is_rejected_unchanged() {
             run.message
         );
         assert_eq!(files(&fixture, "copy"), before);
-        fs::remove_dir_all(fixture.path("copy")).unwrap();
     };
+
     write(&fixture, "copy/photo.jpg");
     assert_rejected("photo.jpg");
+    fs::remove_dir_all(fixture.path("copy")).unwrap();
+
+    replicate(&fixture, None);
     for name in ["copy/notes.f", "copy/notes/a.txt"] {
-        replicate(&fixture, None);
         write(&fixture, name);
         assert_rejected("`notes`");
+        fs::remove_file(fixture.path(name)).unwrap();
     }
+
+    fs::remove_dir_all(fixture.path("copy")).unwrap();
     fs::rename(
         Fixture::with(EngineKind::Kopia).path("repository"),
         fixture.path("copy"),

@@ -158,18 +158,30 @@ pub fn tests(context: &Context, stage: Stage) -> Result<Outcome> {
 fn run_isolated(context: &Context, stage: Stage, tests: &[&Test], mut env: Env) -> Result<Outcome> {
     let needs_kopia = tests.iter().any(|test| test.needs.contains(&Need::Kopia));
     let fast_kopia = if needs_kopia && !context.args.full {
-        FastKopia::copy_of(&cluster::tools::kopia()?)?
+        copy_kopia()?
     } else {
         None
     };
 
     if let Some(kopia) = &fast_kopia {
-        print_line("These tests use a copy of kopia with a cheap key derivation; --full uses the original.");
         env.push(("KOPIA_BIN", kopia.path().into()));
     }
 
     let name = stage.to_string();
     context.runner()?.nextest(context, &name, &name, tests, env)
+}
+
+/// Makes a [`FastKopia`] if possible, and prints which kopia the tests use.
+fn copy_kopia() -> Result<Option<FastKopia>> {
+    let copy = FastKopia::copy_of(&cluster::tools::kopia()?)?;
+    print_line(match copy {
+        Some(_) => "These tests use a copy of kopia with a cheap key derivation; --full uses the original.",
+        None => {
+            "warning: this build of kopia is not recognized, so its tests use the full key derivation and take \
+                 several times as long."
+        }
+    });
+    Ok(copy)
 }
 
 pub fn drills(context: &Context) -> Result<Outcome> {
