@@ -10,6 +10,11 @@ pub const VERSION: &str = "v1alpha1";
 /// `apiVersion` of the backup resources.
 pub const API_VERSION: &str = "kopiur.home-operations.com/v1alpha1";
 
+/// `kind` of a Snapshot.
+pub const SNAPSHOT_KIND: &str = "Snapshot";
+/// `kind` of a SnapshotPolicy.
+pub const POLICY_KIND: &str = "SnapshotPolicy";
+
 /// Annotation on a Snapshot: why the operator pruned it (`retention`, `failed-history`). Any other deletion
 /// is external.
 pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";

@@ -201,7 +201,7 @@ fn start_webhook(
             rejections,
             ctx.client.clone(),
             ctx.events.clone(),
-            ctx.settings.quota.touch_plans,
+            ctx.settings.quota.plan_retry(),
             end.clone(),
         ),
     );

@@ -112,7 +112,7 @@ fn scrape() -> String {
     quota.missing(1);
     quota.removed(holdfast_quota_core::RemoveReason::BackupJobNotStarted);
     quota.written(WriteReason::Changed);
-    quota.denied("a", "b", Some(true));
+    quota.denied("a", "b");
     quota.misconfigured("a", "b", 1);
     let artifact = json!({
         "metadata": { "name": "a" },
@@ -122,7 +122,11 @@ fn scrape() -> String {
     quota.transition(&convert::record(
         &serde_json::from_value(artifact).expect("an Artifact"),
     ));
-    quota.ledger(1, 1, true);
+    quota.ledger(holdfast_quota::metrics::LedgerStatus {
+        records: 1,
+        backlog: 1,
+        complete: true,
+    });
     quota.rebuilt();
     quota.restored();
     quota.invalid_capabilities(1);

@@ -13,10 +13,11 @@
 use super::amount::{self, count_text, rounded_bytes};
 use super::capability::known;
 use super::ledger::{Estimate, Ledger};
-use super::record::{Application, Reason, Record, SNAPSHOT_STRATEGY};
+use super::record::{Application, Reason, Record};
 use super::reservations::Reservations;
-use super::usage::Usage;
+use super::usage::{Totals, Usage};
 use super::{Dimension, Dimensions, string_enum};
+use holdfast_api::names;
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,6 +86,11 @@ impl Quota {
             })
         })
     }
+
+    fn has_size_limit(&self, dimensions: Dimensions<'_>) -> bool {
+        self.limits(dimensions)
+            .any(|limit| limit.dimension == Dimension::Size)
+    }
 }
 
 /// A backup limit in `spec.hard`.
@@ -96,6 +102,53 @@ pub struct Limit<'a> {
     pub key: &'a str,
     /// The unparsed quantity.
     pub value: &'a str,
+}
+
+impl Limit<'_> {
+    /// What one more backup adds.
+    fn requested_text(&self) -> String {
+        match self.dimension {
+            Dimension::Count => "1".to_owned(),
+            Dimension::Size => "unknown".to_owned(),
+        }
+    }
+
+    /// The usage, such as `2 (+1 running)`.
+    fn used_text(&self, used: Totals, running: Totals) -> String {
+        match self.dimension {
+            Dimension::Count if running.count > 0 => {
+                format!("{} (+{} running)", count_text(used.count), running.count)
+            }
+            Dimension::Count => count_text(used.count),
+            Dimension::Size if running.bytes > 0 => format!(
+                "{} (+{} estimated for {} running)",
+                rounded_bytes(used.bytes),
+                rounded_bytes(running.bytes),
+                running.count
+            ),
+            Dimension::Size => rounded_bytes(used.bytes),
+        }
+    }
+
+    /// The limit itself, with a size rounded like the usage.
+    fn hard_text(&self) -> String {
+        if self.dimension == Dimension::Size
+            && let Ok(bytes) = amount::limit(self.value)
+        {
+            rounded_bytes(bytes)
+        } else {
+            self.value.to_owned()
+        }
+    }
+
+    /// The usage and the limit, such as `2 of 2 backups`.
+    fn summary(&self, used: Totals, running: Totals) -> String {
+        let unit = match self.dimension {
+            Dimension::Count => " backups",
+            Dimension::Size => "",
+        };
+        format!("{} of {}{unit}", self.used_text(used, running), self.hard_text())
+    }
 }
 
 /// The lowest valid limit of a dimension among these quotas.
@@ -152,15 +205,12 @@ impl DeletedJob {
         if run.reason != Reason::JobDeleted {
             return None;
         }
-        let resource = run
-            .subject
-            .strategy()
-            .and_then(known)
-            .map(|driver| driver.resource);
+
+        let driver = run.subject.strategy().and_then(known);
         Some(Self {
             name: run.job.as_ref()?.name.clone(),
-            driver_resource: resource.map(|(group, _, plural)| format!("{plural}.{group}")),
-            until: super::runs::limit(run)?.0,
+            driver_resource: driver.map(|driver| driver.resource.to_string()),
+            until: super::runs::deadline(run)?.at,
         })
     }
 
@@ -174,6 +224,7 @@ impl DeletedJob {
         let sooner = driver_resource.as_ref().map_or_else(String::new, |resource| {
             format!(", or once its object in {resource} has finished or is deleted")
         });
+
         format!(
             "BackupJob {name} was deleted, but its driver may still be writing; try again after {until:.0}{sooner}"
         )
@@ -203,8 +254,6 @@ pub struct NamespaceState {
 /// The recorded and newly admitted runs of a namespace, except those whose Backup is already recorded.
 #[must_use]
 pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) -> Vec<InFlight> {
-    let mut seen: BTreeSet<&str> = BTreeSet::new();
-    let mut runs = Vec::new();
     let recorded = ledger.in_flight(namespace).filter(|run| {
         run.job
             .as_ref()
@@ -214,6 +263,9 @@ pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) 
     let reserved = reservations
         .of_namespace(namespace)
         .map(|reservation| (reservation.uid.as_str(), &reservation.application));
+
+    let mut seen: BTreeSet<&str> = BTreeSet::new();
+    let mut runs = Vec::new();
     for (uid, application) in recorded.chain(reserved) {
         if seen.insert(uid) {
             runs.push(InFlight {
@@ -225,6 +277,7 @@ pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) 
             });
         }
     }
+
     runs
 }
 
@@ -239,6 +292,7 @@ string_enum! {
         AllowedForPruning => "AllowedForPruning",
     }
 }
+
 holdfast_core::causes! {
     /// Why a BackupJob is rejected.
     RejectReason {
@@ -261,6 +315,7 @@ holdfast_core::causes! {
     }
 }
 
+/// The answer to an admission request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Allow the request. See [`Decision::reserves`].
@@ -289,6 +344,17 @@ impl Decision {
         }
     }
 
+    /// Whether the request is rejected because a limit is reached.
+    pub(crate) fn exceeds_quota(&self) -> bool {
+        matches!(
+            self,
+            Self::Reject {
+                reason: RejectReason::ExceededQuota,
+                ..
+            }
+        )
+    }
+
     /// The value of the `reason` label in the admission metric.
     #[must_use]
     pub fn reason(&self) -> &'static str {
@@ -305,6 +371,40 @@ impl Decision {
 /// The first matching rule applies: the name exists, no quota limits backups, the job has started, usage is unknown, a
 /// limit is invalid or reached, the application has a run of unknown size. The request's own entry in `in_flight` is
 /// ignored, so a repeated request gets the same answer.
+///
+/// # Examples
+///
+/// A running backup takes the only slot of a count limit:
+///
+/// ```
+/// use holdfast_quota_core::admission::{
+///     AdmitReason, Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request, decide,
+/// };
+/// use holdfast_quota_core::{Application, Dimensions, Usage, ledger::Estimate};
+///
+/// let keys = Dimensions { size: "example.org/size", count: "example.org/count" };
+/// let quotas = [Quota { hard: [(keys.count.into(), "1".into())].into(), ..Quota::default() }];
+/// let usage = LedgerState::Current(Usage::default());
+/// let request = Request {
+///     namespace: "tenant-a".into(),
+///     uid: "second-job".into(),
+///     application: Application::default(),
+///     class: "default".into(),
+///     name_exists: NameExists::Unobserved,
+///     operation: Operation::Create,
+///     dry_run: false,
+/// };
+/// assert_eq!(decide(keys, &request, &quotas, &usage, &[]), Decision::Admit(AdmitReason::WithinLimit));
+///
+/// let running = InFlight {
+///     uid: "first-job".into(),
+///     namespace: "tenant-a".into(),
+///     application: Application::default(),
+///     estimate: Estimate::None,
+///     deleted_job: None,
+/// };
+/// assert_eq!(decide(keys, &request, &quotas, &usage, &[running]).reason(), "QuotaExceeded");
+/// ```
 #[must_use]
 pub fn decide(
     dimensions: Dimensions<'_>,
@@ -316,6 +416,7 @@ pub fn decide(
     if request.operation == Operation::Create && request.name_exists == NameExists::Yes {
         return Decision::AlreadyExists;
     }
+
     check_quotas(dimensions, request, quotas, ledger_state, in_flight)
 }
 
@@ -332,21 +433,19 @@ pub fn decide_all(dimensions: Dimensions<'_>, request: &Request, states: &[Names
             &state.in_flight,
         );
         match &mut decision {
-            Decision::Admit(AdmitReason::NoLimit) => continue,
-            Decision::Admit(reason) => {
-                admitted = *reason;
-                continue;
-            }
+            Decision::Admit(AdmitReason::NoLimit) => {}
+            Decision::Admit(reason) => admitted = *reason,
             Decision::Reject { message, .. } if state.namespace != request.namespace => {
                 message.push_str(&format!(
                     "; this namespace shares the backup quota of {}",
                     state.namespace
                 ));
+                return decision;
             }
-            Decision::Reject { .. } | Decision::AlreadyExists => {}
+            Decision::Reject { .. } | Decision::AlreadyExists => return decision,
         }
-        return decision;
     }
+
     Decision::Admit(admitted)
 }
 
@@ -365,6 +464,7 @@ fn check_quotas(
     let Some(first) = limited.first() else {
         return Decision::Admit(AdmitReason::NoLimit);
     };
+
     if request.operation == Operation::ChangeStartedApplication {
         return Decision::Reject {
             reason: RejectReason::AlreadyStarted,
@@ -376,6 +476,7 @@ fn check_quotas(
             quota: first.name.clone(),
         };
     }
+
     let (reason, cause) = match ledger_state {
         LedgerState::Current(usage) => {
             let others: Vec<&InFlight> = in_flight.iter().filter(|run| run.uid != request.uid).collect();
@@ -413,6 +514,7 @@ fn unknown_status_message(dimensions: Dimensions<'_>, quota: &Quota, cause: &str
     )
 }
 
+/// Compares the usage and the `others`, which are the runs in progress, with each of the `limited` quotas.
 fn check_limits(
     dimensions: Dimensions<'_>,
     request: &Request,
@@ -420,11 +522,15 @@ fn check_limits(
     usage: &Usage,
     others: &[&InFlight],
 ) -> Decision {
-    let running = i64::try_from(others.len()).unwrap_or(i64::MAX);
-    let expected = others
-        .iter()
-        .fold(0_i64, |sum, run| sum.saturating_add(run.estimate.bytes()));
-    let (size, count) = usage.checked();
+    let running = Totals {
+        bytes: others
+            .iter()
+            .map(|run| run.estimate.bytes())
+            .fold(0, i64::saturating_add),
+        count: i64::try_from(others.len()).unwrap_or(i64::MAX),
+    };
+    let expected = usage.checked().plus(running);
+
     for quota in limited {
         let mut exceeded = Vec::new();
         for entry in quota.limits(dimensions) {
@@ -437,54 +543,57 @@ fn check_limits(
                     quota: quota.name.clone(),
                 };
             };
+
             let full = match entry.dimension {
-                Dimension::Count => count.saturating_add(running).saturating_add(1) > limit,
-                Dimension::Size => size.saturating_add(expected) >= limit,
+                Dimension::Count => expected.count.saturating_add(1) > limit,
+                Dimension::Size => expected.bytes >= limit,
             };
             if full {
                 exceeded.push(entry);
             }
         }
+
         if !exceeded.is_empty() {
             return Decision::Reject {
                 reason: RejectReason::ExceededQuota,
                 // The figures are those in the ResourceQuota's status.
-                message: exceeded_message(
-                    request,
-                    quota,
-                    &exceeded,
-                    (usage.used_count(), running),
-                    (usage.used_size(), expected),
-                ),
+                message: exceeded_message(request, quota, &exceeded, usage.used(), running),
                 quota: quota.name.clone(),
             };
         }
     }
-    let sized = limited.iter().find(|quota| {
-        quota
-            .limits(dimensions)
-            .any(|limit| limit.dimension == Dimension::Size)
-    });
-    let unestimated = others
+
+    reject_unknown_size(dimensions, request, limited, others)
+        .unwrap_or(Decision::Admit(AdmitReason::WithinLimit))
+}
+
+/// Under a size limit, rejects a request whose application already has a run of unknown size.
+fn reject_unknown_size(
+    dimensions: Dimensions<'_>,
+    request: &Request,
+    limited: &[&Quota],
+    others: &[&InFlight],
+) -> Option<Decision> {
+    let quota = limited.iter().find(|quota| quota.has_size_limit(dimensions))?;
+    let run = others
         .iter()
-        .find(|run| run.has_application_of(request) && run.estimate == Estimate::None);
-    if let (Some(quota), Some(run)) = (sized, unestimated) {
-        let advice = run
-            .deleted_job
-            .as_ref()
-            .map_or_else(|| "try again when it has finished".to_owned(), DeletedJob::advice);
-        let Application { kind, name, .. } = &request.application;
-        return Decision::Reject {
-            reason: RejectReason::SizeUnknown,
-            message: format!(
-                "size unknown under quota: {}, resources: {}: a backup of {kind} {name} is already \
-                 running and there is no earlier backup size to estimate it from; {advice}",
-                quota.name, dimensions.size
-            ),
-            quota: quota.name.clone(),
-        };
-    }
-    Decision::Admit(AdmitReason::WithinLimit)
+        .find(|run| run.has_application_of(request) && run.estimate == Estimate::None)?;
+
+    let advice = match &run.deleted_job {
+        Some(job) => job.advice(),
+        None => "try again when it has finished".to_owned(),
+    };
+    let Application { kind, name, .. } = &request.application;
+
+    Some(Decision::Reject {
+        reason: RejectReason::SizeUnknown,
+        message: format!(
+            "size unknown under quota: {}, resources: {}: a backup of {kind} {name} is already \
+             running and there is no earlier backup size to estimate it from; {advice}",
+            quota.name, dimensions.size
+        ),
+        quota: quota.name.clone(),
+    })
 }
 
 /// Formats `exceeded quota: NAME, requested: …, used: …, limited: …`, with running backups in parentheses. A Snapshot
@@ -493,52 +602,31 @@ fn exceeded_message(
     request: &Request,
     quota: &Quota,
     exceeded: &[Limit<'_>],
-    (count, running): (i64, i64),
-    (size, expected): (i64, i64),
+    used: Totals,
+    running: Totals,
 ) -> String {
-    let list = |value: &dyn Fn(Dimension, &str) -> String| {
-        exceeded
+    let name = &quota.name;
+
+    let is_snapshot = request.application.group == names::GROUP;
+    if is_snapshot {
+        let amounts: Vec<String> = exceeded
             .iter()
-            .map(|limit| format!("{}={}", limit.key, value(limit.dimension, limit.value)))
-            .collect::<Vec<_>>()
-            .join(",")
-    };
-    let requested = list(&|dimension, _| match dimension {
-        Dimension::Count => "1".to_owned(),
-        Dimension::Size => "unknown".to_owned(),
-    });
-    let used = |dimension: Dimension| match dimension {
-        Dimension::Count if running > 0 => format!("{} (+{running} running)", count_text(count)),
-        Dimension::Count => count_text(count),
-        Dimension::Size if expected > 0 => format!(
-            "{} (+{} estimated for {running} running)",
-            rounded_bytes(size),
-            rounded_bytes(expected)
-        ),
-        Dimension::Size => rounded_bytes(size),
-    };
-    let hard = |dimension: Dimension, limit: &str| match (dimension, amount::limit(limit)) {
-        (Dimension::Size, Ok(bytes)) => rounded_bytes(bytes),
-        (Dimension::Count, _) | (_, Err(_)) => limit.to_owned(),
-    };
-    if request.application.group == SNAPSHOT_STRATEGY.0 {
-        let amounts = exceeded.iter().map(|limit| {
-            let unit = match limit.dimension {
-                Dimension::Count => " backups",
-                Dimension::Size => "",
-            };
-            format!(
-                "{} of {}{unit}",
-                used(limit.dimension),
-                hard(limit.dimension, limit.value)
-            )
-        });
-        let amounts = amounts.collect::<Vec<_>>().join(" and ");
-        return format!("exceeded quota: {}, with {amounts} used", quota.name);
+            .map(|limit| limit.summary(used, running))
+            .collect();
+        return format!("exceeded quota: {name}, with {} used", amounts.join(" and "));
     }
-    let (used, limits) = (list(&|dimension, _| used(dimension)), list(&hard));
-    format!(
-        "exceeded quota: {}, requested: {requested}, used: {used}, limited: {limits}",
-        quota.name
-    )
+
+    let requested = key_values(exceeded, |limit| limit.requested_text());
+    let used = key_values(exceeded, |limit| limit.used_text(used, running));
+    let limited = key_values(exceeded, |limit| limit.hard_text());
+    format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}")
+}
+
+/// Formats `KEY=VALUE,KEY=VALUE`.
+fn key_values(limits: &[Limit<'_>], value: impl Fn(&Limit<'_>) -> String) -> String {
+    let pairs: Vec<String> = limits
+        .iter()
+        .map(|limit| format!("{}={}", limit.key, value(limit)))
+        .collect();
+    pairs.join(",")
 }

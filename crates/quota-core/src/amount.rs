@@ -44,11 +44,9 @@ impl Nanos {
 
 fn parse(text: &str) -> Result<Nanos, AmountError> {
     let invalid = || AmountError::NotAQuantity(text.to_owned());
-    let (negative, unsigned) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+
+    let negative = text.starts_with('-');
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let end = unsigned
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(unsigned.len());
@@ -57,20 +55,32 @@ fn parse(text: &str) -> Result<Nanos, AmountError> {
     if fraction.contains('.') || (whole.is_empty() && fraction.is_empty()) {
         return Err(invalid());
     }
-    let (shift, exponent) = scale(suffix).ok_or_else(invalid)?;
+    let scale = Scale::of(suffix).ok_or_else(invalid)?;
+
     let mut mantissa: i128 = 0;
     for digit in whole.bytes().chain(fraction.bytes()) {
         mantissa = mantissa
             .saturating_mul(10)
             .saturating_add(i128::from(digit - b'0'));
     }
-    let mut value = mantissa.saturating_mul(1_i128 << shift);
+
+    let (value, exponent) = match scale {
+        Scale::Binary(power) => (mantissa.saturating_mul(1_i128 << power), 0),
+        Scale::Decimal(power) => (mantissa, power),
+    };
     let places = i64::try_from(fraction.len()).unwrap_or(i64::MAX);
-    let mut exponent = exponent.saturating_add(9).saturating_sub(places);
+    let nanos = times_power_of_ten(value, exponent.saturating_add(9).saturating_sub(places));
+
+    Ok(Nanos(if negative { -nanos } else { nanos }))
+}
+
+/// Multiplies a non-negative value by `10^exponent`, saturating.
+fn times_power_of_ten(mut value: i128, mut exponent: i64) -> i128 {
     while exponent > 0 && value != 0 && value != i128::MAX {
         value = value.saturating_mul(10);
         exponent -= 1;
     }
+
     while exponent < 0 && value != 0 {
         // Round away from zero, so that a tiny value does not become zero.
         value = value / 10 + i128::from(value % 10 != 0);
@@ -79,58 +89,77 @@ fn parse(text: &str) -> Result<Nanos, AmountError> {
             break;
         }
     }
-    Ok(Nanos(if negative { -value } else { value }))
+
+    value
 }
 
-/// Binary shift and power of ten of a suffix.
-fn scale(suffix: &str) -> Option<(u32, i64)> {
-    Some(match suffix {
-        "" => (0, 0),
-        "Ki" => (10, 0),
-        "Mi" => (20, 0),
-        "Gi" => (30, 0),
-        "Ti" => (40, 0),
-        "Pi" => (50, 0),
-        "Ei" => (60, 0),
-        "n" => (0, -9),
-        "u" => (0, -6),
-        "m" => (0, -3),
-        "k" => (0, 3),
-        "M" => (0, 6),
-        "G" => (0, 9),
-        "T" => (0, 12),
-        "P" => (0, 15),
-        "E" => (0, 18),
-        _ => {
-            let exponent = suffix.strip_prefix(['e', 'E'])?;
-            if !exponent
-                .strip_prefix(['+', '-'])
-                .unwrap_or(exponent)
-                .bytes()
-                .all(|b| b.is_ascii_digit())
-            {
-                return None;
-            }
-            (0, exponent.parse().ok()?)
-        }
-    })
+/// The factor that a quantity's suffix stands for.
+enum Scale {
+    /// A power of two.
+    Binary(u32),
+    /// A power of ten.
+    Decimal(i64),
 }
 
-/// Parses a quantity into whole units. Fractions round away from zero and the result saturates. Fails only on
-/// invalid syntax.
+impl Scale {
+    fn of(suffix: &str) -> Option<Self> {
+        Some(match suffix {
+            "Ki" => Self::Binary(10),
+            "Mi" => Self::Binary(20),
+            "Gi" => Self::Binary(30),
+            "Ti" => Self::Binary(40),
+            "Pi" => Self::Binary(50),
+            "Ei" => Self::Binary(60),
+            "n" => Self::Decimal(-9),
+            "u" => Self::Decimal(-6),
+            "m" => Self::Decimal(-3),
+            "" => Self::Decimal(0),
+            "k" => Self::Decimal(3),
+            "M" => Self::Decimal(6),
+            "G" => Self::Decimal(9),
+            "T" => Self::Decimal(12),
+            "P" => Self::Decimal(15),
+            "E" => Self::Decimal(18),
+            _ => Self::Decimal(suffix.strip_prefix(['e', 'E'])?.parse().ok()?),
+        })
+    }
+}
+
+/// Parses a quantity into whole units. Fractions round away from zero and the result saturates.
+///
+/// # Errors
+///
+/// [`AmountError::NotAQuantity`] if the syntax is invalid.
 pub fn units(text: &str) -> Result<i64, AmountError> {
     parse(text).map(Nanos::units)
 }
 
 /// Like [`units`], in thousandths, such as millicores.
+///
+/// # Errors
+///
+/// [`AmountError::NotAQuantity`] if the syntax is invalid.
 pub fn millis(text: &str) -> Result<i64, AmountError> {
     parse(text).map(|value| Nanos(value.0.saturating_mul(1000)).units())
 }
 
-/// Parses a backup limit from `spec.hard`. Like the API server, rejects negative, fractional and oversized
-/// values.
+/// Parses a backup limit from `spec.hard`.
+///
+/// # Errors
+///
+/// Like the API server, rejects invalid syntax and negative, fractional and oversized values.
+///
+/// # Examples
+///
+/// ```
+/// use holdfast_quota_core::amount::{AmountError, limit};
+///
+/// assert_eq!(limit("1.5Ki"), Ok(1536));
+/// assert!(matches!(limit("500m"), Err(AmountError::Fraction(_))));
+/// ```
 pub fn limit(text: &str) -> Result<i64, AmountError> {
     let value = parse(text)?;
+
     if value.0 < 0 {
         return Err(AmountError::Negative(text.to_owned()));
     }
@@ -141,13 +170,14 @@ pub fn limit(text: &str) -> Result<i64, AmountError> {
     if value.0 % NANO != 0 {
         return Err(AmountError::Fraction(text.to_owned()));
     }
+
     Ok(value.units())
 }
 
 /// Whether two quantities are numerically equal. An invalid quantity equals nothing.
 #[must_use]
 pub fn same(left: &str, right: &str) -> bool {
-    matches!((parse(left), parse(right)), (Ok(left), Ok(right)) if left == right)
+    parse(left).is_ok_and(|left| parse(right) == Ok(left))
 }
 
 /// Clamps a value to the publishable range, zero to [`MAX_QUANTITY`].
@@ -165,6 +195,7 @@ pub fn bytes(amount: i64) -> String {
         value /= 1024;
         suffix += 1;
     }
+
     format!("{value}{}", SUFFIXES[suffix])
 }
 
@@ -175,6 +206,7 @@ pub fn rounded_bytes(amount: i64) -> String {
     let unit = 1024_i128.pow(power);
     let tenths = (i128::from(amount) * 10 + unit / 2) / unit;
     let suffix = SUFFIXES[power as usize];
+
     match tenths % 10 {
         0 => format!("{}{suffix}", tenths / 10),
         decimal => format!("{}.{decimal}{suffix}", tenths / 10),

@@ -8,14 +8,41 @@ use super::identity::StrategyKind;
 pub use holdfast_api::ledger::Capabilities;
 use holdfast_api::names::STRATEGY_GROUP;
 use std::collections::BTreeMap;
+use std::fmt;
 
-/// A resource, as API group, version and plural name.
-pub type Resource = (&'static str, &'static str, &'static str);
+/// The strategy kind of the FoundationDB driver.
+pub const FOUNDATIONDB: &str = "FoundationDB";
+/// The strategy kind of the MariaDB driver.
+pub const MARIADB: &str = "MariaDB";
+/// The strategy kind of the Velero driver.
+pub const VELERO: &str = "Velero";
+
+/// A Kubernetes API resource. Displays as `PLURAL.GROUP`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Resource {
+    pub group: &'static str,
+    pub version: &'static str,
+    pub plural: &'static str,
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.plural, self.group)
+    }
+}
+
+const fn resource(group: &'static str, version: &'static str, plural: &'static str) -> Resource {
+    Resource {
+        group,
+        version,
+        plural,
+    }
+}
 
 /// The resource of drivers that run a Job. The Job is deleted together with its BackupJob.
-pub const JOBS: Resource = ("batch", "v1", "jobs");
+pub const JOBS: Resource = resource("batch", "v1", "jobs");
 /// Velero's Backups, which are in Velero's namespace rather than the BackupJob's.
-pub const VELERO_BACKUPS: Resource = ("velero.io", "v1", "backups");
+pub const VELERO_BACKUPS: Resource = resource("velero.io", "v1", "backups");
 
 /// A driver in Cozystack's strategy API group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,16 +89,16 @@ const fn driver(
 pub const KNOWN_DRIVERS: &[KnownDriver] = &[
     driver("Altinity", KEEPS, None, JOBS),
     driver("Bucket", KEEPS, None, JOBS),
-    driver("CNPG", PRUNES, Some(30), ("postgresql.cnpg.io", "v1", "backups")),
-    driver("Etcd", KEEPS, Some(20), ("etcd-operator.cozystack.io", "v1alpha2", "etcdsnapshots")),
-    driver("FoundationDB", KEEPS, Some(45), ("apps.foundationdb.org", "v1beta2", "foundationdbbackups")),
+    driver("CNPG", PRUNES, Some(30), resource("postgresql.cnpg.io", "v1", "backups")),
+    driver("Etcd", KEEPS, Some(20), resource("etcd-operator.cozystack.io", "v1alpha2", "etcdsnapshots")),
+    driver(FOUNDATIONDB, KEEPS, Some(45), resource("apps.foundationdb.org", "v1beta2", "foundationdbbackups")),
     driver("Job", KEEPS, None, JOBS),
     driver("Kafka", DELETES, None, JOBS),
-    driver("MariaDB", PRUNES, Some(30), ("k8s.mariadb.com", "v1alpha1", "backups")),
-    driver("MongoDB", KEEPS, Some(30), ("psmdb.percona.com", "v1", "perconaservermongodbbackups")),
+    driver(MARIADB, PRUNES, Some(30), resource("k8s.mariadb.com", "v1alpha1", "backups")),
+    driver("MongoDB", KEEPS, Some(30), resource("psmdb.percona.com", "v1", "perconaservermongodbbackups")),
     driver("Rabbitmq", DELETES, None, JOBS),
     driver("Redis", DELETES, None, JOBS),
-    driver("Velero", DELETES, None, VELERO_BACKUPS),
+    driver(VELERO, DELETES, None, VELERO_BACKUPS),
 ];
 
 /// Looks up a known driver. Kinds outside Cozystack's strategy group never match.
@@ -82,31 +109,51 @@ pub fn known(strategy: &StrategyKind) -> Option<&'static KnownDriver> {
         .find(|row| row.kind == strategy.kind && strategy.group == STRATEGY_GROUP)
 }
 
+/// Why a capabilities annotation is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum AnnotationError {
+    #[error(r#"expected a JSON object of booleans, such as {{"deletesData":true}}: {0}"#)]
+    Syntax(serde_json::Error),
+    #[error("unknown field {0}: valid fields are deletesData and prunesAfterBackup")]
+    UnknownField(String),
+}
+
+/// The capabilities that apply to a strategy.
+#[derive(Debug)]
+pub struct Effective {
+    pub capabilities: Capabilities,
+    /// Why the strategy's annotation was ignored, if it was.
+    pub error: Option<AnnotationError>,
+}
+
 /// A strategy's capabilities: those of the table, or none for an unknown driver, with the fields that `annotation` sets.
-/// An invalid annotation is ignored as a whole, and its error is returned alongside.
+/// An invalid annotation is ignored as a whole.
 #[must_use]
-pub fn effective(strategy: &StrategyKind, annotation: Option<&str>) -> (Capabilities, Option<String>) {
+pub fn effective(strategy: &StrategyKind, annotation: Option<&str>) -> Effective {
     let base = known(strategy).map_or(KEEPS, |row| row.capabilities);
-    match annotation.map_or(Ok(base), |text| declared(text, base)) {
-        Ok(capabilities) => (capabilities, None),
-        Err(error) => (base, Some(error)),
+
+    match annotation.map_or(Ok(base), |text| with_annotation(base, text)) {
+        Ok(capabilities) => Effective {
+            capabilities,
+            error: None,
+        },
+        Err(error) => Effective {
+            capabilities: base,
+            error: Some(error),
+        },
     }
 }
 
-fn declared(text: &str, mut all: Capabilities) -> Result<Capabilities, String> {
-    let fields: BTreeMap<String, bool> = serde_json::from_str(text).map_err(|error| {
-        format!(r#"expected a JSON object of booleans, such as {{"deletesData":true}}: {error}"#)
-    })?;
+fn with_annotation(mut capabilities: Capabilities, text: &str) -> Result<Capabilities, AnnotationError> {
+    let fields: BTreeMap<String, bool> = serde_json::from_str(text).map_err(AnnotationError::Syntax)?;
+
     for (field, value) in fields {
         match field.as_str() {
-            "deletesData" => all.deletes_data = value,
-            "prunesAfterBackup" => all.prunes_after_backup = value,
-            _ => {
-                return Err(format!(
-                    "unknown field {field}: valid fields are deletesData and prunesAfterBackup"
-                ));
-            }
+            "deletesData" => capabilities.deletes_data = value,
+            "prunesAfterBackup" => capabilities.prunes_after_backup = value,
+            _ => return Err(AnnotationError::UnknownField(field)),
         }
     }
-    Ok(all)
+
+    Ok(capabilities)
 }

@@ -34,6 +34,7 @@ pub fn artifact(record: &Record) -> Artifact {
     let identity = record.subject.identity();
     let location = identity.and_then(Identity::location);
     let newest = record.backups.iter().max_by_key(|(_, entry)| entry.created_at);
+
     Artifact {
         metadata: ObjectMeta {
             name: Some(record.name.clone()),
@@ -72,10 +73,12 @@ pub fn artifact(record: &Record) -> Artifact {
     }
 }
 
+/// Builds the status of a record's Artifact.
 #[must_use]
 pub fn status(record: &Record) -> ArtifactStatus {
     let mut backups: Vec<(&String, &BackupEntry)> = record.backups.iter().collect();
     backups.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.created_at));
+
     ArtifactStatus {
         state: match record.state {
             State::InFlight => ArtifactState::InFlight,
@@ -132,6 +135,7 @@ pub fn record(artifact: &Artifact) -> Record {
         .clone()
         .unwrap_or_else(|| assumed_status(spec, &subject, created));
     let (state, reason) = state(&status);
+
     Record {
         name: artifact.metadata.name.clone().unwrap_or_default(),
         state,
@@ -174,14 +178,14 @@ fn subject(spec: &ArtifactSpec) -> Subject {
         group: strategy.api_group.clone(),
         kind: strategy.kind.clone(),
     });
-    let artifact_id = match (&spec.key, &spec.backup_uid) {
-        (Some(key), _) => Some(ArtifactId::At(Location {
+    let artifact_id = match &spec.key {
+        Some(key) => Some(ArtifactId::At(Location {
             base_uri: spec.base_uri.clone().unwrap_or_default(),
             key: key.clone(),
         })),
-        (None, Some(uid)) => Some(ArtifactId::BackupUid(uid.clone())),
-        (None, None) => None,
+        None => spec.backup_uid.clone().map(ArtifactId::BackupUid),
     };
+
     match (artifact_id, strategy) {
         (Some(artifact_id), Some(strategy)) => Subject::Artifact(Identity {
             namespace: spec.namespace.clone(),
@@ -201,6 +205,7 @@ fn assumed_status(spec: &ArtifactSpec, subject: &Subject, created: Option<Timest
         recorded_at: created,
         ..ArtifactTimes::default()
     };
+
     match subject {
         Subject::Run { .. } => ArtifactStatus {
             state: ArtifactState::InFlight,
@@ -211,35 +216,32 @@ fn assumed_status(spec: &ArtifactSpec, subject: &Subject, created: Option<Timest
             },
             ..ArtifactStatus::default()
         },
-        Subject::Artifact(_) => ArtifactStatus {
-            state: match spec.recorded_for {
-                Some(_) => ArtifactState::Attributed,
-                None => ArtifactState::Retained,
-            },
-            reason: Some(
-                match spec.recorded_for {
-                    Some(_) => Reason::ReferencedByBackup,
-                    None => Reason::NoBackupRecorded,
-                }
-                .as_str()
-                .to_owned(),
-            ),
-            // The reported size was lost with the status, so it has not been charged yet.
-            backups: spec
-                .recorded_for
-                .iter()
-                .map(|backup| RecordedBackup {
-                    reported_bytes: None,
-                    ..backup.clone()
-                })
-                .collect(),
-            times: ArtifactTimes {
-                attributed_at: created,
-                last_backup_at: created,
-                ..times
-            },
-            ..ArtifactStatus::default()
-        },
+        Subject::Artifact(_) => {
+            let (state, reason) = match spec.recorded_for {
+                Some(_) => (ArtifactState::Attributed, Reason::ReferencedByBackup),
+                None => (ArtifactState::Retained, Reason::NoBackupRecorded),
+            };
+
+            ArtifactStatus {
+                state,
+                reason: Some(reason.as_str().to_owned()),
+                // The reported size was lost with the status, so it has not been charged yet.
+                backups: spec
+                    .recorded_for
+                    .iter()
+                    .map(|backup| RecordedBackup {
+                        reported_bytes: None,
+                        ..backup.clone()
+                    })
+                    .collect(),
+                times: ArtifactTimes {
+                    attributed_at: created,
+                    last_backup_at: created,
+                    ..times
+                },
+                ..ArtifactStatus::default()
+            }
+        }
     }
 }
 
@@ -254,8 +256,9 @@ fn state(status: &ArtifactStatus) -> (State, Reason) {
         ArtifactState::WrittenOff => State::WrittenOff,
         ArtifactState::Unknown => State::Unknown,
     };
-    match (state, status.reason.as_deref().and_then(Reason::parse)) {
-        (State::Unknown, _) | (_, None) => (State::Unknown, Reason::WrittenByNewerVersion),
-        (state, Some(reason)) => (state, reason),
+
+    match status.reason.as_deref().and_then(Reason::parse) {
+        Some(reason) if state != State::Unknown => (state, reason),
+        Some(_) | None => (State::Unknown, Reason::WrittenByNewerVersion),
     }
 }

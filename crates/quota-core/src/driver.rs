@@ -64,6 +64,10 @@ pub struct DriverFacts {
 /// BackupStore covers is released by listings only.
 #[must_use]
 pub fn deletion_reported(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Change> {
+    if !record.state.is_charged() || record.state == State::Unknown {
+        return None;
+    }
+
     let requested = record.is_deletion_requested();
     let deleted = match (facts.request, facts.driver_object) {
         (Request::Succeeded, DriverObject::Gone) => true,
@@ -72,6 +76,7 @@ pub fn deletion_reported(record: &Record, facts: DriverFacts, now: Timestamp) ->
         // that disappears without a successful request was removed by a user, which keeps the data.
         (Request::Succeeded | Request::Pending | Request::Failed | Request::None, _) => false,
     };
+
     let next = if deleted && record.listing.is_none() {
         released(record, Reason::PurgeConfirmed, now)
     } else if requested && facts.request == Request::Failed {
@@ -79,8 +84,8 @@ pub fn deletion_reported(record: &Record, facts: DriverFacts, now: Timestamp) ->
     } else {
         return None;
     };
-    (record.state.is_charged() && record.state != State::Unknown && next != *record)
-        .then(|| Change::Write(Box::new(next)))
+
+    (next != *record).then(|| Change::write(next))
 }
 
 /// The state of a run according to the driver's objects.

@@ -3,7 +3,7 @@
 //! MariaDB prunes during a run, and CNPG keeps its last base backup with all later WAL. Without this floor,
 //! such an application could never get back under its limit.
 
-use super::admission::{AdmitReason, Decision, InFlight, Operation, RejectReason, Request};
+use super::admission::{AdmitReason, Decision, InFlight, Operation, Request};
 use super::identity::StrategyKind;
 use super::ledger::Ledger;
 use jiff::{SignedDuration, Timestamp};
@@ -23,6 +23,7 @@ pub fn is_due(
             .of_namespace(&request.namespace)
             .filter(|record| *record.application == request.application)
     };
+
     let needs_run = records().any(|record| {
         record.state.is_charged()
             && record.subject.strategy() == Some(strategy)
@@ -31,6 +32,7 @@ pub fn is_due(
     let last_run = records()
         .filter_map(|record| record.times.admitted_at.or(record.backup_time()))
         .max();
+
     period.is_positive() && needs_run && last_run.is_some_and(|at| now.duration_since(at) >= period)
 }
 
@@ -41,15 +43,9 @@ pub fn apply(
     in_flight: &[InFlight],
     is_due: impl FnOnce() -> bool,
 ) -> Decision {
-    let exceeded = matches!(
-        decision,
-        Decision::Reject {
-            reason: RejectReason::ExceededQuota,
-            ..
-        }
-    );
     let idle = in_flight.iter().all(|run| !run.has_application_of(request));
-    if exceeded && idle && request.operation == Operation::Create && is_due() {
+
+    if decision.exceeds_quota() && idle && request.operation == Operation::Create && is_due() {
         Decision::Admit(AdmitReason::AllowedForPruning)
     } else {
         decision

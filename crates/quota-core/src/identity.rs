@@ -8,6 +8,10 @@ use holdfast_core::hash::hex_digest_of;
 use holdfast_core::purge::names::label_part;
 use std::collections::BTreeMap;
 
+/// The longest `spec.storage` of an Artifact, in bytes.
+const MAX_STORAGE_LENGTH: usize = 2_048;
+
+/// The API group and kind of a backup strategy, which identify its driver.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StrategyKind {
     pub group: String,
@@ -52,6 +56,7 @@ impl Identity {
             ArtifactId::At(location) => ("at", location.base_uri.as_str(), location.key.as_str()),
             ArtifactId::BackupUid(uid) => ("backup", "", uid.as_str()),
         };
+
         let StrategyKind { group, kind } = &self.strategy;
         let hash = hex_digest_of([self.namespace.as_str(), group, kind, tag, base_uri, key], 8);
         format!("{}-{hash}", label_part(kind, 40))
@@ -75,22 +80,26 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
     if let Some(location) = uri.and_then(parse_uri) {
         return Some(location);
     }
+
     let metadata = |key: &str| {
         driver_metadata
             .get(key)
             .map(String::as_str)
-            .filter(|v| !v.is_empty())
+            .filter(|value| !value.is_empty())
     };
+
     // CNPG and Velero synthesize their URIs from these keys; the other drivers store a URI directly.
-    if let (Some(server), Some(backup)) = (metadata("cnpg.io/server-name"), metadata("cnpg.io/backup-name")) {
+    if let Some(server) = metadata("cnpg.io/server-name")
+        && let Some(backup) = metadata("cnpg.io/backup-name")
+    {
         return parse_uri(&format!("cnpg://{server}/{backup}"));
     }
-    if let (Some(namespace), Some(backup)) = (
-        metadata("velero.io/backup-namespace"),
-        metadata("velero.io/backup-name"),
-    ) {
+    if let Some(namespace) = metadata("velero.io/backup-namespace")
+        && let Some(backup) = metadata("velero.io/backup-name")
+    {
         return parse_uri(&format!("velero://{namespace}/{backup}"));
     }
+
     [
         "k8s.mariadb.com/storage-uri",
         "psmdb.percona.com/destination",
@@ -103,14 +112,12 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
 /// The directory that holds a backup whose URI names no bucket, with a trailing slash. Only CNPG records one.
 #[must_use]
 pub fn storage(driver_metadata: &BTreeMap<String, String>) -> Option<String> {
-    let destination = parse_uri(&format!(
-        "{}/{}",
-        driver_metadata
-            .get("cnpg.io/destination-path")?
-            .trim_end_matches('/'),
-        driver_metadata.get("cnpg.io/server-name")?
-    ))?;
-    Some(format!("{}/{}/", destination.base_uri, destination.key)).filter(|uri| uri.len() <= 2048)
+    let destination = driver_metadata.get("cnpg.io/destination-path")?;
+    let server = driver_metadata.get("cnpg.io/server-name")?;
+    let directory = parse_uri(&format!("{}/{server}", destination.trim_end_matches('/')))?;
+
+    let uri = format!("{}/{}/", directory.base_uri, directory.key);
+    (uri.len() <= MAX_STORAGE_LENGTH).then_some(uri)
 }
 
 /// Parses `scheme://authority/key`. Any other non-empty string is a key at an unknown location.
@@ -123,16 +130,13 @@ fn parse_uri(uri: &str) -> Option<Location> {
             let server = server.rsplit_once('@').map_or(server, |(_, server)| server);
             (format!("{}://{server}", scheme.to_ascii_lowercase()), key)
         }
-        None => (String::new(), uri),
+        None => ("unknown://".to_owned(), uri),
     };
+
     let key = key.trim_matches('/');
     // A bare bucket is not an artifact: it would match every object.
     (!key.is_empty()).then(|| Location {
-        base_uri: if base_uri.is_empty() {
-            "unknown://".to_owned()
-        } else {
-            base_uri
-        },
+        base_uri,
         key: key.to_owned(),
     })
 }

@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 /// A shared record, ordered by name. A set never holds two versions of the same record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Entry(pub Arc<Record>);
+pub(super) struct Entry {
+    pub record: Arc<Record>,
+}
 
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.0.name.cmp(&other.0.name)
+        self.record.name.cmp(&other.record.name)
     }
 }
 
@@ -25,7 +27,7 @@ impl PartialOrd for Entry {
 
 impl Borrow<str> for Entry {
     fn borrow(&self) -> &str {
-        &self.0.name
+        &self.record.name
     }
 }
 
@@ -35,18 +37,18 @@ pub(super) struct Index(BTreeSet<(u64, Option<Entry>)>);
 
 impl Index {
     /// Adds or removes a record under `key`.
-    pub fn update(&mut self, key: impl Hash, entry: &Entry, add: bool) {
-        update_set(&mut self.0, (hash(key), Some(entry.clone())), add);
+    pub fn update(&mut self, key: impl Hash, entry: &Entry, update: Update) {
+        update.apply_to_set(&mut self.0, (hash(key), Some(entry.clone())));
     }
 
     /// The records that may have `key`, sorted by name. Hashes can collide, so the caller must compare the key.
     pub fn candidates(&self, key: impl Hash) -> impl Iterator<Item = &Record> {
         let wanted = hash(key);
-        let found = self
-            .0
+        self.0
             .range((wanted, None)..)
-            .take_while(move |(hash, _)| *hash == wanted);
-        found.filter_map(|(_, entry)| Some(&*entry.as_ref()?.0))
+            .take_while(move |(hash, _)| *hash == wanted)
+            .filter_map(|(_, entry)| entry.as_ref())
+            .map(|entry| &*entry.record)
     }
 }
 
@@ -54,11 +56,35 @@ fn hash(key: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
-/// Adds or removes a value.
-pub(super) fn update_set<T: Ord>(set: &mut BTreeSet<T>, value: T, add: bool) {
-    if add {
-        set.insert(value);
-    } else {
-        set.remove(&value);
+/// Whether a record enters or leaves the indexes. Both directions share their code, so they cannot disagree.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Update {
+    Add,
+    Remove,
+}
+
+impl Update {
+    /// Adds `value` to the set, or removes it.
+    pub fn apply_to_set<T: Ord>(self, set: &mut BTreeSet<T>, value: T) {
+        match self {
+            Self::Add => set.insert(value),
+            Self::Remove => set.remove(&value),
+        };
+    }
+
+    /// Increments or decrements a count.
+    pub fn apply_to_count(self, count: &mut usize) {
+        match self {
+            Self::Add => *count += 1,
+            Self::Remove => *count -= 1,
+        }
+    }
+
+    /// The factor with which an amount changes a sum.
+    pub fn sign(self) -> i64 {
+        match self {
+            Self::Add => 1,
+            Self::Remove => -1,
+        }
     }
 }

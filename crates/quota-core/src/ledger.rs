@@ -5,7 +5,7 @@
 //! ledger must hold every record and have a single writer.
 
 use super::identity::{Location, StrategyKind};
-use super::index::{Entry, Index, update_set};
+use super::index::{Entry, Index, Update};
 use super::record::{Application, BackupEntry, Record, RemoveReason, SizeSource, State};
 use super::usage::Usage;
 use jiff::{SignedDuration, Timestamp};
@@ -22,6 +22,12 @@ pub enum Change {
 }
 
 impl Change {
+    /// The change that creates or replaces `record`.
+    #[must_use]
+    pub fn write(record: Record) -> Self {
+        Self::Write(Box::new(record))
+    }
+
     /// Name of the affected record.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -33,27 +39,6 @@ impl Change {
 }
 
 type Entries = BTreeSet<Entry>;
-
-/// The state of the ledger when a replica becomes leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Start {
-    /// A new installation. Backups deleted earlier are not counted.
-    First,
-    /// The existing records were loaded.
-    Resumed,
-    /// The records were lost. Existing Backups are recounted and retained usage restarts at zero.
-    Rebuilt,
-}
-
-/// Compares the marker ConfigMap (`None` if absent) with the records found at startup.
-#[must_use]
-pub fn start(had_records: Option<bool>, has_records: bool) -> Start {
-    match (had_records, has_records) {
-        (_, true) | (Some(false), false) => Start::Resumed,
-        (Some(true), false) => Start::Rebuilt,
-        (None, false) => Start::First,
-    }
-}
 
 /// The expected size in bytes of an application's next backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +62,7 @@ impl Estimate {
     }
 }
 
+/// The records and totals of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Namespace {
     records: Entries,
@@ -156,6 +142,7 @@ impl RecentBackups {
         let key = (namespace.to_owned(), backup.name.clone());
         let known = self.newest.entry(key).or_default();
         *known = (*known).max(backup.created_at);
+
         if self.newest.len() > self.evict_at.max(Self::MIN_EVICTION_SIZE) {
             let last = self.newest.values().flatten().max().copied();
             self.newest.retain(|_, at| {
@@ -168,10 +155,11 @@ impl RecentBackups {
 }
 
 impl Ledger {
+    /// Builds a ledger from stored records.
     pub fn of(records: impl IntoIterator<Item = Record>) -> Self {
         let mut ledger = Self::default();
         for record in records {
-            ledger.apply(&Change::Write(Box::new(record)));
+            ledger.apply(&Change::write(record));
         }
         ledger
     }
@@ -182,60 +170,72 @@ impl Ledger {
             Change::Write(record) => Some(&**record),
             Change::Remove { .. } => None,
         };
+
         if let Some(old) = self.records.take(change.name()) {
-            self.index(&old, false);
-            if !old.0.is_snapshot() {
-                for (uid, backup) in old.0.backups.iter() {
+            self.index(&old, Update::Remove);
+            if !old.record.is_snapshot() {
+                for (uid, backup) in old.record.backups.iter() {
                     if new.is_none_or(|new| !new.backups.contains_key(uid)) {
-                        self.recent_backups.remember(old.0.namespace(), backup);
+                        self.recent_backups.remember(old.record.namespace(), backup);
                     }
                 }
             }
         }
+
         if let Some(mut record) = new.cloned() {
             if let Some(known) = self.namespaces.get(record.namespace())
                 && let Some((shared, _)) = known.applications.get_key_value(&record.application)
             {
                 record.application = Arc::clone(shared);
             }
-            let entry = Entry(Arc::new(record));
-            self.index(&entry, true);
+            let entry = Entry {
+                record: Arc::new(record),
+            };
+            self.index(&entry, Update::Add);
             self.records.insert(entry);
         }
     }
 
-    fn index(&mut self, entry: &Entry, add: bool) {
-        let record = &*entry.0;
-        let namespace = entry.0.namespace();
+    fn index(&mut self, entry: &Entry, update: Update) {
+        let record = &*entry.record;
+        let namespace = record.namespace();
+
         for (uid, backup) in record.backups.iter() {
-            self.by_backup_name.update((namespace, &backup.name), entry, add);
+            self.by_backup_name
+                .update((namespace, &backup.name), entry, update);
             if !record.is_snapshot() {
-                self.by_backup.update(uid, entry, add);
+                self.by_backup.update(uid, entry, update);
             }
         }
         if let Some(location) = record.location() {
-            self.by_location.update(location, entry, add);
+            self.by_location.update(location, entry, update);
         }
-        if let (State::InFlight, Some(job)) = (record.state, &record.job) {
-            self.runs_by_job_name.update((namespace, &job.name), entry, add);
+        if record.state == State::InFlight
+            && let Some(job) = &record.job
+        {
+            self.runs_by_job_name
+                .update((namespace, &job.name), entry, update);
         }
+
         let timed = match record.state {
             State::InFlight | State::PendingPurge | State::Released => true,
             State::Attributed | State::Retained | State::WrittenOff | State::Unknown => false,
         };
         if timed {
-            update_set(&mut self.timed, entry.clone(), add);
+            update.apply_to_set(&mut self.timed, entry.clone());
         }
+
         let known = self.namespaces.entry(namespace.to_owned()).or_default();
-        known.change(entry, add);
+        known.update(entry, update);
         if known.records.is_empty() {
             self.namespaces.remove(namespace);
         }
     }
 
+    /// The record with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Record> {
-        self.records.get(name).map(|entry| &*entry.0)
+        self.records.get(name).map(|entry| &*entry.record)
     }
 
     /// All records, sorted by name.
@@ -278,6 +278,7 @@ impl Ledger {
         resolve(self.namespaces.get(namespace).map(|known| &known.records))
     }
 
+    /// The usage of a namespace's own records.
     #[must_use]
     pub fn usage(&self, namespace: &str) -> Usage {
         let known = self.namespaces.get(namespace);
@@ -290,12 +291,14 @@ impl Ledger {
         let Some(known) = self.namespaces.get(namespace) else {
             return usage;
         };
+
         for prefix in resolve(Some(&known.prefixes)) {
             let name = &prefix.application.name;
             if known.attributed.contains_key(name) || (name.is_empty() && !known.attributed.is_empty()) {
                 usage.attribute(prefix);
             }
         }
+
         usage
     }
 
@@ -314,11 +317,13 @@ impl Ledger {
         let Some(known) = self.namespaces.get(namespace) else {
             return Vec::new();
         };
+
         let mut directories: BTreeMap<&str, i64> = BTreeMap::new();
         for prefix in resolve(Some(&known.prefixes)) {
             let sum = directories.entry(&prefix.application.name).or_default();
             *sum = sum.saturating_add(prefix.size.bytes.unwrap_or(0));
         }
+
         let mut all = Vec::new();
         for (application, records) in &known.applications {
             let names = application.directory_names();
@@ -333,6 +338,7 @@ impl Ledger {
                 count: i64::try_from(records.artifacts).unwrap_or(i64::MAX),
             });
         }
+
         all.extend(directories.into_iter().map(|(name, bytes)| Consumer {
             name: format!("Directory/{}", if name.is_empty() { namespace } else { name }),
             bytes,
@@ -384,7 +390,7 @@ impl Ledger {
         // Assume a match if a timestamp is missing, to avoid charging one run twice permanently.
         let not_older =
             |backup: Option<Timestamp>| backup.zip(created_at).is_none_or(|(backup, job)| backup >= job);
-        let key = (namespace.to_owned(), job.to_owned());
+
         // A Snapshot must not pass as the Backup of a BackupJob with the same name.
         let records = self
             .referenced_by(namespace, job)
@@ -392,13 +398,10 @@ impl Ledger {
         let recorded = records
             .flat_map(|record| record.backups.values())
             .any(|backup| backup.name == job && not_older(backup.created_at));
-        recorded
-            || self
-                .recent_backups
-                .newest
-                .get(&key)
-                .copied()
-                .is_some_and(not_older)
+
+        let key = (namespace.to_owned(), job.to_owned());
+        let deleted = self.recent_backups.newest.get(&key);
+        recorded || deleted.copied().is_some_and(not_older)
     }
 
     /// The records at a storage location, in all namespaces.
@@ -423,11 +426,13 @@ impl Ledger {
         let Some(known) = self.namespaces.get(namespace) else {
             return Estimate::None;
         };
+
         let of_application = known
             .applications
             .get(application)
             .and_then(|records| records.sized.last())
-            .and_then(|(_, entry)| entry.0.expected_bytes());
+            .and_then(|(_, entry)| entry.record.expected_bytes());
+
         match (of_application, known.sizes.last()) {
             (Some(bytes), _) => Estimate::OfApplication(bytes),
             (None, Some((bytes, _))) => Estimate::OfNamespace(*bytes),
@@ -437,64 +442,70 @@ impl Ledger {
 }
 
 fn resolve(entries: Option<&Entries>) -> impl Iterator<Item = &Record> {
-    entries.into_iter().flatten().map(|entry| &*entry.0)
+    entries.into_iter().flatten().map(|entry| &*entry.record)
 }
 
 impl Namespace {
-    fn change(&mut self, entry: &Entry, add: bool) {
-        let record = &*entry.0;
-        update_set(&mut self.records, entry.clone(), add);
-        if add {
-            self.usage.add(record);
-        } else {
-            self.usage.remove(record);
-        }
+    fn update(&mut self, entry: &Entry, update: Update) {
+        let record = &*entry.record;
+
+        update.apply_to_set(&mut self.records, entry.clone());
+        self.usage.update(record, update);
         if record.state == State::InFlight {
-            update_set(&mut self.in_flight, entry.clone(), add);
+            update.apply_to_set(&mut self.in_flight, entry.clone());
         }
+
         if record.is_prefix() {
             if record.state == State::Retained {
-                update_set(&mut self.prefixes, entry.clone(), add);
+                update.apply_to_set(&mut self.prefixes, entry.clone());
             }
             return;
         }
+
         if record.state == State::Attributed && !record.is_snapshot() {
             for directory in record.application.directory_names() {
-                if update_count(self.attributed.entry(directory.clone()).or_default(), add) == 0 {
+                let count = self.attributed.entry(directory.clone()).or_default();
+                update.apply_to_count(count);
+                if *count == 0 {
                     self.attributed.remove(&directory);
                 }
             }
         }
+
+        self.update_application(entry, update);
+    }
+
+    /// Updates the totals and the size estimates of the record's application.
+    fn update_application(&mut self, entry: &Entry, update: Update) {
+        let record = &*entry.record;
+        let application = self
+            .applications
+            .entry(Arc::clone(&record.application))
+            .or_default();
+
         // A listing measures only the metadata of a Velero backup, which says nothing about the next one's size.
         let is_partial = record.size.source == SizeSource::Measured
             && record
                 .location()
                 .is_some_and(|at| at.base_uri.starts_with("velero://"));
-        let application = self
-            .applications
-            .entry(Arc::clone(&record.application))
-            .or_default();
         if !is_partial && let Some(bytes) = record.expected_bytes() {
-            update_set(&mut self.sizes, (bytes, entry.clone()), add);
-            update_set(
+            update.apply_to_set(&mut self.sizes, (bytes, entry.clone()));
+            update.apply_to_set(
                 &mut application.sized,
                 (record.times.attributed_at, entry.clone()),
-                add,
             );
         }
+
         if record.state.is_charged() {
-            application.bytes += i128::from(record.size.bytes.unwrap_or(0)) * if add { 1 } else { -1 };
+            application.bytes += i128::from(record.size.bytes.unwrap_or(0)) * i128::from(update.sign());
             if !record.is_size_only() {
-                update_count(&mut application.artifacts, add);
+                update.apply_to_count(&mut application.artifacts);
             }
         }
-        if update_count(&mut application.count, add) == 0 {
+
+        update.apply_to_count(&mut application.count);
+        if application.count == 0 {
             self.applications.remove(&record.application);
         }
     }
-}
-
-fn update_count(count: &mut usize, add: bool) -> usize {
-    *count = if add { *count + 1 } else { *count - 1 };
-    *count
 }

@@ -12,6 +12,44 @@
 //! rebuilds the ledger from the persisted records and reconciles every object again.
 //!
 //! This crate does no I/O and reads no clock. [`convert`] and [`scope`] translate the API types.
+//!
+//! # Examples
+//!
+//! A Backup is charged to its namespace, and deleting the object frees nothing:
+//!
+//! ```
+//! use holdfast_quota_core::transitions::{BackupFact, backup_deleted, backup_seen};
+//! use holdfast_quota_core::{Ledger, StrategyKind};
+//!
+//! let now = "2026-01-01T00:00:00Z".parse()?;
+//! let backup = BackupFact {
+//!     uid: "1234".into(),
+//!     name: "nightly".into(),
+//!     namespace: "tenant-a".into(),
+//!     created_at: now,
+//!     strategy: StrategyKind { group: "strategy.backups.cozystack.io".into(), kind: "Etcd".into() },
+//!     uri: Some("s3://backups/tenant-a/nightly.db".into()),
+//!     size_bytes: Some(4096),
+//!     // ...
+//! #   namespace_uid: None,
+//! #   capabilities: Default::default(),
+//! #   application: Default::default(),
+//! #   driver_metadata: Default::default(),
+//! };
+//!
+//! let mut ledger = Ledger::default();
+//! for change in backup_seen(&ledger, &backup, now) {
+//!     ledger.apply(&change);
+//! }
+//! assert_eq!(ledger.usage("tenant-a").attributed(), 4096);
+//!
+//! for change in backup_deleted(&ledger, &backup.uid, now) {
+//!     ledger.apply(&change);
+//! }
+//! assert_eq!(ledger.usage("tenant-a").retained(), 4096);
+//! assert_eq!(ledger.usage("tenant-a").used_size(), 4096);
+//! # Ok::<(), jiff::Error>(())
+//! ```
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod admission;

@@ -21,28 +21,32 @@ pub struct ListingHistory {
     pub requested: Option<Timestamp>,
 }
 
+impl ListingHistory {
+    /// The time of a user's request that no listing has served. A failed attempt serves it too, so the backoff applies.
+    fn pending_request(&self) -> Option<Timestamp> {
+        let requested = self.requested?;
+        let listed = self.last_complete_start.is_some_and(|at| requested <= at);
+        let failed = self.failures > 0 && self.attempted.is_some_and(|at| requested <= at);
+
+        (!listed && !failed).then_some(requested)
+    }
+}
+
 /// The time of the next listing. A time at or before `now` means immediately.
 #[must_use]
 pub fn next(history: &ListingHistory, interval: SignedDuration, now: Timestamp) -> Timestamp {
     let Some(attempted) = history.attempted else {
         return now;
     };
-    let is_satisfied = |requested_at: Timestamp| {
-        history
-            .last_complete_start
-            .is_some_and(|began| requested_at <= began)
-            || (history.failures > 0 && requested_at <= attempted)
-    };
+
     let delay = match history.failures {
         0 => interval,
         failures => retry(failures).min(interval),
     };
     let due = attempted.checked_add(delay).unwrap_or(now);
     let due = due.min(now.checked_add(delay).unwrap_or(now));
-    match history
-        .requested
-        .filter(|requested_at| !is_satisfied(*requested_at))
-    {
+
+    match history.pending_request() {
         // The requester's clock may be ahead.
         Some(requested_at) => due.min(requested_at.max(now)),
         None => due,

@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 
 /// Number of consumers in the breakdown.
 const LARGEST_CONSUMERS: usize = 5;
+/// The longest name of a consumer in the breakdown, in characters.
+const MAX_CONSUMER_NAME: usize = 75;
 
 /// The usage reported for a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -46,13 +48,15 @@ impl Published {
                 count: usage.used_count(),
             }
         }));
+
         consumers.retain(|consumer| consumer.bytes > 0 || consumer.count > 0);
         consumers.sort_by_key(|consumer| std::cmp::Reverse((consumer.bytes, consumer.count)));
         consumers.truncate(LARGEST_CONSUMERS);
         for consumer in &mut consumers {
             // Tenants choose these names, and terminals show them.
-            consumer.name = consumer.name.escape_debug().take(75).collect();
+            consumer.name = consumer.name.escape_debug().take(MAX_CONSUMER_NAME).collect();
         }
+
         Self {
             own: ledger.usage(namespace),
             stranded: inherited(ledger, &tenants.live, namespace),
@@ -74,6 +78,7 @@ impl Published {
     pub fn breakdown(&self) -> String {
         let all = self.charged();
         let consumer = |c: &Consumer| json!({ "name": c.name, "bytes": c.bytes, "count": c.count });
+
         json!({
             "consumers": self.consumers.iter().map(consumer).collect::<Vec<_>>(),
             "attributed": all.attributed(),
@@ -132,6 +137,7 @@ pub fn writes(
     before: Option<&Published>,
 ) -> Vec<Write> {
     let breakdown = published.breakdown();
+
     let mut all = Vec::new();
     for quota in quotas {
         let used = values(dimensions, quota, published);
@@ -139,22 +145,8 @@ pub fn writes(
         let reason = used
             .iter()
             .filter_map(|(key, value)| {
-                let current = match quota.used.get(key) {
-                    None => return Some(WriteReason::Missing),
-                    Some(current) => current,
-                };
-                if same(current, value) {
-                    return None;
-                }
-                let ours = before
-                    .as_ref()
-                    .and_then(|before| before.get(key))
-                    .is_none_or(|before| same(before, current));
-                Some(if ours {
-                    WriteReason::Changed
-                } else {
-                    WriteReason::Drifted
-                })
+                let last_published = before.as_ref().and_then(|before| before.get(key));
+                write_reason(value, quota.used.get(key), last_published)
             })
             .max_by_key(|reason| rank(*reason));
         let reason = match reason {
@@ -162,6 +154,7 @@ pub fn writes(
             None if used.is_empty() || quota.breakdown.as_ref() == Some(&breakdown) => continue,
             None => WriteReason::Breakdown,
         };
+
         all.push(Write {
             quota: quota.name.clone(),
             reason,
@@ -169,7 +162,27 @@ pub fn writes(
             breakdown: breakdown.clone(),
         });
     }
+
     all
+}
+
+/// Why one key of `status.used` must be written; `None` if it has the wanted value.
+fn write_reason(
+    wanted: &str,
+    current: Option<&String>,
+    last_published: Option<&String>,
+) -> Option<WriteReason> {
+    let Some(current) = current else {
+        return Some(WriteReason::Missing);
+    };
+
+    if same(current, wanted) {
+        None
+    } else if last_published.is_none_or(|published| same(published, current)) {
+        Some(WriteReason::Changed)
+    } else {
+        Some(WriteReason::Drifted)
+    }
 }
 
 /// Priority of a reason when several keys differ.
@@ -189,6 +202,7 @@ fn values(dimensions: Dimensions<'_>, quota: &Quota, published: &Published) -> B
         Dimension::Size => bytes(usage.published_size()),
         Dimension::Count => count_text(clamp(usage.used_count())),
     };
+
     quota
         .limits(dimensions)
         .map(|limit| (limit.key.to_owned(), value(limit.dimension)))
@@ -224,62 +238,52 @@ holdfast_core::causes! {
 /// Finds misconfigured backup keys in a quota.
 #[must_use]
 pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
-    let ours = [dimensions.count, dimensions.size];
-    let group = dimensions
-        .size
-        .split_once('/')
-        .map_or(dimensions.size, |(group, _)| group);
-    let native = format!("count/backups.{group}");
-    let mut all = Vec::new();
-    for key in quota.hard.keys() {
-        let is_ours = |key: &str| dimensions.of(key).is_some();
+    quota
+        .hard
+        .keys()
+        .filter_map(|key| check_key(dimensions, quota, key))
+        .collect()
+}
+
+fn check_key(dimensions: Dimensions<'_>, quota: &Quota, key: &str) -> Option<Warning> {
+    let Dimensions { size, count } = dimensions;
+    let group = size.split_once('/').map_or(size, |(group, _)| group);
+    let warning = |reason, message: &str| Warning {
+        quota: quota.name.clone(),
+        key: key.to_owned(),
+        reason,
+        message: format!("quota {}: {key}: {message}", quota.name),
+    };
+
+    if let Some(requested) = key.strip_prefix("requests.") {
         // Cozystack's tenant chart renders each limit twice, with `limits.` and with `requests.`.
-        let requested = key.strip_prefix("requests.");
-        if requested.is_some_and(|key| quota.hard.contains_key(&format!("limits.{key}"))) {
-            continue;
+        if quota.hard.contains_key(&format!("limits.{requested}")) {
+            return None;
         }
-        let plain = key.strip_prefix("limits.").unwrap_or(key);
-        let (reason, message) = if let Some(key) = requested.filter(|key| is_ours(key)) {
-            (
-                WarningReason::RequestsPrefix,
-                format!(
-                    "Kubernetes treats `requests.` keys as Pod resources, so this key does not limit \
-                     backups and can block Pods; use {key}"
-                ),
-            )
-        } else if *key == native {
-            (
-                WarningReason::NativeBackupCount,
-                format!(
-                    "this key rejects the Backup object after its data has been written, which \
-                     orphans the data; use {} instead",
-                    dimensions.count
-                ),
-            )
-        } else if is_ours(key) && quota.scoped {
-            (
-                WarningReason::ScopedQuota,
-                "backup limits are ignored in a ResourceQuota with scopes; move this key to a \
-                 ResourceQuota without scopes"
-                    .to_owned(),
-            )
-        } else if plain.split_once('/').is_some_and(|(prefix, _)| prefix == group) && !is_ours(key) {
-            (
-                WarningReason::UnknownKey,
-                format!(
-                    "unknown key; the supported backup limits are {} and {}",
-                    ours[0], ours[1]
-                ),
-            )
-        } else {
-            continue;
-        };
-        all.push(Warning {
-            quota: quota.name.clone(),
-            key: key.clone(),
-            reason,
-            message: format!("quota {}: {key}: {message}", quota.name),
-        });
+        if dimensions.of(requested).is_some() {
+            let message = format!(
+                "Kubernetes treats `requests.` keys as Pod resources, so this key does not limit \
+                 backups and can block Pods; use {requested}"
+            );
+            return Some(warning(WarningReason::RequestsPrefix, &message));
+        }
     }
-    all
+
+    if key == format!("count/backups.{group}") {
+        let message = format!(
+            "this key rejects the Backup object after its data has been written, which \
+             orphans the data; use {count} instead"
+        );
+        return Some(warning(WarningReason::NativeBackupCount, &message));
+    }
+
+    if dimensions.of(key).is_some() {
+        let message = "backup limits are ignored in a ResourceQuota with scopes; move this key to a \
+                       ResourceQuota without scopes";
+        return quota.scoped.then(|| warning(WarningReason::ScopedQuota, message));
+    }
+
+    let (key_group, _) = key.strip_prefix("limits.").unwrap_or(key).split_once('/')?;
+    let message = format!("unknown key; the supported backup limits are {count} and {size}");
+    (key_group == group).then(|| warning(WarningReason::UnknownKey, &message))
 }

@@ -13,13 +13,12 @@ pub use holdfast_api::ledger::{
     ArtifactJob as JobEntry, ArtifactListing as ListingEntry, ArtifactSnapshot as SnapshotEntry,
     ArtifactTimes as Times, SizeSource,
 };
+use holdfast_api::names;
 use jiff::Timestamp;
 use std::sync::Arc;
 
-/// The strategy group and kind that mark a prefix record.
-const PREFIX_STRATEGY: (&str, &str) = ("ledger.backups.cozystack.io", "Prefix");
-/// The strategy group and kind that mark the record of a snapshot.
-pub(super) const SNAPSHOT_STRATEGY: (&str, &str) = ("kopiur.home-operations.com", "Snapshot");
+/// The strategy kind, in the ledger's API group, that marks a prefix record.
+const PREFIX_KIND: &str = "Prefix";
 
 string_enum! {
     /// The lifecycle state of a record.
@@ -149,7 +148,7 @@ impl Reason {
             }
             Self::BackupMoved => {
                 "the last Backup now references another location; the data at this location still counts \
-             against the quota"
+                 against the quota"
             }
             Self::NoBackupRecorded => {
                 "a BackupJob may have written data, but no Backup references it; delete any leftover data, \
@@ -169,13 +168,13 @@ impl Reason {
             }
             Self::Reappeared => {
                 "a bucket listing found data that was considered deleted, so it counts against the quota \
-             again"
+                 again"
             }
             Self::PurgeConfirmed => "the backup driver confirmed that the data is deleted",
             Self::SnapshotDeleted => "the backup is no longer in its repository",
             Self::NoLongerListed => {
                 "the data was missing from two consecutive bucket listings and no longer counts against \
-             the quota"
+                 the quota"
             }
             Self::WrittenOff => "an administrator excluded this data from the quota",
             Self::WrittenByNewerVersion => {
@@ -301,6 +300,7 @@ impl Subject {
     }
 }
 
+/// The object that a backup protects, in the backup's namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Application {
     /// API group, with Cozystack's default applied.
@@ -371,7 +371,8 @@ impl Record {
         name: String,
         subject: Subject,
         application: Application,
-        (state, reason): (State, Reason),
+        state: State,
+        reason: Reason,
         now: Timestamp,
     ) -> Self {
         Self {
@@ -399,8 +400,8 @@ impl Record {
 
     /// A new prefix record, which charges the bytes in a directory that no backup names.
     pub(super) fn prefix(namespace: &str, at: Location, application: &str, now: Timestamp) -> Self {
-        let group = PREFIX_STRATEGY.0.to_owned();
-        let kind = PREFIX_STRATEGY.1.to_owned();
+        let group = names::LEDGER_GROUP.to_owned();
+        let kind = PREFIX_KIND.to_owned();
         let identity = Identity {
             namespace: namespace.to_owned(),
             strategy: StrategyKind {
@@ -414,12 +415,13 @@ impl Record {
             kind,
             name: application.to_owned(),
         };
-        let state = (State::Retained, Reason::UnreferencedBucketData);
+
         Self::new(
             identity.record_name(),
             Subject::Artifact(identity),
             application,
-            state,
+            State::Retained,
+            Reason::UnreferencedBucketData,
             now,
         )
     }
@@ -438,7 +440,7 @@ impl Record {
     pub fn is_prefix(&self) -> bool {
         self.subject
             .strategy()
-            .is_some_and(|strategy| (strategy.group.as_str(), strategy.kind.as_str()) == PREFIX_STRATEGY)
+            .is_some_and(|strategy| strategy.group == names::LEDGER_GROUP && strategy.kind == PREFIX_KIND)
     }
 
     /// Whether the record is exempt from the count limit: a routine prune, a directory, or the measured leftovers of a failed run.
@@ -461,7 +463,7 @@ impl Record {
     pub fn is_snapshot(&self) -> bool {
         self.subject
             .strategy()
-            .is_some_and(|strategy| (strategy.group.as_str(), strategy.kind.as_str()) == SNAPSHOT_STRATEGY)
+            .is_some_and(|strategy| strategy.group == names::GROUP && strategy.kind == names::SNAPSHOT_KIND)
     }
 
     /// The bytes that another backup like this one is expected to add.

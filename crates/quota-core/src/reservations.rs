@@ -26,6 +26,16 @@ pub struct Reservation {
     pub at: Duration,
 }
 
+impl Reservation {
+    /// Whether the reservation has timed out, and the watch was active after the job could last have been created.
+    fn is_expired(&self, now: Duration, last_activity: Option<Duration>) -> bool {
+        let timed_out = now.saturating_sub(self.at) >= RESERVATION_TTL;
+        let latest_creation = self.at.saturating_add(REQUEST_TIMEOUT);
+
+        timed_out && last_activity.is_some_and(|at| at >= latest_creation)
+    }
+}
+
 /// Reservations indexed by UID and namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reservations {
@@ -64,18 +74,13 @@ impl Reservations {
     /// Removes and returns expired reservations. `last_activity` is when the BackupJob watch last received
     /// data; a stalled watch does not prove that a job is absent.
     pub fn expire(&mut self, now: Duration, last_activity: Option<Duration>) -> Vec<Reservation> {
-        let watch_caught_up = |at: Duration| {
-            last_activity.is_some_and(|last_activity| last_activity >= at.saturating_add(REQUEST_TIMEOUT))
-        };
-        let old: Vec<String> = self
-            .by_uid
-            .values()
-            .filter(|reservation| {
-                now.saturating_sub(reservation.at) >= RESERVATION_TTL && watch_caught_up(reservation.at)
-            })
+        let expired: Vec<String> = self
+            .all()
+            .filter(|reservation| reservation.is_expired(now, last_activity))
             .map(|reservation| reservation.uid.clone())
             .collect();
-        old.iter().filter_map(|uid| self.remove(uid)).collect()
+
+        expired.iter().filter_map(|uid| self.remove(uid)).collect()
     }
 
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Reservation> {

@@ -75,19 +75,21 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
     let recorded = ledger
         .get(&fact.job.uid)
         .filter(|record| record.state == State::InFlight);
+    let seen = seen(recorded, fact, now);
+
     if ledger.has_backup_for(&fact.namespace, &fact.job.name, fact.job.created_at) {
         // A run that outlasted its deadline was charged as failed.
-        let timed_out = artifact_of(&seen(recorded, fact, now))
+        let timed_out = artifact_of(&seen)
             .and_then(|identity| ledger.get(&identity.record_name()))
             .filter(|record| record.reason == Reason::FailedRun)
-            .map(|record| Change::Write(Box::new(released(record, Reason::Superseded, now))));
+            .map(|record| Change::write(released(record, Reason::Superseded, now)));
         return recorded
             .map(|run| remove(run, RemoveReason::Recorded))
             .into_iter()
             .chain(timed_out)
             .collect();
     }
-    let seen = seen(recorded, fact, now);
+
     if fact.phase == Phase::Succeeded {
         return match (recorded, fact.result) {
             // The Backup watch may lag behind the BackupJob watch.
@@ -102,9 +104,11 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
             (None, ResultLookup::Absent) => Vec::new(),
         };
     }
+
     if recorded.is_none() && is_missed_failure(ledger, fact, now) {
         return charge_failed(ledger, &seen, now).into_iter().collect();
     }
+
     let ended = match (fact.phase, fact.driver) {
         (_, RunState::Completed) => {
             return recorded
@@ -115,21 +119,25 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
         (Phase::Failed, RunState::Unobserved) => Some(RemoveReason::RunFailed),
         (_, RunState::Unobserved | RunState::Running) => deadline_passed(&seen, now),
     };
+
     match (recorded, ended) {
         (Some(_), Some(reason)) => end_failed(ledger, &seen, reason, now),
         (None, Some(_)) => Vec::new(),
         (Some(run), None) if *run == seen => Vec::new(),
-        (_, None) => vec![Change::Write(Box::new(seen))],
+        (_, None) => vec![Change::write(seen)],
     }
 }
 
+/// The changes that end the runs of a Backup's name.
+pub(super) struct EndedRuns {
+    /// Charge the earlier runs that have data of their own.
+    pub charges: Vec<Change>,
+    /// Remove the runs whose data the Backup covers.
+    pub removals: Vec<Change>,
+}
+
 /// Ends the runs that have a Backup's name and are not newer than the Backup. The Backup covers the newest run.
-/// Returns the changes that charge earlier runs with data of their own, and the removals of the covered runs.
-pub(super) fn end_for_backup(
-    ledger: &Ledger,
-    backup: &BackupFact,
-    now: Timestamp,
-) -> (Vec<Change>, Vec<Change>) {
+pub(super) fn end_for_backup(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> EndedRuns {
     let created = |run: &Record| run.job.as_ref().and_then(|job| job.created_at);
     let mut runs: Vec<&Record> = ledger
         .runs_named(&backup.namespace, &backup.name)
@@ -137,20 +145,22 @@ pub(super) fn end_for_backup(
         .collect();
     // Creation times are in whole seconds. Within one second, a run whose BackupJob still exists is the newer one.
     runs.sort_by_key(|run| (created(run), run.reason != Reason::JobDeleted));
+
     let mut charges = Vec::new();
-    let mut covered = Vec::new();
-    covered.extend(runs.pop().map(|run| remove(run, RemoveReason::Recorded)));
+    let mut removals = Vec::new();
+    removals.extend(runs.pop().map(|run| remove(run, RemoveReason::Recorded)));
     for run in runs {
         // A driver finds its object by the BackupJob's name, so a recreated job resumes the run. A Job is deleted instead.
         let same_data = run.subject.strategy() == Some(&backup.strategy)
             && known(&backup.strategy).is_some_and(|driver| driver.resource != JOBS);
         if same_data || run.times.started_at.is_none() {
-            covered.push(remove(run, RemoveReason::Recorded));
+            removals.push(remove(run, RemoveReason::Recorded));
         } else {
             charges.extend(end_without_backup(ledger, run, now));
         }
     }
-    (charges, covered)
+
+    EndedRuns { charges, removals }
 }
 
 /// The run's record, updated from the observation.
@@ -162,16 +172,18 @@ fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
             .clone()
             .or_else(|| recorded.and_then(|run| run.subject.strategy().cloned())),
     };
-    let state = (State::InFlight, Reason::Admitted);
+
     let mut run = Record::new(
         fact.job.uid.clone(),
         subject,
         fact.application.clone(),
-        state,
+        State::InFlight,
+        Reason::Admitted,
         now,
     );
     run.times.admitted_at = Some(fact.job.created_at.unwrap_or(now));
     let times = recorded.map_or(run.times, |run| run.times);
+
     Record {
         job: Some(Box::new(fact.job.clone())),
         namespace_uid: fact.namespace_uid.clone(),
@@ -196,10 +208,8 @@ fn charge(ledger: &Ledger, run: &Record, reason: Reason, now: Timestamp) -> Opti
         },
         ..run.moved(State::Retained, reason)
     };
-    ledger
-        .get(&record.name)
-        .is_none()
-        .then(|| Change::Write(Box::new(record)))
+
+    ledger.get(&record.name).is_none().then(|| Change::write(record))
 }
 
 /// Ends a run that wrote data but has no Backup.
@@ -211,6 +221,7 @@ fn end_without_backup(ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Chan
         .collect()
 }
 
+/// The identity under which a run without a Backup is charged.
 fn artifact_of(run: &Record) -> Option<Identity> {
     Some(Identity {
         namespace: run.namespace().to_owned(),
@@ -222,18 +233,20 @@ fn artifact_of(run: &Record) -> Option<Identity> {
 /// Whether a job failed without ever being observed as running. An older record in the namespace shows that the
 /// job does not predate the ledger. The age limit prevents a second charge after the first is garbage collected.
 fn is_missed_failure(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> bool {
-    let is_older = |record: &Record| {
-        record
-            .times
-            .recorded_at
-            .is_some_and(|at| fact.job.created_at.is_some_and(|created_at| at < created_at))
+    let failed = fact.phase == Phase::Failed && fact.driver != RunState::Running;
+    let recent = fact
+        .started_at
+        .is_some_and(|at| now.duration_since(at) < RELEASED_TTL);
+    let Some(created_at) = fact.job.created_at else {
+        return false;
     };
-    fact.phase == Phase::Failed
-        && fact.driver != RunState::Running
-        && fact
-            .started_at
-            .is_some_and(|at| now.duration_since(at) < RELEASED_TTL)
-        && ledger.of_namespace(&fact.namespace).any(is_older)
+
+    failed
+        && recent
+        && ledger
+            .of_namespace(&fact.namespace)
+            .filter_map(|record| record.times.recorded_at)
+            .any(|recorded_at| recorded_at < created_at)
 }
 
 /// Charges a failed or timed-out run that had started, because it may have left data.
@@ -272,20 +285,22 @@ pub fn job_deleted(ledger: &Ledger, job_uid: &str, start: JobStart, now: Timesta
         JobStart::At(at) => Some(at),
         JobStart::Never | JobStart::Unknown => None,
     });
+
     // Cozystack's drivers set `startedAt` before they write. A third-party driver may not.
     let reports_start = run.subject.strategy().is_none_or(|kind| known(kind).is_some());
     if start == JobStart::Never && started_at.is_none() && reports_start {
         return Some(remove(run, RemoveReason::NeverStarted));
     }
+
     (run.reason != Reason::JobDeleted).then(|| {
-        Change::Write(Box::new(Record {
+        Change::write(Record {
             times: Times {
                 deleted_at: Some(now),
                 started_at,
                 ..run.times
             },
             ..run.moved(State::InFlight, Reason::JobDeleted)
-        }))
+        })
     })
 }
 
@@ -304,6 +319,7 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
     let Some(run) = ledger.get(job_uid).filter(in_flight) else {
         return Vec::new();
     };
+
     let has_result = run
         .job
         .as_ref()
@@ -319,34 +335,41 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
 /// of that object frees the quota. `uploaded` is the size in bytes that the driver reports.
 #[must_use]
 pub fn locate(ledger: &Ledger, changes: Vec<Change>, at: &Location, uploaded: Option<i64>) -> Vec<Change> {
-    let relocate = |change: Change| {
-        let Change::Write(record) = &change else {
-            return Some(change);
-        };
-        let Some(identity) = record.subject.identity() else {
-            return Some(change);
-        };
-        let identity = Identity {
-            artifact_id: ArtifactId::At(at.clone()),
-            ..identity.clone()
-        };
-        let name = identity.record_name();
-        if let Some(existing) = ledger.get(&name) {
-            return (!existing.state.is_charged()).then_some(change);
-        }
-        Some(Change::Write(Box::new(Record {
-            name,
-            subject: Subject::Artifact(identity),
-            size: Size::reported(uploaded).map_or(Size::UNKNOWN, |bytes| Size::UNKNOWN.with_reported(bytes)),
-            // Keeps the reported size until a listing charges the objects written up to this time.
-            times: Times {
-                last_backup_at: record.times.recorded_at,
-                ..record.times
-            },
-            ..Record::clone(record)
-        })))
+    changes
+        .into_iter()
+        .filter_map(|change| relocate(ledger, change, at, uploaded))
+        .collect()
+}
+
+/// Moves one charge to `at`. Returns `None` if that location is charged already.
+fn relocate(ledger: &Ledger, change: Change, at: &Location, uploaded: Option<i64>) -> Option<Change> {
+    let Change::Write(record) = &change else {
+        return Some(change);
     };
-    changes.into_iter().filter_map(relocate).collect()
+    let Some(identity) = record.subject.identity() else {
+        return Some(change);
+    };
+
+    let identity = Identity {
+        artifact_id: ArtifactId::At(at.clone()),
+        ..identity.clone()
+    };
+    let name = identity.record_name();
+    if let Some(existing) = ledger.get(&name) {
+        return (!existing.state.is_charged()).then_some(change);
+    }
+
+    Some(Change::write(Record {
+        name,
+        subject: Subject::Artifact(identity),
+        size: Size::reported(uploaded).map_or(Size::UNKNOWN, |bytes| Size::UNKNOWN.with_reported(bytes)),
+        // Keeps the reported size until a listing charges the objects written up to this time.
+        times: Times {
+            last_backup_at: record.times.recorded_at,
+            ..record.times
+        },
+        ..Record::clone(record)
+    }))
 }
 
 /// UIDs of recorded runs whose BackupJob is missing from a complete list.
@@ -387,33 +410,51 @@ pub fn end_unobserved(ledger: &Ledger, run: &Record, reason: RemoveReason, now: 
     }
 }
 
-/// The time at which a run stops counting, and the reason.
-#[must_use]
-pub fn limit(run: &Record) -> Option<(Timestamp, RemoveReason)> {
-    let driver = run
-        .subject
-        .strategy()
-        .and_then(|kind| known(kind)?.deadline_minutes)
-        .map_or(DEFAULT_DEADLINE, SignedDuration::from_mins);
-    let since = |at: Timestamp, limit: SignedDuration| at.checked_add(limit).unwrap_or(Timestamp::MAX);
-    match (run.times.started_at, run.reason, run.times.deleted_at) {
-        (Some(started), _, _) => Some((since(started, driver), RemoveReason::DeadlinePassed)),
-        // The driver may have been invoked just before the job was deleted.
-        (None, Reason::JobDeleted, Some(deleted)) => {
-            Some((since(deleted, driver), RemoveReason::DeadlinePassed))
-        }
-        (None, _, _) => {
-            let admitted = run.times.admitted_at.or(run.times.recorded_at)?;
-            Some((
-                since(admitted, DEFAULT_DEADLINE),
-                RemoveReason::BackupJobNotStarted,
-            ))
+/// When a run stops counting, and why.
+pub(super) struct Deadline {
+    pub at: Timestamp,
+    pub reason: RemoveReason,
+}
+
+impl Deadline {
+    fn after(start: Timestamp, timeout: SignedDuration, reason: RemoveReason) -> Self {
+        Self {
+            at: start.checked_add(timeout).unwrap_or(Timestamp::MAX),
+            reason,
         }
     }
 }
 
+/// The deadline of a run; `None` if its record has no time to count from.
+pub(super) fn deadline(run: &Record) -> Option<Deadline> {
+    let timeout = run
+        .subject
+        .strategy()
+        .and_then(|kind| known(kind)?.deadline_minutes)
+        .map_or(DEFAULT_DEADLINE, SignedDuration::from_mins);
+
+    if let Some(started) = run.times.started_at {
+        return Some(Deadline::after(started, timeout, RemoveReason::DeadlinePassed));
+    }
+
+    // The driver may have been invoked just before the job was deleted.
+    if run.reason == Reason::JobDeleted
+        && let Some(deleted) = run.times.deleted_at
+    {
+        return Some(Deadline::after(deleted, timeout, RemoveReason::DeadlinePassed));
+    }
+
+    let admitted = run.times.admitted_at.or(run.times.recorded_at)?;
+    Some(Deadline::after(
+        admitted,
+        DEFAULT_DEADLINE,
+        RemoveReason::BackupJobNotStarted,
+    ))
+}
+
 fn deadline_passed(run: &Record, now: Timestamp) -> Option<RemoveReason> {
-    limit(run).filter(|(at, _)| *at <= now).map(|(_, reason)| reason)
+    let deadline = deadline(run)?;
+    (deadline.at <= now).then_some(deadline.reason)
 }
 
 fn remove(run: &Record, reason: RemoveReason) -> Change {

@@ -13,10 +13,12 @@ pub fn base_uri(bucket: &str) -> String {
 /// Returns the scope of the store's listings. The caller fills in the chargeable namespaces and the other stores.
 ///
 /// # Errors
+///
 /// If `spec.layout` is invalid.
 pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
     let layout = &store.spec.layout;
     let parsed = Layout::parse(&layout.path, layout.namespace.as_deref())?;
+
     Ok(Scope {
         store: store.metadata.name.clone().unwrap_or_default(),
         base_uri: base_uri(&store.spec.bucket),

@@ -9,12 +9,23 @@ use super::{Ledger, Location, Record, Size, SizeSource};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The repository and source of a snapshot's record.
-pub(super) fn source(record: &Record) -> Option<(String, String)> {
-    Some((
-        record.location()?.base_uri.clone(),
-        record.snapshot.as_ref()?.source.clone(),
-    ))
+/// A backup source within one repository.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    repository: String,
+    name: String,
+}
+
+/// The source of a snapshot's record.
+pub(super) fn source(record: &Record) -> Option<Source> {
+    Some(Source {
+        repository: record.location()?.base_uri.clone(),
+        name: record.snapshot.as_ref()?.source.clone(),
+    })
+}
+
+fn logical_bytes(record: &Record) -> Option<i64> {
+    record.snapshot.as_ref()?.logical_bytes
 }
 
 /// When the backup of a snapshot's record started.
@@ -43,28 +54,35 @@ pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
         .filter(|record| is_releasable(record) && record.state.is_charged())
         .collect();
     known.sort_by_key(|record| std::cmp::Reverse(taken_at(record)));
+
     let mut carried = BTreeMap::new();
-    let mut heirs = Vec::new();
+    let mut increased = Vec::new();
     for record in known {
-        let (Some(source), Some(snapshot)) = (source(record), &record.snapshot) else {
+        let Some(source) = source(record) else {
             continue;
         };
+        let Some(snapshot) = &record.snapshot else {
+            continue;
+        };
+
         let key = (record.namespace(), source);
         let record_bytes = record.size.bytes.unwrap_or(0);
         let inherited: i64 = carried.remove(&key).unwrap_or(0);
         let bytes = record_bytes
             .saturating_add(inherited)
             .min(snapshot.logical_bytes.unwrap_or(i64::MAX).max(record_bytes));
+
         if names.contains(record.name.as_str()) {
             carried.insert(key, (bytes - snapshot.added_bytes.unwrap_or(bytes)).max(0));
         } else if bytes > record_bytes {
-            heirs.push(Record {
+            increased.push(Record {
                 size: reported(Some(bytes)),
                 ..record.clone()
             });
         }
     }
-    heirs
+
+    increased
 }
 
 /// Gives a size to the `records` at the locations `new`, and adds the records of their predecessors.
@@ -75,62 +93,95 @@ pub(super) fn estimate(
     ledger: &Ledger,
     namespace: &str,
     records: &mut BTreeMap<Location, Record>,
-    mut new: Vec<(Location, Option<i64>)>,
+    new: BTreeMap<Location, Option<i64>>,
 ) {
     if new.is_empty() {
         return;
     }
-    let mut newest: BTreeMap<_, Record> = BTreeMap::new();
+
+    let mut newest = newest_by_source(ledger, namespace, records);
+    let mut oldest_first: Vec<_> = new.into_iter().collect();
+    oldest_first.sort_by_key(|(at, _)| records.get(at).and_then(taken_at));
+
+    for (at, bytes_alone) in oldest_first {
+        let Some(mut record) = records.get(&at).cloned() else {
+            continue;
+        };
+        let Some(source) = source(&record) else {
+            continue;
+        };
+        record.size = reported(bytes_alone);
+
+        let is_newest = newest
+            .get(&source)
+            .is_none_or(|newest| taken_at(newest) <= taken_at(&record));
+        if is_newest {
+            if let Some(mut previous) = newest.remove(&source)
+                && let Some(split) = split_charge(&previous, &record)
+                && let Some(previous_at) = previous.location().cloned()
+            {
+                record.size = reported(Some(split.new));
+                previous.size = reported(Some(split.previous));
+                records.insert(previous_at, previous);
+            }
+            newest.insert(source, record.clone());
+        }
+
+        records.insert(at, record);
+    }
+}
+
+/// The newest charged snapshot of each source in the ledger, in its `updated` version if there is one.
+fn newest_by_source(
+    ledger: &Ledger,
+    namespace: &str,
+    updated: &BTreeMap<Location, Record>,
+) -> BTreeMap<Source, Record> {
     let mut known: Vec<&Record> = ledger
         .of_namespace(namespace)
         .filter(|record| record.state.is_charged())
         .collect();
     known.sort_by_key(|record| std::cmp::Reverse(taken_at(record)));
+
+    let mut newest = BTreeMap::new();
     for record in known {
-        if let (Some(source), Some(at)) = (source(record), record.location()) {
+        if let Some(source) = source(record)
+            && let Some(at) = record.location()
+        {
             newest
                 .entry(source)
-                .or_insert_with(|| records.get(at).unwrap_or(record).clone());
+                .or_insert_with(|| updated.get(at).unwrap_or(record).clone());
         }
     }
-    new.sort_by_key(|(at, _)| records.get(at).and_then(taken_at));
-    for (at, alone) in new {
-        let Some((source, mut record)) = records
-            .get(&at)
-            .and_then(|record| Some((source(record)?, record.clone())))
-        else {
-            continue;
-        };
-        let logical = |record: &Record| record.snapshot.as_ref()?.logical_bytes;
-        record.size = reported(alone);
-        if newest
-            .get(&source)
-            .is_none_or(|newest| taken_at(newest) <= taken_at(&record))
-        {
-            if let Some(mut previous) = newest.remove(&source)
-                && let (Some(before), Some(added)) = (
-                    previous.size.bytes,
-                    record.snapshot.as_ref().and_then(|s| s.added_bytes),
-                )
-                && let Some(previous_at) = previous.location().cloned()
-            {
-                // The added bytes that did not make the source larger replaced data that only the predecessor has now.
-                let growth = logical(&record)
-                    .unwrap_or(0)
-                    .saturating_sub(logical(&previous).unwrap_or(0));
-                let mut replaced = added.saturating_sub(growth.max(0)).clamp(0, before);
-                if growth < 0
-                    && let Some(size) = logical(&record)
-                {
-                    // A source that shrank keeps at most its new size.
-                    replaced = replaced.max(before - size);
-                }
-                record.size = reported(Some((before - replaced).saturating_add(added.max(0))));
-                previous.size = reported(Some(replaced));
-                records.insert(previous_at, previous);
-            }
-            newest.insert(source, record.clone());
-        }
-        records.insert(at, record);
+
+    newest
+}
+
+/// The bytes to charge for two consecutive snapshots of a source.
+struct Split {
+    previous: i64,
+    new: i64,
+}
+
+/// Moves the charge for the data that two snapshots share to the new one; `None` if a size is unknown.
+fn split_charge(previous: &Record, new: &Record) -> Option<Split> {
+    let before = previous.size.bytes?;
+    let added = new.snapshot.as_ref()?.added_bytes?;
+    let growth = logical_bytes(new)
+        .unwrap_or(0)
+        .saturating_sub(logical_bytes(previous).unwrap_or(0));
+
+    // The added bytes that did not make the source larger replaced data that only the predecessor has now.
+    let mut replaced = added.saturating_sub(growth.max(0)).clamp(0, before);
+    if growth < 0
+        && let Some(size) = logical_bytes(new)
+    {
+        // A source that shrank keeps at most its new size.
+        replaced = replaced.max(before - size);
     }
+
+    Some(Split {
+        previous: replaced,
+        new: (before - replaced).saturating_add(added.max(0)),
+    })
 }

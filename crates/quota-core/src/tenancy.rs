@@ -14,6 +14,15 @@ const PREFIX: &str = "tenant-";
 const ROOT: &str = "tenant-root";
 
 /// The ancestors of a tenant namespace, nearest first.
+///
+/// # Examples
+///
+/// ```
+/// use holdfast_quota_core::tenancy::ancestors;
+///
+/// assert!(ancestors("tenant-a-b").eq(["tenant-a", "tenant-root"]));
+/// assert_eq!(ancestors("kube-system").next(), None);
+/// ```
 pub fn ancestors(namespace: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(parent(namespace), |namespace| parent(namespace))
 }
@@ -23,6 +32,7 @@ fn parent(namespace: &str) -> Option<&str> {
     if path.is_empty() || namespace == ROOT {
         return None;
     }
+
     Some(
         path.rfind('-')
             .map_or(ROOT, |dash| &namespace[..PREFIX.len() + dash]),
@@ -82,12 +92,18 @@ impl Tenants {
     #[must_use]
     pub fn shared_limits<'a>(&self, namespace: &'a str) -> Vec<&'a str> {
         let mut limited = self.limits.get(namespace).cloned().unwrap_or_default();
-        let adds_dimension = |ancestor: &&str| {
-            let before = limited.len();
-            limited.extend(self.limits.get(*ancestor).into_iter().flatten());
-            limited.len() > before
-        };
-        ancestors(namespace).filter(adds_dimension).collect()
+
+        let mut shared = Vec::new();
+        for ancestor in ancestors(namespace) {
+            if let Some(dimensions) = self.limits.get(ancestor)
+                && !dimensions.is_subset(&limited)
+            {
+                limited.extend(dimensions);
+                shared.push(ancestor);
+            }
+        }
+
+        shared
     }
 
     /// The existing descendants that share the limits of `ancestor`.

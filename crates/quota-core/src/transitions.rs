@@ -5,7 +5,7 @@
 //! replaces is removed, and deleting a Backup never frees quota by itself. [`missing_backups`] finds missed
 //! deletions.
 
-use super::capability::Capabilities;
+use super::capability::{Capabilities, VELERO};
 use super::identity::{self, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{
@@ -67,25 +67,26 @@ impl BackupFact {
 pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Change> {
     let identity = fact.identity();
     let name = identity.record_name();
+
     // Earlier runs are charged first: once the Backup is recorded, every run of its name looks finished.
-    let (mut changes, removals) = super::runs::end_for_backup(ledger, fact, now);
+    let ended = super::runs::end_for_backup(ledger, fact, now);
+    let mut changes = ended.charges;
+
     if let Some(record) = updated_record(ledger, fact, identity, &name, now)
         && ledger.get(&name) != Some(&record)
     {
-        changes.push(Change::Write(Box::new(record)));
+        changes.push(Change::write(record));
     }
     flag_shared(ledger, fact, &name, &mut changes);
+
     // If the Backup moved, its data may still exist at the old location.
     let elsewhere = ledger.of_backup(&fact.uid).filter(|old| old.name != name);
     for old in elsewhere.filter(|old| old.state != State::Unknown) {
-        changes.push(Change::Write(Box::new(without_backup(
-            old,
-            &fact.uid,
-            (State::Retained, Reason::BackupMoved),
-            now,
-        ))));
+        let rest = without_backup(old, &fact.uid, State::Retained, Reason::BackupMoved, now);
+        changes.push(Change::write(rest));
     }
-    changes.extend(removals);
+
+    changes.extend(ended.removals);
     changes
 }
 
@@ -104,10 +105,11 @@ fn updated_record(
             .find_map(|run| run.times.admitted_at);
         return Some(record);
     };
+
     let known = record.backups.contains_key(&fact.uid);
     let before = record.backups.get(&fact.uid);
     let size = with_reported(record.size, before, fact);
-    let renewed = match record.state {
+    let mut renewed = match record.state {
         State::Unknown | State::InFlight => return None,
         State::Attributed => Record {
             size,
@@ -122,19 +124,15 @@ fn updated_record(
             ..record.moved(State::Attributed, Reason::ReferencedByBackup)
         },
         State::Released | State::WrittenOff => {
-            // A new Backup means new data, unless a listing that started after its creation found none.
-            let listed_since = record.reason == Reason::NoLongerListed
-                && record
-                    .listing
-                    .as_ref()
-                    .is_some_and(|entry| entry.last_started_at > fact.created_at);
-            if known || listed_since {
+            // A new Backup means new data, unless a listing has already shown otherwise.
+            if known || is_missing_since(record, fact.created_at) {
                 // Keep the reference and its reported size without charging, so that neither garbage
                 // collection nor a later Backup of this artifact revives the charge.
                 let mut updated = record.clone();
                 updated.backups.insert(fact.uid.clone(), entry(before, fact));
                 return Some(updated);
             }
+
             Record {
                 size: with_reported(Size::UNKNOWN, None, fact),
                 written_off_by: None,
@@ -148,11 +146,9 @@ fn updated_record(
             }
         }
     };
-    let mut renewed = Record {
-        namespace_uid: fact.namespace_uid.clone().or(renewed.namespace_uid),
-        capabilities: renewed.capabilities.or(Some(fact.capabilities)),
-        ..renewed
-    };
+
+    renewed.namespace_uid = fact.namespace_uid.clone().or(renewed.namespace_uid);
+    renewed.capabilities.get_or_insert(fact.capabilities);
     if !known {
         // A new Backup brings the driver's current capabilities. A known one keeps those that it was first seen with.
         renewed.capabilities = Some(fact.capabilities);
@@ -161,16 +157,27 @@ fn updated_record(
         renewed.times.last_backup_at = Some(now);
         renewed.times.admitted_at = None;
     }
+
     renewed.backups.insert(fact.uid.clone(), entry(before, fact));
     Some(renewed)
+}
+
+/// Whether the record was released by a listing that started after `time`.
+fn is_missing_since(record: &Record, time: Timestamp) -> bool {
+    record.reason == Reason::NoLongerListed
+        && record
+            .listing
+            .as_ref()
+            .is_some_and(|entry| entry.last_started_at > time)
 }
 
 /// Applies the Backup's reported size if it exceeds the Backup's earlier reports.
 fn with_reported(size: Size, before: Option<&BackupEntry>, fact: &BackupFact) -> Size {
     // Once a Velero backup is listed, its volume data is charged through the repository's directory.
-    if size.source == SizeSource::Measured && fact.strategy.kind == "Velero" {
+    if size.source == SizeSource::Measured && fact.strategy.kind == VELERO {
         return size;
     }
+
     let reported = before.and_then(|entry| entry.reported);
     match Size::reported(fact.size_bytes) {
         Some(bytes) if reported.is_none_or(|before| bytes > before) => size.with_reported(bytes),
@@ -189,14 +196,15 @@ fn entry(before: Option<&BackupEntry>, fact: &BackupFact) -> BackupEntry {
 }
 
 fn new_record(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp) -> Record {
-    let state = (State::Attributed, Reason::ReferencedByBackup);
     let record = Record::new(
         name.to_owned(),
         Subject::Artifact(identity),
         fact.application.clone(),
-        state,
+        State::Attributed,
+        Reason::ReferencedByBackup,
         now,
     );
+
     Record {
         size: with_reported(Size::UNKNOWN, None, fact),
         capabilities: Some(fact.capabilities),
@@ -218,6 +226,7 @@ fn flag_shared(ledger: &Ledger, fact: &BackupFact, name: &str, changes: &mut Vec
     let Some(location) = identity.location() else {
         return;
     };
+
     let others: Vec<&Record> = ledger
         .at(&identity.strategy, location)
         .filter(|other| other.name != name && other.state.is_charged() && other.state != State::Unknown)
@@ -225,66 +234,70 @@ fn flag_shared(ledger: &Ledger, fact: &BackupFact, name: &str, changes: &mut Vec
     if others.is_empty() {
         return;
     }
+
     let written = changes.iter_mut().find_map(|change| match change {
         Change::Write(record) if record.name == name => Some(record),
         Change::Write(_) | Change::Remove { .. } => None,
     });
-    match (written, ledger.get(name)) {
-        (Some(record), _) => record.shared_across_namespaces = true,
-        (None, Some(record))
-            if record.state.is_charged()
-                && record.state != State::Unknown
-                && !record.shared_across_namespaces =>
-        {
-            changes.push(flagged(record));
-        }
-        (None, _) => {}
+    if let Some(record) = written {
+        record.shared_across_namespaces = true;
+    } else if let Some(record) = ledger.get(name)
+        && record.state.is_charged()
+        && record.state != State::Unknown
+        && !record.shared_across_namespaces
+    {
+        changes.push(flagged(record));
     }
+
     for other in others.into_iter().filter(|other| !other.shared_across_namespaces) {
         changes.push(flagged(other));
     }
 }
 
 fn flagged(record: &Record) -> Change {
-    Change::Write(Box::new(Record {
+    Change::write(Record {
         shared_across_namespaces: true,
         ..record.clone()
-    }))
+    })
 }
 
 /// Computes the ledger changes for a deleted Backup.
 #[must_use]
 pub fn backup_deleted(ledger: &Ledger, uid: &str, now: Timestamp) -> Vec<Change> {
-    let deleted = |record: &Record| {
-        let next = if record.capabilities.unwrap_or_default().deletes_data {
-            (State::PendingPurge, Reason::DeletionRequested)
-        } else {
-            (State::Retained, Reason::RetainedByDriver)
-        };
-        Change::Write(Box::new(without_backup(record, uid, next, now)))
-    };
     ledger
         .of_backup(uid)
         .filter(|record| record.state != State::Unknown)
-        .map(deleted)
+        .map(|record| Change::write(after_deletion(record, uid, now)))
         .collect()
 }
 
-/// Removes a reference. An attributed record that loses its last reference enters the state `next`.
-fn without_backup(record: &Record, uid: &str, next: (State, Reason), now: Timestamp) -> Record {
+/// The record after one of its Backups was deleted. It stays charged, whether or not the driver deletes data.
+fn after_deletion(record: &Record, uid: &str, now: Timestamp) -> Record {
+    if record.capabilities.unwrap_or_default().deletes_data {
+        without_backup(record, uid, State::PendingPurge, Reason::DeletionRequested, now)
+    } else {
+        without_backup(record, uid, State::Retained, Reason::RetainedByDriver, now)
+    }
+}
+
+/// Removes a reference. An attributed record that loses its last reference enters `state`.
+fn without_backup(record: &Record, uid: &str, state: State, reason: Reason, now: Timestamp) -> Record {
     let mut rest = record.clone();
     rest.backups.retain(|other, _| other != uid);
     if !rest.backups.is_empty() {
         return rest;
     }
+
     // Listings match data by backup time, which is long before the first observation on a new installation.
     if record.size.source != SizeSource::Measured {
         rest.times.last_backup_at = record.backup_time();
     }
     if record.state == State::Attributed {
-        (rest.state, rest.reason) = next;
+        rest.state = state;
+        rest.reason = reason;
         rest.times.deleted_at = Some(now);
     }
+
     rest
 }
 
@@ -331,15 +344,16 @@ pub fn write_off(ledger: &Ledger, name: &str, user: &str, now: Timestamp) -> Wri
             "quota record {name} not found: check the name with `kubectl get artifacts.ledger.backups.cozystack.io`"
         ));
     };
+
     match record.state {
-        State::PendingPurge | State::Retained => WriteOff::Done(Change::Write(Box::new(Record {
+        State::PendingPurge | State::Retained => WriteOff::Done(Change::write(Record {
             written_off_by: Some(user.to_owned()),
             times: Times {
                 released_at: Some(now),
                 ..record.times
             },
             ..record.moved(State::WrittenOff, Reason::WrittenOff)
-        }))),
+        })),
         State::Released | State::WrittenOff => WriteOff::Already(record.state),
         State::Attributed if record.is_snapshot() => WriteOff::Rejected(format!(
             "quota record {name} is still referenced by a Snapshot: delete the Snapshot first"
@@ -363,10 +377,10 @@ pub fn namespace_seen(ledger: &Ledger, namespace: &str, uid: &str) -> Vec<Change
         .of_namespace(namespace)
         .filter(|record| record.state != State::Unknown && record.namespace_uid.as_deref() != Some(uid))
         .map(|record| {
-            Change::Write(Box::new(Record {
+            Change::write(Record {
                 namespace_uid: Some(uid.to_owned()),
                 ..record.clone()
-            }))
+            })
         })
         .collect()
 }
@@ -377,10 +391,12 @@ pub fn overdue(ledger: &Ledger, record: &Record, now: Timestamp) -> Vec<Change> 
     let passed = |since: Option<Timestamp>, limit: SignedDuration| {
         since.is_some_and(|since| now.duration_since(since) >= limit)
     };
+
     match record.state {
-        State::PendingPurge if passed(record.times.deleted_at, PURGE_TIMEOUT) => vec![Change::Write(
-            Box::new(record.moved(State::Retained, Reason::PurgeUnconfirmed)),
-        )],
+        State::PendingPurge if passed(record.times.deleted_at, PURGE_TIMEOUT) => {
+            let retained = record.moved(State::Retained, Reason::PurgeUnconfirmed);
+            vec![Change::write(retained)]
+        }
         State::Released if record.backups.is_empty() && passed(record.times.released_at, RELEASED_TTL) => {
             vec![Change::Remove {
                 name: record.name.clone(),

@@ -41,6 +41,7 @@ impl Unaccounted {
                 let sum = all.sums.entry(namespace.clone()).or_default();
                 *sum = sum.saturating_add((*bytes).max(0));
             }
+
             if !report.is_complete {
                 let is_named = |namespace: &String| report.by_namespace.contains_key(namespace);
                 all.named = Some(match all.named.take() {
@@ -49,20 +50,21 @@ impl Unaccounted {
                 });
             }
         }
+
         all
     }
 
     /// The namespace's unaccounted bytes, or `None` if unknown.
     #[must_use]
     pub fn of_namespace(&self, namespace: &str) -> Option<i64> {
-        if !self.measured
-            || self
-                .named
-                .as_ref()
-                .is_some_and(|named| !named.contains(namespace))
-        {
+        let omitted = self
+            .named
+            .as_ref()
+            .is_some_and(|named| !named.contains(namespace));
+        if !self.measured || omitted {
             return None;
         }
+
         Some(self.sums.get(namespace).copied().unwrap_or_default())
     }
 

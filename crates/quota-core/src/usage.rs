@@ -3,8 +3,41 @@
 //! Adding and removing records in any order gives the same result as a recount, provided that a record is
 //! removed with the values it was added with. Reported totals saturate and are never negative.
 
+use super::Dimension;
 use super::amount::clamp;
+use super::index::Update;
 use super::record::{Reason, Record, SizeSource, State};
+
+/// An amount in both dimensions of the quota.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Totals {
+    pub bytes: i64,
+    /// Number of backups.
+    pub count: i64,
+}
+
+impl Totals {
+    /// At least as much as any usage.
+    pub const MAX: Self = Self {
+        bytes: i64::MAX,
+        count: i64::MAX,
+    };
+
+    pub fn get(self, dimension: Dimension) -> i64 {
+        match dimension {
+            Dimension::Size => self.bytes,
+            Dimension::Count => self.count,
+        }
+    }
+
+    /// The sum, saturating.
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            count: self.count.saturating_add(other.count),
+        }
+    }
+}
 
 /// Storage usage summed over ledger records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -23,8 +56,7 @@ pub struct Usage {
     in_flight: i64,
     unreported: i64,
     shared: i64,
-    discounted: i64,
-    discounted_count: i64,
+    discounted: Totals,
 }
 
 impl Usage {
@@ -37,13 +69,14 @@ impl Usage {
         total
     }
 
+    /// Adds a record to the totals.
     pub fn add(&mut self, record: &Record) {
-        self.change(record, 1);
+        self.update(record, Update::Add);
     }
 
     /// Subtracts a previously added record.
     pub fn remove(&mut self, record: &Record) {
-        self.change(record, -1);
+        self.update(record, Update::Remove);
     }
 
     /// Moves the bytes of a retained record to the attributed total.
@@ -54,21 +87,30 @@ impl Usage {
     }
 
     /// Leaves bytes and backups out of the totals that admission compares with the limits.
-    pub(super) fn discount(&mut self, bytes: i64, count: i64) {
-        (self.discounted, self.discounted_count) = (bytes, count);
+    pub(super) fn discount(&mut self, discounted: Totals) {
+        self.discounted = discounted;
     }
 
-    /// The bytes and the count that admission compares with the limits.
-    pub(super) fn checked(&self) -> (i64, i64) {
-        let bytes = self.attributed + self.retained - i128::from(self.discounted);
-        (
-            saturate(bytes),
-            self.count.saturating_sub(self.discounted_count).max(0),
-        )
+    /// The totals that admission compares with the limits.
+    pub(super) fn checked(&self) -> Totals {
+        Totals {
+            bytes: saturate(self.attributed + self.retained - i128::from(self.discounted.bytes)),
+            count: self.count.saturating_sub(self.discounted.count).max(0),
+        }
     }
 
-    fn change(&mut self, record: &Record, sign: i64) {
+    /// The charged totals, without a discount.
+    pub(super) fn used(&self) -> Totals {
+        Totals {
+            bytes: self.used_size(),
+            count: self.used_count(),
+        }
+    }
+
+    pub(super) fn update(&mut self, record: &Record, update: Update) {
+        let sign = update.sign();
         let bytes = i128::from(record.size.bytes.unwrap_or(0).max(0)) * i128::from(sign);
+
         match record.state {
             State::InFlight => self.in_flight += sign,
             State::Attributed => self.attributed += bytes,
@@ -80,14 +122,18 @@ impl Usage {
             State::Released => {}
             State::WrittenOff => self.written_off += bytes,
         }
+
         if record.is_binned() {
             self.binned += bytes;
-            self.binned_count += if record.is_size_only() { 0 } else { sign };
+            if !record.is_size_only() {
+                self.binned_count += sign;
+            }
         }
         if record.reason == Reason::SafetyBackup {
             self.safety += bytes;
             self.safety_count += sign;
         }
+
         if record.state.is_charged() && record.shared_across_namespaces {
             self.shared += sign;
         }
@@ -98,11 +144,9 @@ impl Usage {
                 .and_then(|snapshot| snapshot.logical_bytes);
             self.logical += i128::from(logical.unwrap_or(0)) * i128::from(sign);
             self.count += sign;
-            self.unreported += if record.size.bytes.is_none() && record.size.source != SizeSource::Prefix {
-                sign
-            } else {
-                0
-            };
+            if record.size.bytes.is_none() && record.size.source != SizeSource::Prefix {
+                self.unreported += sign;
+            }
         }
     }
 
@@ -149,8 +193,11 @@ impl Usage {
     }
 
     /// The bytes and the number of the recent safety backups.
-    pub(super) fn safety_backups(&self) -> (i64, i64) {
-        (saturate(self.safety), self.safety_count.max(0))
+    pub(super) fn safety_backups(&self) -> Totals {
+        Totals {
+            bytes: saturate(self.safety),
+            count: self.safety_count.max(0),
+        }
     }
 
     /// Bytes whose deletion was requested but is not confirmed.
@@ -189,6 +236,7 @@ impl Usage {
         self.shared.max(0)
     }
 
+    /// The sum of two usages.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -205,8 +253,7 @@ impl Usage {
             in_flight: self.in_flight + other.in_flight,
             unreported: self.unreported + other.unreported,
             shared: self.shared + other.shared,
-            discounted: self.discounted + other.discounted,
-            discounted_count: self.discounted_count + other.discounted_count,
+            discounted: self.discounted.plus(other.discounted),
         }
     }
 

@@ -44,7 +44,9 @@ enum CrdState {
 /// The role of a CRD, derived from its name (`<plural>.<group>`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Interest {
+    /// A kind that is known in advance, and the API version to watch.
     Fixed(Kind, &'static str),
+    /// A kind in one of the strategy API groups.
     Strategy,
 }
 
@@ -54,6 +56,7 @@ const CNPG_GROUP: &str = "postgresql.cnpg.io";
 fn interest(name: &str, strategy_groups: &BTreeSet<String>) -> Option<Interest> {
     let (plural, group) = name.split_once('.')?;
     let version = names::BACKUPS_VERSION;
+
     Some(match (plural, group) {
         ("artifacts", names::LEDGER_GROUP) => Interest::Fixed(Kind::Artifact, version),
         ("backups", names::BACKUPS_GROUP) => Interest::Fixed(Kind::Backup, version),
@@ -114,17 +117,14 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
         .iter()
         .flat_map(|status| &status.conditions)
         .any(|condition| condition.r#type == "Established" && condition.status == "True");
+
     let spec = &slim.spec;
-    let served = |wanted: &str| spec.versions.iter().any(|v| v.served && v.name == wanted);
+    let mut served = spec.versions.iter().filter(|version| version.served);
     let version = match interest {
-        Interest::Fixed(_, wanted) => served(wanted).then(|| (*wanted).to_owned()),
+        Interest::Fixed(_, wanted) => served.find(|version| version.name == *wanted)?,
         // Only a strategy's metadata is read, so any served version works.
-        Interest::Strategy => {
-            let all = spec.versions.iter().filter(|version| version.served);
-            all.max_by_key(|version| version.storage)
-                .map(|version| version.name.clone())
-        }
-    }?;
+        Interest::Strategy => served.max_by_key(|version| version.storage)?,
+    };
     let kind = match interest {
         Interest::Fixed(kind, _) => kind.clone(),
         Interest::Strategy => Kind::Strategy(StrategyKind {
@@ -132,12 +132,13 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
             kind: spec.names.kind.clone(),
         }),
     };
+
     established.then(|| Watched {
         kind,
         resource: ApiResource {
             group: spec.group.clone(),
-            api_version: format!("{}/{version}", spec.group),
-            version,
+            api_version: format!("{}/{}", spec.group, version.name),
+            version: version.name.clone(),
             kind: spec.names.kind.clone(),
             plural: spec.names.plural.clone(),
         },
@@ -147,6 +148,7 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
 /// Watches CRDs and manages the watches of their kinds. Dropping the future stops them all.
 ///
 /// # Errors
+///
 /// If the watch of a kind ends or panics.
 pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
     let slim = ApiResource::from_gvk_with_plural(
@@ -164,9 +166,14 @@ pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
         synced: false,
         running: BTreeMap::new(),
     };
+
     loop {
-        let has_pending = manager.known.values().any(|crd| *crd == CrdState::Pending);
-        let mut watches: FuturesUnordered<_> = manager.running.values_mut().map(|(_, task)| task).collect();
+        let has_pending = manager.has_pending();
+        let mut watches: FuturesUnordered<_> = manager
+            .running
+            .values_mut()
+            .map(|watch| &mut watch.task)
+            .collect();
         tokio::select! {
             Some(exit) = async move { watches.next().await } => return Err(exit),
             event = events.next() => match event {
@@ -179,6 +186,7 @@ pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
             },
             () = tokio::time::sleep(RETRY_INTERVAL), if has_pending && manager.synced => {}
         }
+
         if manager.synced {
             manager.refresh().await;
             manager.apply().await;
@@ -189,13 +197,24 @@ pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
 struct WatchManager {
     ctx: Arc<QuotaContext>,
     slim: Api<Slim>,
+    /// The relevant CRDs, by name.
     known: BTreeMap<String, CrdState>,
+    /// The names that the running relist has delivered so far.
     listed: Option<BTreeSet<String>>,
     synced: bool,
-    running: BTreeMap<Kind, (Watched, Task)>,
+    running: BTreeMap<Kind, RunningWatch>,
+}
+
+struct RunningWatch {
+    watched: Watched,
+    task: Task,
 }
 
 impl WatchManager {
+    fn has_pending(&self) -> bool {
+        self.known.values().any(|crd| *crd == CrdState::Pending)
+    }
+
     fn seen(
         &mut self,
         event: watcher::Event<holdfast_api::decode::Decoded<PartialObjectMeta<CustomResourceDefinition>>>,
@@ -209,6 +228,7 @@ impl WatchManager {
                 if interest(&name, &self.ctx.settings.strategy_groups).is_none() {
                     return;
                 }
+
                 if let Some(listed) = &mut self.listed {
                     listed.insert(name.clone());
                 }
@@ -235,6 +255,7 @@ impl WatchManager {
             if *crd != CrdState::Pending {
                 continue;
             }
+
             match self.slim.get_opt(name).await {
                 Ok(Some(slim)) => {
                     if let Some(watched) = usable(&interest, &slim) {
@@ -257,46 +278,41 @@ impl WatchManager {
                 CrdState::Usable(watched) => Some((watched.kind.clone(), watched.clone())),
             })
             .collect();
+
         // Keep watches running while a CRD is being fetched again.
-        let has_pending = self.known.values().any(|crd| *crd == CrdState::Pending);
+        let has_pending = self.has_pending();
         let obsolete: Vec<Kind> = self
             .running
             .iter()
-            .filter(|(kind, (running, _))| match wanted.get(kind) {
-                Some(wanted) => wanted != running,
+            .filter(|(kind, running)| match wanted.get(kind) {
+                Some(wanted) => *wanted != running.watched,
                 None => !has_pending,
             })
             .map(|(kind, _)| kind.clone())
             .collect();
         for kind in obsolete {
-            if let Some((_, task)) = self.running.remove(&kind) {
-                task.abort().await;
+            if let Some(running) = self.running.remove(&kind) {
+                running.task.abort().await;
                 tracing::info!(?kind, "CRD was removed; stopped its watch");
             }
         }
+
         let kinds = wanted.keys().chain(self.running.keys());
         let mut installed = Installed::default();
         for kind in kinds {
-            match kind {
-                Kind::Strategy(strategy) => _ = installed.strategies.insert(strategy.clone()),
-                Kind::Quota
-                | Kind::Namespace
-                | Kind::Artifact
-                | Kind::Backup
-                | Kind::Job
-                | Kind::Class
-                | Kind::VeleroBackup
-                | Kind::VeleroRequest
-                | Kind::VeleroUpload
-                | Kind::CnpgBackup => _ = installed.kinds.insert(kind.clone()),
+            if let Kind::Strategy(strategy) = kind {
+                installed.strategies.insert(strategy.clone());
+            } else {
+                installed.kinds.insert(kind.clone());
             }
         }
         self.ctx.observe(Change::Installed(installed));
+
         for (kind, watched) in wanted {
             if !self.running.contains_key(&kind) {
                 let name = format!("{}.{} watch", watched.resource.plural, watched.resource.group);
                 let task = Task::spawn(name, watch::follow(Arc::clone(&self.ctx), watched.clone()));
-                self.running.insert(kind, (watched, task));
+                self.running.insert(kind, RunningWatch { watched, task });
             }
         }
     }

@@ -16,12 +16,14 @@ pub struct Exporter {
 }
 
 impl Exporter {
+    /// Registers the quota's metrics in the registry of `runtime`.
     #[must_use]
     pub fn new(runtime: Arc<Metrics>) -> Arc<Self> {
         let quota = QuotaMetrics::default();
         let stores = StoreMetrics::default();
         quota.register(&mut runtime.registry());
         stores.register(&mut runtime.registry());
+
         Arc::new(Self {
             runtime,
             quota,

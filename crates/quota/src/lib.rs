@@ -31,6 +31,9 @@ pub mod watch;
 pub mod watch_health;
 pub mod work;
 
+pub use exporter::Exporter;
+pub use work::start;
+
 use cache::{Cache, Change, Dirty, Kind, Observed};
 use holdfast_api::{Artifact, names};
 use holdfast_quota_core::admission::LedgerState;
@@ -44,7 +47,7 @@ use holdfast_runtime::queue::Queue;
 use holdfast_runtime::write::Writer;
 use ledger::Item;
 use ledger::backlog::Backlog;
-use ledger::cache::{Affected, LedgerCache};
+use ledger::cache::{Affected, LedgerCache, OnLoss};
 use parking_lot::Mutex;
 use settings::QuotaSettings;
 use std::collections::BTreeSet;
@@ -121,6 +124,11 @@ impl QuotaContext {
         })
     }
 
+    /// Whether this replica is the leader and has compared a complete cache with the ledger.
+    fn may_write(&self) -> bool {
+        self.leadership.is_leader() && self.cache.is_complete() && self.backlog.has_resynced()
+    }
+
     /// Applies a watch event and queues the affected items.
     pub fn observe(&self, change: Change) {
         // A standby replica resyncs everything when it becomes leader.
@@ -129,6 +137,7 @@ impl QuotaContext {
             self.cache.forget_start_times();
             return;
         }
+
         // Add to the backlog first: the webhook treats a cached job that is not in the backlog as recorded.
         if let Change::Set(Observed::Job(view)) = &change
             && !self.cache.has_job(&view.uid)
@@ -137,6 +146,7 @@ impl QuotaContext {
             self.backlog
                 .track(&Item::Job(Arc::clone(&view.uid)), Some(namespace));
         }
+
         for dirty in self.cache.apply(change) {
             self.dispatch(dirty);
         }
@@ -161,18 +171,20 @@ impl QuotaContext {
                 if names.is_empty() {
                     self.cache.forget_location(&at);
                 }
-                names
-                    .into_iter()
-                    .for_each(|name| self.items.add(Item::Record(name)));
+                for name in names {
+                    self.items.add(Item::Record(name));
+                }
             }
-            Dirty::Run(namespace, job) => {
+            Dirty::Run(job) => {
                 let uids: Vec<Arc<str>> = self.ledger.read(|ledger| {
                     ledger
-                        .runs_named(&namespace, &job)
+                        .runs_named(&job.namespace, &job.name)
                         .map(|run| run.name.as_str().into())
                         .collect()
                 });
-                uids.into_iter().for_each(|uid| self.items.add(Item::Job(uid)));
+                for uid in uids {
+                    self.items.add(Item::Job(uid));
+                }
             }
             Dirty::Strategy(strategy) => self.items.add(Item::Strategy(strategy)),
         }
@@ -184,8 +196,9 @@ impl QuotaContext {
         self.items.add(item);
     }
 
+    /// The namespace of an item's object, or else of its record.
     fn namespace_of(&self, item: &Item) -> Option<String> {
-        let recorded = |uid: &str| {
+        let of_recorded_backup = |uid: &str| {
             self.ledger.read(|ledger| {
                 ledger
                     .of_backup(uid)
@@ -193,20 +206,21 @@ impl QuotaContext {
                     .map(|record| record.namespace().to_owned())
             })
         };
-        let named = |name: &str| {
+        let of_record = |name: &str| {
             self.ledger
                 .read(|ledger| ledger.get(name).map(|record| record.namespace().to_owned()))
         };
+
         match item {
             Item::Backup(uid) => match self.cache.backup(uid) {
                 Some(view) => Some(view.namespace.to_string()),
-                None => recorded(uid),
+                None => of_recorded_backup(uid),
             },
             Item::Job(uid) => match self.cache.job(uid) {
                 Some(view) => Some(view.namespace.to_string()),
-                None => named(uid),
+                None => of_record(uid),
             },
-            Item::Record(name) => named(name),
+            Item::Record(name) => of_record(name),
             Item::Namespace(name) | Item::Snapshots(name) => Some(name.clone()),
             Item::Strategy(_) => None,
         }
@@ -226,10 +240,19 @@ impl QuotaContext {
         self.queue_publish(namespace.to_owned());
     }
 
-    fn affected(&self, affected: Affected) {
+    fn on_loss(&self) -> OnLoss {
+        if self.leadership.is_leader() {
+            OnLoss::Recreate
+        } else {
+            OnLoss::Forget
+        }
+    }
+
+    fn queue_affected(&self, affected: Affected) {
         if !self.leadership.is_leader() {
             return;
         }
+
         for namespace in affected.namespaces {
             if self.cache.namespace(&namespace).is_some() {
                 self.queue_publish(namespace);
@@ -237,6 +260,7 @@ impl QuotaContext {
                 self.queue_publish_with_ancestor(&namespace);
             }
         }
+
         for name in affected.lost {
             tracing::warn!(name, "another client deleted an Artifact; recreating it");
             self.track(Item::Record(name.into()));
@@ -250,20 +274,20 @@ impl QuotaContext {
 
     /// Marks the end of an Artifact relist.
     pub fn records_list_ends(&self) {
-        let affected = self.ledger.list_ends(self.leadership.is_leader());
-        self.affected(affected);
+        let affected = self.ledger.list_ends(self.on_loss());
+        self.queue_affected(affected);
     }
 
     /// Handles an added or modified Artifact.
     pub fn record_seen(&self, artifact: &Artifact) {
         let affected = self.ledger.seen(artifact);
-        self.affected(affected);
+        self.queue_affected(affected);
     }
 
     /// Handles a deleted Artifact.
     pub fn record_deleted(&self, artifact: &Artifact) {
-        let affected = self.ledger.deleted(artifact, self.leadership.is_leader());
-        self.affected(affected);
+        let affected = self.ledger.deleted(artifact, self.on_loss());
+        self.queue_affected(affected);
     }
 
     /// Replaces the unaccounted bytes and queues the affected namespaces.
@@ -272,14 +296,18 @@ impl QuotaContext {
             let mut known = self.unaccounted.lock();
             std::mem::replace(&mut *known, all.clone())
         };
+
         // Also check every namespace with a quota. One that neither report names changes from unknown to zero when the
         // first listing completes.
         let quotas = self.cache.namespaces_with_quotas();
         let named = before.namespaces().chain(all.namespaces()).map(str::to_owned);
         let candidates: BTreeSet<String> = named.chain(quotas).collect();
-        let has_changed = |namespace: &String| before.of_namespace(namespace) != all.of_namespace(namespace);
-        let changed = candidates.into_iter().filter(has_changed);
-        changed.for_each(|namespace| self.queue_publish(namespace));
+
+        for namespace in candidates {
+            if before.of_namespace(&namespace) != all.of_namespace(&namespace) {
+                self.queue_publish(namespace);
+            }
+        }
     }
 
     fn unaccounted(&self, namespace: &str) -> Option<i64> {
@@ -306,6 +334,7 @@ impl QuotaContext {
         if self.backlog.is_stale(namespace) || !self.stalled_kinds().is_empty() {
             return LedgerState::Stale;
         }
+
         LedgerState::Current(usage)
     }
 
@@ -316,6 +345,3 @@ impl QuotaContext {
         self.ledger.read(|ledger| tenants.charged(ledger, namespace))
     }
 }
-
-pub use exporter::Exporter;
-pub use work::start;

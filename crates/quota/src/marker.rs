@@ -6,6 +6,7 @@
 //! The ConfigMap is namespaced and Artifacts are cluster-scoped, so they are unlikely to be lost together.
 
 use super::QuotaContext;
+use crate::ledger::Startup;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::Error;
@@ -14,6 +15,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::EventType;
 use serde::{Deserialize, Serialize};
 
+/// The contents of the marker ConfigMap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RecordCounts {
     /// Total number of records.
@@ -77,8 +79,11 @@ pub enum Integrity {
 impl Integrity {
     /// Whether the Backups that predate quota accounting still have to be recorded.
     #[must_use]
-    pub fn is_first_start(self) -> bool {
-        matches!(self, Self::FirstStart | Self::Interrupted)
+    pub fn startup(self) -> Startup {
+        match self {
+            Self::FirstStart | Self::Interrupted => Startup::First,
+            Self::Intact | Self::PartlyLost { .. } | Self::Lost { .. } => Startup::Subsequent,
+        }
     }
 }
 
@@ -91,6 +96,7 @@ fn evaluate(marker: Option<RecordCounts>, now: RecordCounts) -> Integrity {
             records: before.records,
         };
     }
+
     let missing = before.artifacts.saturating_sub(now.artifacts);
     if missing > 0 {
         Integrity::PartlyLost { missing }
@@ -111,6 +117,7 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
     let counts = marker.as_ref().map(|marker| marker.value);
     let now = RecordCounts::of(ctx);
     let integrity = evaluate(counts, now);
+
     let uid = marker.and_then(|marker| marker.metadata.uid);
     match integrity {
         Integrity::FirstStart | Integrity::Intact => {}
@@ -140,6 +147,7 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
             );
             ctx.metrics.quota.rebuilt();
             report_loss(ctx, uid, &note).await;
+
             let reset = RecordCounts {
                 unwritten: counts.map_or(0, |counts| counts.unwritten),
                 ..RecordCounts::default()
@@ -147,11 +155,13 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
             store_counts(ctx, reset).await?;
         }
     }
+
     Ok(integrity)
 }
 
 async fn report_loss(ctx: &QuotaContext, uid: Option<String>, note: &str) {
     tracing::error!("{note}");
+
     let regarding = ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("ConfigMap".to_owned()),

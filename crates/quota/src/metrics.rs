@@ -14,6 +14,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use std::hash::Hash;
 use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -21,10 +22,27 @@ struct ByNamespace {
     namespace: String,
 }
 
+impl ByNamespace {
+    fn new(namespace: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByQuota {
     namespace: String,
     quota: String,
+}
+
+impl ByQuota {
+    fn new(namespace: &str, quota: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            quota: quota.to_owned(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -95,15 +113,27 @@ pub struct Limits {
     pub count: Option<i64>,
 }
 
+/// The values of the ledger's gauges.
+#[derive(Debug, Clone, Copy)]
+pub struct LedgerStatus {
+    /// Number of Artifacts.
+    pub records: usize,
+    /// Number of changes that are not written yet.
+    pub backlog: usize,
+    /// Whether the initial sync is complete and all watches are healthy.
+    pub complete: bool,
+}
+
 impl QuotaMetrics {
-    pub fn register(&self, r: &mut Registry) {
-        self.register_usage(r);
-        self.register_publisher(r);
-        self.register_ledger(r);
-        self.register_admission(r);
+    /// Adds the metrics to the registry.
+    pub fn register(&self, registry: &mut Registry) {
+        self.register_usage(registry);
+        self.register_publisher(registry);
+        self.register_ledger(registry);
+        self.register_admission(registry);
     }
 
-    fn register_usage(&self, r: &mut Registry) {
+    fn register_usage(&self, registry: &mut Registry) {
         let per_namespace = [
             (
                 "attributed_bytes",
@@ -172,114 +202,117 @@ impl QuotaMetrics {
                 &self.waiting_snapshots,
             ),
         ];
+
         for (name, help, family) in per_namespace {
-            r.register(format!("cozystack_backup_quota_{name}"), help, family.clone());
+            registry.register(format!("cozystack_backup_quota_{name}"), help, family.clone());
         }
     }
 
-    fn register_publisher(&self, r: &mut Registry) {
-        r.register(
+    fn register_publisher(&self, registry: &mut Registry) {
+        registry.register(
             "cozystack_backup_quota_writes",
             "Updates of backup usage in ResourceQuota status, by reason",
             self.writes.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_write_denied",
             "1 while the API server denies updates of the ResourceQuota's status",
             self.denied.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_invalid_keys",
             "Misconfigured backup keys in the ResourceQuota",
             self.misconfigured.clone(),
         );
     }
 
-    fn register_ledger(&self, r: &mut Registry) {
-        r.register(
+    fn register_ledger(&self, registry: &mut Registry) {
+        registry.register(
             "cozystack_backup_quota_transitions",
             "Artifact state transitions, by new state and reason",
             self.transitions.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_records",
             "Number of Artifact objects",
             self.records.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_ledger_backlog",
             "Observed changes not yet written to Artifact objects",
             self.backlog.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_ledger_complete",
             "1 when the initial quota sync is complete and all watches are healthy",
             self.complete.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_ledger_rebuilt",
             "Times all Artifact objects were lost and rebuilt from existing Backups",
             self.rebuilt.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_records_removed",
             "Artifact objects deleted by the operator, by reason",
             self.removed.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_records_missing",
             "Artifact objects found missing when a replica became leader",
             self.missing.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_records_restored",
             "Artifact objects recreated after another client deleted them",
             self.restored.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_invalid_capabilities",
             "Backup strategies with an invalid capabilities annotation",
             self.invalid_capabilities.clone(),
         );
     }
 
-    fn register_admission(&self, r: &mut Registry) {
+    fn register_admission(&self, registry: &mut Registry) {
         for cause in RejectReason::ALL {
             let reason = cause.reason().as_str();
             declare(&self.admissions, &ByReason { reason }, true);
         }
-        r.register(
+
+        registry.register(
             "cozystack_backup_quota_admissions",
             "Decisions of the quota admission webhook, by reason",
             self.admissions.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_admission_seconds",
             "Time the quota admission webhook spent handling a request",
             self.admission_seconds.0.clone(),
         );
-        r.register(
+        registry.register(
             "cozystack_backup_quota_reservations",
             "Admitted BackupJobs that have no Artifact object yet",
             self.reservations.clone(),
         );
     }
 
+    /// Counts an admission decision and records its latency.
     pub fn record_decision(&self, reason: &'static str, took: Duration) {
         self.admissions.get_or_create(&ByReason { reason }).inc();
         self.admission_seconds.0.observe(took.as_secs_f64());
     }
 
+    /// Sets the current number of reservations.
     pub fn reserved(&self, reservations: usize) {
         self.reservations.set(gauge_value(reservations));
     }
 
     /// Sets a namespace's usage and limit gauges.
     pub fn usage(&self, namespace: &str, published: &Published, limits: Limits) {
-        let labels = ByNamespace {
-            namespace: namespace.to_owned(),
-        };
+        let labels = ByNamespace::new(namespace);
         let all = published.charged();
+
         for (family, value) in [
             (&self.attributed, all.attributed()),
             (&self.retained, all.retained()),
@@ -293,23 +326,15 @@ impl QuotaMetrics {
         ] {
             family.get_or_create(&labels).set(value);
         }
-        for (family, known) in [
-            (&self.unaccounted, published.unaccounted),
-            (&self.limit_bytes, limits.size),
-            (&self.limit_count, limits.count),
-        ] {
-            match known {
-                Some(known) => _ = family.get_or_create(&labels).set(known),
-                None => _ = family.remove(&labels),
-            }
-        }
+
+        set_or_remove(&self.unaccounted, &labels, published.unaccounted);
+        set_or_remove(&self.limit_bytes, &labels, limits.size);
+        set_or_remove(&self.limit_count, &labels, limits.count);
     }
 
     /// Removes a namespace's gauges.
     pub fn forget(&self, namespace: &str) {
-        let labels = ByNamespace {
-            namespace: namespace.to_owned(),
-        };
+        let labels = ByNamespace::new(namespace);
         for family in self.per_namespace() {
             family.remove(&labels);
         }
@@ -335,29 +360,13 @@ impl QuotaMetrics {
 
     /// Sets the uninherited bytes of a deleted namespace; `None` removes the series.
     pub fn stranded(&self, namespace: &str, bytes: Option<i64>) {
-        let labels = ByNamespace {
-            namespace: namespace.to_owned(),
-        };
-        match bytes {
-            Some(bytes) => _ = self.stranded.get_or_create(&labels).set(bytes),
-            None => _ = self.stranded.remove(&labels),
-        }
+        set_or_remove(&self.stranded, &ByNamespace::new(namespace), bytes);
     }
 
     /// Sets the number of Snapshots that are waiting for quota; zero removes the series.
     pub fn waiting_snapshots(&self, namespace: &str, count: usize) {
-        let labels = ByNamespace {
-            namespace: namespace.to_owned(),
-        };
-        match count {
-            0 => _ = self.waiting_snapshots.remove(&labels),
-            _ => {
-                _ = self
-                    .waiting_snapshots
-                    .get_or_create(&labels)
-                    .set(gauge_value(count))
-            }
-        }
+        let value = (count > 0).then(|| gauge_value(count));
+        set_or_remove(&self.waiting_snapshots, &ByNamespace::new(namespace), value);
     }
 
     /// Counts a ResourceQuota status update.
@@ -366,29 +375,27 @@ impl QuotaMetrics {
         self.writes.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// Sets whether status updates of a quota are denied; `None` removes the series.
-    pub fn denied(&self, namespace: &str, quota: &str, denied: Option<bool>) {
-        let labels = ByQuota {
-            namespace: namespace.to_owned(),
-            quota: quota.to_owned(),
-        };
-        match denied {
-            Some(denied) => _ = self.denied.get_or_create(&labels).set(i64::from(denied)),
-            None => _ = self.denied.remove(&labels),
-        }
+    /// Reports that status updates of a quota are denied.
+    pub fn denied(&self, namespace: &str, quota: &str) {
+        self.denied.get_or_create(&ByQuota::new(namespace, quota)).set(1);
+    }
+
+    /// Reports that status updates of a quota succeed again.
+    pub fn allowed(&self, namespace: &str, quota: &str) {
+        self.denied.get_or_create(&ByQuota::new(namespace, quota)).set(0);
+    }
+
+    /// Removes the series of a deleted quota.
+    pub fn forget_quota(&self, namespace: &str, quota: &str) {
+        let labels = ByQuota::new(namespace, quota);
+        self.denied.remove(&labels);
+        self.misconfigured.remove(&labels);
     }
 
     /// Sets the number of misconfigured keys in a quota; zero removes the series.
     pub fn misconfigured(&self, namespace: &str, quota: &str, keys: usize) {
-        let labels = ByQuota {
-            namespace: namespace.to_owned(),
-            quota: quota.to_owned(),
-        };
-        if keys == 0 {
-            self.misconfigured.remove(&labels);
-        } else {
-            self.misconfigured.get_or_create(&labels).set(gauge_value(keys));
-        }
+        let value = (keys > 0).then(|| gauge_value(keys));
+        set_or_remove(&self.misconfigured, &ByQuota::new(namespace, quota), value);
     }
 
     /// Counts a record's state transition.
@@ -408,10 +415,10 @@ impl QuotaMetrics {
     }
 
     /// Sets the ledger's size, backlog and sync gauges.
-    pub fn ledger(&self, records: usize, backlog: usize, complete: bool) {
-        self.records.set(gauge_value(records));
-        self.backlog.set(gauge_value(backlog));
-        self.complete.set(i64::from(complete));
+    pub fn ledger(&self, status: LedgerStatus) {
+        self.records.set(gauge_value(status.records));
+        self.backlog.set(gauge_value(status.backlog));
+        self.complete.set(i64::from(status.complete));
     }
 
     /// Counts a complete loss of the ledger.
@@ -443,6 +450,14 @@ impl QuotaMetrics {
         self.denied.clear();
         self.misconfigured.clear();
         self.complete.set(0);
+    }
+}
+
+fn set_or_remove<L: Clone + Eq + Hash>(family: &Family<L, Gauge>, labels: &L, value: Option<i64>) {
+    if let Some(value) = value {
+        family.get_or_create(labels).set(value);
+    } else {
+        family.remove(labels);
     }
 }
 

@@ -55,6 +55,27 @@ struct Denial {
     hard: BTreeMap<String, String>,
 }
 
+impl PublishState {
+    /// Extends the backoff of a quota and returns the number of earlier consecutive denials.
+    fn record_denial(&mut self, view: &QuotaView) -> u32 {
+        let earlier = self.denied.get(&view.uid).map_or(0, |denial| denial.attempts);
+        let denial = Denial {
+            until: Instant::now() + backoff(earlier),
+            attempts: earlier + 1,
+            hard: view.quota.hard.clone(),
+        };
+
+        self.denied.insert(view.uid.clone(), denial);
+        earlier
+    }
+}
+
+fn backoff(earlier_denials: u32) -> Duration {
+    INITIAL_BACKOFF
+        .saturating_mul(1 << earlier_denials.min(10))
+        .min(MAX_BACKOFF)
+}
+
 impl QuotaContext {
     fn publish_state(&self) -> MutexGuard<'_, PublishState> {
         self.publish_state.lock()
@@ -90,11 +111,17 @@ impl QuotaContext {
 }
 
 /// Reconciles the ResourceQuotas of a namespace.
+///
+/// # Errors
+///
+/// If a status update fails. A conflict or a deleted quota is not an error, and a denied update is retried with
+/// backoff.
 pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
     let tenants = ctx.cache.tenants();
     for ancestor in tenants.shared_limits(namespace) {
         ctx.queue_publish(ancestor.to_owned());
     }
+
     let is_synced = |namespace| ctx.backlog.is_synced(namespace);
     if !ctx.cache.is_complete() || !is_synced(namespace) || !tenants.members(namespace).all(is_synced) {
         // Each namespace is requeued when its initial sync completes.
@@ -104,12 +131,14 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
         deleted(ctx, namespace);
         return Ok(Next::AwaitChange);
     };
+
     let views = ctx.cache.quotas(namespace);
     let published = ctx.published(namespace);
     update_metrics(ctx, namespace, &views, &published);
     if view.terminating {
         return Ok(Next::AwaitChange);
     }
+
     warn(ctx, namespace, &views).await;
     let mut next = Next::AwaitChange;
     for view in &views {
@@ -126,23 +155,24 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
             next = next.sooner(Next::After(wait));
             continue;
         }
+
         for write in &writes {
             match apply(ctx, view, write).await {
-                Ok(()) => {}
-                Err(WriteError::NotLeader | WriteError::Conflict | WriteError::Gone) => {}
+                Ok(()) | Err(WriteError::NotLeader | WriteError::Conflict | WriteError::Gone) => {}
                 Err(WriteError::Api(error)) if is_forbidden(&error) => {
                     next = next.sooner(Next::After(denied(ctx, view, &error).await));
-                    continue;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+
         if !ctx.publish_state().denied.contains_key(&view.uid) {
             ctx.publish_state()
                 .published
                 .insert(view.uid.clone(), published.clone());
         }
     }
+
     Ok(next)
 }
 
@@ -152,6 +182,7 @@ fn remaining_backoff(ctx: &QuotaContext, view: &QuotaView) -> Option<Duration> {
     if denial.hard != view.quota.hard {
         return None;
     }
+
     let wait = denial.until.saturating_duration_since(Instant::now());
     (!wait.is_zero()).then_some(wait)
 }
@@ -174,15 +205,16 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
         .writer
         .apply_status(&api, &write.quota, names::QUOTA_MANAGER, patch)
         .await?;
+
     tracing::info!(quota = %write.quota, used = ?write.used, cause = ?write.reason, "published the backup usage");
     ctx.metrics.quota.written(write.reason);
+
     // Cache the response, so that the old value is not mistaken for drift before the watch catches up.
     ctx.observe(Change::Set(wire::quota(response)));
+
     let before = ctx.publish_state().denied.remove(&view.uid);
     if before.is_some() {
-        ctx.metrics
-            .quota
-            .denied(&view.namespace, &write.quota, Some(false));
+        ctx.metrics.quota.allowed(&view.namespace, &write.quota);
         emit_event(
             ctx,
             view,
@@ -193,35 +225,39 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
         )
         .await;
     }
-    match write.reason {
-        WriteReason::Drifted => {
-            let current = &view.quota.used;
-            let found: Vec<String> = write
-                .used
-                .iter()
-                .filter_map(|(key, value)| {
-                    let found = current.get(key).filter(|found| !amount::same(found, value))?;
-                    Some(format!("{key} was reset from {found} to {value}"))
-                })
-                .collect();
-            let note = format!(
-                "another client changed the backup usage in status.used: {}",
-                found.join(", ")
-            );
-            tracing::warn!(namespace = view.namespace, quota = write.quota, "{note}");
-            emit_event(
-                ctx,
-                view,
-                EventType::Warning,
-                Reason::QuotaUsageOverwritten,
-                &note,
-                "PublishUsage",
-            )
-            .await;
-        }
-        WriteReason::Missing | WriteReason::Changed | WriteReason::Breakdown => {}
+
+    if write.reason == WriteReason::Drifted {
+        report_drift(ctx, view, write).await;
     }
     Ok(())
+}
+
+/// Reports the values that another client had written, and that `write` has reset.
+async fn report_drift(ctx: &QuotaContext, view: &QuotaView, write: &Write) {
+    let current = &view.quota.used;
+    let found: Vec<String> = write
+        .used
+        .iter()
+        .filter_map(|(key, value)| {
+            let found = current.get(key).filter(|found| !amount::same(found, value))?;
+            Some(format!("{key} was reset from {found} to {value}"))
+        })
+        .collect();
+    let note = format!(
+        "another client changed the backup usage in status.used: {}",
+        found.join(", ")
+    );
+
+    tracing::warn!(namespace = view.namespace, quota = write.quota, "{note}");
+    emit_event(
+        ctx,
+        view,
+        EventType::Warning,
+        Reason::QuotaUsageOverwritten,
+        &note,
+        "PublishUsage",
+    )
+    .await;
 }
 
 fn is_forbidden(error: &kube::Error) -> bool {
@@ -230,27 +266,17 @@ fn is_forbidden(error: &kube::Error) -> bool {
 
 /// Records a denied write and returns the backoff.
 async fn denied(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Duration {
-    let (backoff, first) = {
-        let mut publish_state = ctx.publish_state();
-        let attempts = publish_state
-            .denied
-            .get(&view.uid)
-            .map_or(0, |denial| denial.attempts);
-        let backoff = INITIAL_BACKOFF
-            .saturating_mul(1 << attempts.min(10))
-            .min(MAX_BACKOFF);
-        let denial = Denial {
-            until: Instant::now() + backoff,
-            attempts: attempts + 1,
-            hard: view.quota.hard.clone(),
-        };
-        publish_state.denied.insert(view.uid.clone(), denial);
-        (backoff, attempts == 0)
-    };
+    let earlier_denials = ctx.publish_state().record_denial(view);
+
     let name = &view.quota.name;
-    ctx.metrics.quota.denied(&view.namespace, name, Some(true));
-    if first {
-        tracing::warn!(namespace = view.namespace, quota = name, %error, "ResourceQuota status update was denied; retrying with backoff");
+    ctx.metrics.quota.denied(&view.namespace, name);
+    if earlier_denials == 0 {
+        tracing::warn!(
+            namespace = view.namespace,
+            quota = name,
+            %error,
+            "ResourceQuota status update was denied; retrying with backoff"
+        );
         let note = format!(
             "Cannot update the backup usage in this ResourceQuota, so status.used is out of date: \
              {error}. Allow Holdfast to patch resourcequotas/status."
@@ -265,7 +291,8 @@ async fn denied(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Du
         )
         .await;
     }
-    backoff
+
+    backoff(earlier_denials)
 }
 
 async fn emit_event(
@@ -292,25 +319,27 @@ async fn emit_event(
 async fn warn(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
     for view in views {
         let warnings = publish::warnings(DIMENSIONS, &view.quota);
-        let now: BTreeSet<(WarningReason, String)> =
-            warnings.iter().map(|w| (w.reason, w.key.clone())).collect();
-        let before = {
-            let mut publish_state = ctx.publish_state();
-            if now.is_empty() {
-                publish_state.warned.remove(&view.uid)
-            } else {
-                publish_state.warned.insert(view.uid.clone(), now.clone())
-            }
-        }
-        .unwrap_or_default();
-        if before.len() != now.len() {
+        let current: BTreeSet<_> = warnings
+            .iter()
+            .map(|warning| (warning.reason, warning.key.clone()))
+            .collect();
+        let count = current.len();
+        let before = if current.is_empty() {
+            ctx.publish_state().warned.remove(&view.uid)
+        } else {
+            ctx.publish_state().warned.insert(view.uid.clone(), current)
+        };
+        let before = before.unwrap_or_default();
+
+        if before.len() != count {
             ctx.metrics
                 .quota
-                .misconfigured(namespace, &view.quota.name, now.len());
+                .misconfigured(namespace, &view.quota.name, count);
         }
+
         for warning in warnings
             .iter()
-            .filter(|w| !before.contains(&(w.reason, w.key.clone())))
+            .filter(|warning| !before.contains(&(warning.reason, warning.key.clone())))
         {
             // Events that differ only in their note would be merged into one series.
             let action = format!("Fix{:?}", warning.reason);
@@ -333,6 +362,7 @@ fn update_metrics(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>],
     if ctx.publish_state().stranded.remove(namespace) {
         ctx.metrics.quota.stranded(namespace, None);
     }
+
     let limit = |dimension| lowest_limit(DIMENSIONS, views.iter().map(|view| &view.quota), dimension);
     let limits = Limits {
         size: limit(Dimension::Size),
@@ -350,26 +380,27 @@ fn update_metrics(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>],
 
 /// Drops the state and metrics of deleted quotas.
 fn forget_quotas(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
-    let now: BTreeMap<String, String> = views
+    let current: BTreeMap<String, String> = views
         .iter()
         .map(|view| (view.uid.clone(), view.quota.name.clone()))
         .collect();
     let mut publish_state = ctx.publish_state();
-    let before = if now.is_empty() {
+    let before = if current.is_empty() {
         publish_state.quotas.remove(namespace)
     } else {
-        publish_state.quotas.insert(namespace.to_owned(), now.clone())
+        publish_state.quotas.insert(namespace.to_owned(), current.clone())
     };
+
     for (uid, name) in before.unwrap_or_default() {
-        if now.contains_key(&uid) {
+        if current.contains_key(&uid) {
             continue;
         }
+
         publish_state.denied.remove(&uid);
         publish_state.published.remove(&uid);
         publish_state.warned.remove(&uid);
         // A recreated quota sets its own series.
-        ctx.metrics.quota.denied(namespace, &name, None);
-        ctx.metrics.quota.misconfigured(namespace, &name, 0);
+        ctx.metrics.quota.forget_quota(namespace, &name);
     }
 }
 
@@ -377,9 +408,11 @@ fn forget_quotas(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) 
 fn deleted(ctx: &QuotaContext, namespace: &str) {
     forget_quotas(ctx, namespace, &[]);
     ctx.metrics.quota.forget(namespace);
+
     let usage = ctx.ledger.read(|ledger| ledger.usage(namespace));
     let live = ctx.cache.namespaces();
     let ancestor = tenancy::nearest_existing_ancestor(namespace, &live);
+
     let mut publish_state = ctx.publish_state();
     if ancestor.is_none() && !usage.is_empty() {
         publish_state.stranded.insert(namespace.to_owned());

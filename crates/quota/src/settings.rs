@@ -1,5 +1,6 @@
 //! Operator flags for backup storage quota. Accounting and enforcement are enabled separately.
 
+use crate::admission::PlanRetry;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -40,6 +41,16 @@ impl QuotaArgs {
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.accounting || self.enforcement
+    }
+
+    /// The effect of `--quota-touch-plans`.
+    #[must_use]
+    pub fn plan_retry(&self) -> PlanRetry {
+        if self.touch_plans {
+            PlanRetry::WhenQuotaIsFreed
+        } else {
+            PlanRetry::OnSchedule
+        }
     }
 }
 

@@ -19,15 +19,22 @@ pub trait SnapshotQuota: Send + Sync {
     /// Starts charging the Snapshots that `lookup` returns. Call once, before the controllers start.
     fn connect(&self, lookup: SnapshotLookup);
 
-    /// Reports the namespace and name of a Snapshot after each change in the cache, or `None` after a relist.
-    /// Does not block.
-    fn changed(&self, snapshot: Option<(&str, &str)>);
+    /// Reports each change of a Snapshot in the cache. Does not block.
+    fn changed(&self, namespace: &str, name: &str);
+
+    /// Reports a relist, after which any Snapshot may have changed. Does not block.
+    fn relisted(&self);
 
     /// Reports that a delete Job confirmed the absence of a snapshot. Does not block. If a restart loses the report, the
     /// scan that follows every delete Job frees the quota.
     fn deleted(&self, namespace: &str, snapshot: Location);
 
-    /// Applies a complete repository listing. After an error, the scan should be repeated.
+    /// Applies a complete repository listing.
+    ///
+    /// # Errors
+    ///
+    /// If quota accounting has not finished its initial sync, or an Artifact cannot be written. The scan should then be
+    /// repeated.
     fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Whether the namespace has a backup limit or shares an ancestor's; `None` until the cache has synced.

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, LedgerState};
 use holdfast_quota_core::reservations::Reservations;
-use holdfast_quota_core::snapshots::{self, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
+use holdfast_quota_core::snapshots::{self, Limits, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use parking_lot::{Mutex, MutexGuard};
@@ -76,14 +76,10 @@ impl Pending {
             .then(|| &unrecorded.changed | &unrecorded.comparing)
     }
 
-    /// Call before reading the namespace's Snapshots.
-    fn start_comparison(&mut self, limited: bool) {
-        if limited {
-            let unrecorded = self.unrecorded.get_or_insert_default();
-            unrecorded.comparing.append(&mut unrecorded.changed);
-        } else {
-            self.unrecorded = None;
-        }
+    /// Call before reading the Snapshots of a namespace that has a limit.
+    fn start_comparison(&mut self) {
+        let unrecorded = self.unrecorded.get_or_insert_default();
+        unrecorded.comparing.append(&mut unrecorded.changed);
     }
 
     /// Call once the Artifacts match `facts`.
@@ -120,19 +116,19 @@ impl Snapshots {
 
 /// The namespaces that may be charged for Snapshots. Empty if the backup controllers are disabled.
 pub(crate) fn namespaces(ctx: &QuotaContext) -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
-    if ctx.snapshots.lookup.get().is_some() {
-        let tenants = ctx.cache.tenants();
-        all.extend(
-            tenants
-                .live
-                .iter()
-                .filter(|name| tenants.is_limited(name))
-                .cloned(),
-        );
-        ctx.ledger
-            .read(|ledger| all.extend(ledger.namespaces().map(str::to_owned)));
+    if ctx.snapshots.lookup.get().is_none() {
+        return BTreeSet::new();
     }
+
+    let tenants = ctx.cache.tenants();
+    let mut all: BTreeSet<String> = tenants
+        .live
+        .iter()
+        .filter(|name| tenants.is_limited(name))
+        .cloned()
+        .collect();
+    ctx.ledger
+        .read(|ledger| all.extend(ledger.namespaces().map(str::to_owned)));
     all
 }
 
@@ -149,17 +145,23 @@ pub(crate) fn queue(ctx: &QuotaContext, namespace: &str) {
 pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
     let limited = ctx.is_limited(namespace) == Some(true);
     let deleted = ctx.snapshots.with(namespace, |pending| {
-        pending.start_comparison(limited);
+        if limited {
+            pending.start_comparison();
+        } else {
+            pending.unrecorded = None;
+        }
         pending.deleted.clone()
     });
     let Some(facts) = ctx.snapshots.facts(namespace, None) else {
         return Ok(Next::After(Duration::from_secs(1)));
     };
+
     let waiting = facts
         .iter()
         .filter(|fact| limited && fact.stage == Stage::Waiting)
         .count();
     ctx.metrics.quota.waiting_snapshots(namespace, waiting);
+
     let tenant = Tenant {
         namespace,
         limited,
@@ -167,17 +169,13 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
         only: None,
     };
     let now = ctx.clock.now();
-    persist(
-        ctx,
-        ctx.ledger.decide(|ledger| snapshots::sync(ledger, tenant, now)),
-    )
-    .await?;
-    persist(
-        ctx,
-        ctx.ledger
-            .decide(|ledger| snapshots::deleted(ledger, &deleted, now)),
-    )
-    .await?;
+    let charges = ctx.ledger.decide(|ledger| snapshots::sync(ledger, tenant, now));
+    persist(ctx, charges).await?;
+    let releases = ctx
+        .ledger
+        .decide(|ledger| snapshots::deleted(ledger, &deleted, now));
+    persist(ctx, releases).await?;
+
     ctx.snapshots.with(namespace, |pending| {
         pending.deleted.retain(|at| !deleted.contains(at));
         pending.finish_comparison(&facts);
@@ -188,6 +186,7 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
             pending.runs.refresh(&latest);
         }
     });
+
     // `Next::After` would keep the namespace in the backlog, which makes its usage unknown.
     let expiries = facts.iter().filter_map(|fact| fact.safety_until);
     if let Some(next) = expiries.filter(|until| *until > now).min() {
@@ -196,6 +195,7 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
             next.duration_since(now).unsigned_abs(),
         );
     }
+
     Ok(Next::AwaitChange)
 }
 
@@ -205,11 +205,13 @@ async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), E
             "quota accounting has not finished its initial sync".into(),
         ));
     }
+
     for listed in listing.snapshots.values_mut() {
         listed
             .namespace
             .take_if(|namespace| ctx.is_limited(namespace) != Some(true));
     }
+
     for _ in 0..MAX_ATTEMPTS {
         let writes = ctx
             .ledger
@@ -219,6 +221,7 @@ async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), E
             result => return result,
         }
     }
+
     Err(Error::Conflict)
 }
 
@@ -227,20 +230,22 @@ impl SnapshotQuota for QuotaContext {
         self.snapshots.lookup.get_or_init(|| lookup);
     }
 
-    fn changed(&self, snapshot: Option<(&str, &str)>) {
-        let Some((namespace, name)) = snapshot else {
-            return namespaces(self)
-                .iter()
-                .for_each(|namespace| queue(self, namespace));
-        };
+    fn changed(&self, namespace: &str, name: &str) {
         self.snapshots
             .with(namespace, |pending| pending.mark_changed(name));
+
         if self.is_limited(namespace) == Some(true)
             || self
                 .ledger
                 .read(|ledger| ledger.of_namespace(namespace).next().is_some())
         {
             queue(self, namespace);
+        }
+    }
+
+    fn relisted(&self) {
+        for namespace in namespaces(self) {
+            queue(self, &namespace);
         }
     }
 
@@ -281,9 +286,11 @@ impl SnapshotQuota for QuotaContext {
 /// Decides whether `run` may start. With `assumed` Snapshots, the decision is a prediction and reserves nothing.
 fn decide(ctx: &QuotaContext, namespace: &str, run: Run, assumed: Option<&[SnapshotFact]>) -> Decision {
     let shared = ctx.cache.tenants().shared_limits(namespace);
+
     // One lock covers all namespaces, so that tenants that share a limit cannot take the same room.
     let mut all = ctx.snapshots.lock();
     let mut pending = all.remove(namespace).unwrap_or_default();
+
     let only = pending.names_to_check();
     let facts = ctx.snapshots.facts(namespace, only.as_ref());
     let is_synced = facts.is_some();
@@ -295,6 +302,7 @@ fn decide(ctx: &QuotaContext, namespace: &str, run: Run, assumed: Option<&[Snaps
         snapshots: &facts,
         only: only.as_ref(),
     };
+
     let mut copy = assumed.is_some().then(|| pending.runs.clone());
     let runs = copy.as_mut().unwrap_or(&mut pending.runs);
     let decision = ctx.ledger.read(|ledger| {
@@ -305,16 +313,14 @@ fn decide(ctx: &QuotaContext, namespace: &str, run: Run, assumed: Option<&[Snaps
             }
             state
         };
-        let states = std::iter::once(namespace).chain(shared).map(state).collect();
-        runs.admit(
-            ledger,
-            tenant,
-            (DIMENSIONS, states),
-            ctx.settings.floor,
-            run,
-            ctx.clock.now(),
-        )
+        let limits = Limits {
+            dimensions: DIMENSIONS,
+            states: std::iter::once(namespace).chain(shared).map(state).collect(),
+            floor: ctx.settings.floor,
+        };
+        runs.admit(ledger, tenant, limits, run, ctx.clock.now())
     });
+
     all.insert(namespace.to_owned(), pending);
     decision
 }
@@ -329,18 +335,18 @@ mod tests {
         let mut pending = Pending::default();
         pending.mark_changed("unlimited");
         assert!(pending == Pending::default(), "no state without a quota");
-        pending.start_comparison(true);
+        pending.start_comparison();
         pending.mark_changed("a");
         assert_eq!(pending.names_to_check(), None);
         pending.finish_comparison(&[]);
         assert_eq!(pending.names_to_check(), names(&["a"]));
-        pending.start_comparison(true);
+        pending.start_comparison();
         pending.mark_changed("b");
         assert_eq!(pending.names_to_check(), names(&["a", "b"]));
         pending.finish_comparison(&[]);
         assert_eq!(pending.names_to_check(), names(&["b"]));
 
-        pending.start_comparison(true);
+        pending.start_comparison();
         (0..MAX_CHANGED).for_each(|n| pending.mark_changed(&n.to_string()));
         pending.finish_comparison(&[]);
         assert_eq!(pending.names_to_check(), None, "changes were dropped");

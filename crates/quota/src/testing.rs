@@ -36,6 +36,7 @@ pub fn context(client: kube::Client) -> Arc<QuotaContext> {
         import_threshold: crate::settings::IMPORT_THRESHOLD,
         floor: jiff::SignedDuration::ZERO,
     };
+
     QuotaContext::new(
         client.clone(),
         settings,

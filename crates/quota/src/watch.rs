@@ -44,6 +44,7 @@ impl Watched {
 pub async fn follow_builtin(ctx: Arc<QuotaContext>) {
     let quotas = Watched::builtin::<k8s_openapi::api::core::v1::ResourceQuota>(Kind::Quota);
     let namespaces = Watched::builtin::<Namespace>(Kind::Namespace);
+
     // Return if either watch ends, so that the supervisor notices.
     tokio::select! {
         () = follow(Arc::clone(&ctx), quotas) => {}
@@ -56,6 +57,7 @@ pub async fn follow(ctx: Arc<QuotaContext>, watched: Watched) {
     let Watched { kind, resource } = watched;
     let ctx = &*ctx;
     let kind = &kind;
+
     match kind {
         Kind::Quota => objects(ctx, kind, (), wire::quota).await,
         Kind::Backup => objects(ctx, kind, (), wire::backup).await,
@@ -104,6 +106,7 @@ async fn objects<K: Object<DynamicType: Send> + Send + 'static>(
             Event::Delete(object) => Change::Gone(observe(object)),
         })
     };
+
     run(ctx, kind, resource, handle).await;
 }
 
@@ -112,10 +115,12 @@ async fn objects<K: Object<DynamicType: Send> + Send + 'static>(
 async fn artifacts(ctx: &QuotaContext) {
     let mut undecodable = BTreeSet::new();
     let mut listed = false;
+
     let handle = |event: Event<Decoded<Artifact>>| {
         match event {
             Event::Init => {
-                (undecodable, listed) = (BTreeSet::new(), false);
+                undecodable.clear();
+                listed = false;
                 ctx.records_list_begins();
                 ctx.observe(Change::ListBegins(Kind::Artifact));
             }
@@ -125,7 +130,9 @@ async fn artifacts(ctx: &QuotaContext) {
                     undecodable.remove(&artifact.metadata.uid);
                     ctx.record_seen(&artifact);
                 }
-                Err(error) => _ = undecodable.insert(error.metadata.uid),
+                Err(error) => {
+                    undecodable.insert(error.metadata.uid);
+                }
             },
             Event::Delete(object) => {
                 undecodable.remove(&object.meta().uid);
@@ -134,12 +141,15 @@ async fn artifacts(ctx: &QuotaContext) {
                 }
             }
         }
-        if undecodable.is_empty() && std::mem::take(&mut listed) {
+
+        if listed && undecodable.is_empty() {
+            listed = false;
             ctx.watch_health.list_ends(&Kind::Artifact);
             ctx.records_list_ends();
             ctx.observe(Change::ListEnds(Kind::Artifact));
         }
     };
+
     run(ctx, &Kind::Artifact, (), handle).await;
 }
 
@@ -154,6 +164,7 @@ async fn run<K: Object<DynamicType: Send> + Send + 'static>(
     let config = watch::config(ctx.settings.streaming_lists).timeout(timeout);
     let client = ctx.watch_health.instrument(&ctx.client, kind);
     let mut events = stream(ctx, client, resource, config);
+
     while let Some(event) = events.next().await {
         match event {
             Ok(event) => {

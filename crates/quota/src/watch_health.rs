@@ -94,6 +94,7 @@ impl WatchHealth {
         let watch_health = Arc::clone(self);
         let inner = client.clone();
         let kind = kind.clone();
+
         let service = tower::service_fn(move |request: Request<Body>| {
             let watch_health = Arc::clone(&watch_health);
             let client = inner.clone();
@@ -107,6 +108,7 @@ impl WatchHealth {
                     let result: Response<Bytes> = with_timeout(buffered).await?;
                     return Ok(result.map(|bytes| Either::Left(Body::from(bytes))));
                 }
+
                 let response = with_timeout(client.send(request)).await?;
                 let succeeded = response.status().is_success();
                 let record = move || {
@@ -115,6 +117,7 @@ impl WatchHealth {
                     }
                 };
                 record();
+
                 Ok::<_, kube::Error>(response.map(|body| {
                     Either::Right(body.map_frame(move |frame| {
                         record();
@@ -123,6 +126,7 @@ impl WatchHealth {
                 }))
             }
         });
+
         Client::new(service, client.default_namespace())
     }
 }

@@ -3,7 +3,9 @@
 //! Only the leader reconciles. Each leadership term and each completed cache sync triggers a full resync
 //! before usage is published. On shutdown, workers finish their current reconcile.
 
+use super::cache::{self, views::StrategyRef};
 use super::ledger::{self, resync};
+use super::metrics::LedgerStatus;
 use super::{QuotaContext, crds, inventory, marker, publisher, watch};
 use holdfast_runtime::leader::Role;
 use holdfast_runtime::metrics::Kind;
@@ -29,46 +31,15 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> Tasks {
         watch::follow_builtin(Arc::clone(ctx)),
     );
     tasks.service("CRD watch", crds::run(Arc::clone(ctx)));
+
     for _ in 0..ctx.settings.concurrency {
-        let worker = Arc::clone(ctx);
-        let ends = end.clone();
-        tasks.worker("ledger worker", async move {
-            let leadership = &worker.leadership;
-            let metrics = &worker.metrics.runtime;
-            let reconcile = |item| {
-                let ctx = Arc::clone(&worker);
-                async move { ledger::reconcile(&ctx, &item).await }
-            };
-            work(
-                leadership,
-                metrics,
-                Kind::Artifact,
-                &worker.items,
-                reconcile,
-                &ends,
-            )
-            .await;
-        });
-        let worker = Arc::clone(ctx);
-        let end = end.clone();
-        tasks.worker("ResourceQuota worker", async move {
-            let leadership = &worker.leadership;
-            let metrics = &worker.metrics.runtime;
-            let reconcile = |namespace: String| {
-                let ctx = Arc::clone(&worker);
-                async move { publisher::reconcile(&ctx, &namespace).await }
-            };
-            work(
-                leadership,
-                metrics,
-                Kind::ResourceQuota,
-                &worker.namespaces,
-                reconcile,
-                &end,
-            )
-            .await;
-        });
+        tasks.worker("ledger worker", ledger_worker(Arc::clone(ctx), end.clone()));
+        tasks.worker(
+            "ResourceQuota worker",
+            publisher_worker(Arc::clone(ctx), end.clone()),
+        );
     }
+
     tasks.worker("quota resync", resync_on_leadership(Arc::clone(ctx), end.clone()));
     tasks.worker("Backup import", ledger::import::run(Arc::clone(ctx), end.clone()));
     tasks.worker(
@@ -79,7 +50,36 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> Tasks {
         "periodic quota checks",
         run_periodic(Arc::clone(ctx), end.clone()),
     );
+
     tasks
+}
+
+async fn ledger_worker(ctx: Arc<QuotaContext>, end: CancellationToken) {
+    let ctx = &*ctx;
+    let reconcile = |item| async move { ledger::reconcile(ctx, &item).await };
+    work(
+        &ctx.leadership,
+        &ctx.metrics.runtime,
+        Kind::Artifact,
+        &ctx.items,
+        reconcile,
+        &end,
+    )
+    .await;
+}
+
+async fn publisher_worker(ctx: Arc<QuotaContext>, end: CancellationToken) {
+    let ctx = &*ctx;
+    let reconcile = |namespace: String| async move { publisher::reconcile(ctx, &namespace).await };
+    work(
+        &ctx.leadership,
+        &ctx.metrics.runtime,
+        Kind::ResourceQuota,
+        &ctx.namespaces,
+        reconcile,
+        &end,
+    )
+    .await;
 }
 
 /// Runs a full resync whenever this replica is the leader and the cache becomes complete.
@@ -88,29 +88,33 @@ async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
     let mut complete = ctx.cache.completeness();
     let mut resynced_in = None;
     let mut failed = false;
+
     loop {
-        let now = *role.borrow_and_update();
+        let current_role = *role.borrow_and_update();
         let is_complete = *complete.borrow_and_update();
-        match now {
+        match current_role {
             Role::Standby => {
                 if resynced_in.take().is_some() {
                     ctx.backlog.reset();
                     ctx.reset_publisher();
                 }
             }
-            Role::Leader { .. } if is_complete && resynced_in != Some(now) => {
+            Role::Leader { .. } if is_complete && resynced_in != Some(current_role) => {
                 match marker::compare(&ctx).await {
                     Ok(found) => {
                         let started = Instant::now();
-                        let pending = resync(&ctx, found.is_first_start());
+                        let pending = resync(&ctx, found.startup());
                         let records = ctx.ledger.read(|ledger| ledger.len());
                         tracing::info!(?found, records, pending, took = ?started.elapsed(), "initial quota sync completed");
-                        resynced_in = Some(now);
+                        resynced_in = Some(current_role);
                         failed = false;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot read or write the holdfast-ledger ConfigMap; quota accounting is \
-                         paused until a retry succeeds");
+                        tracing::warn!(
+                            %error,
+                            "cannot read or write the holdfast-ledger ConfigMap; quota accounting is \
+                             paused until a retry succeeds"
+                        );
                         failed = true;
                     }
                 }
@@ -119,6 +123,7 @@ async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
             Role::Leader { .. } if !is_complete => resynced_in = None,
             Role::Leader { .. } => {}
         }
+
         tokio::select! {
             biased;
             () = end.cancelled() => return,
@@ -131,89 +136,141 @@ async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
 
 /// Queues timed-out records and updates the ledger metrics and the marker ConfigMap.
 async fn run_periodic(ctx: Arc<QuotaContext>, end: CancellationToken) {
-    let mut marked: Option<marker::RecordCounts> = None;
-    let mut last_mark = Instant::now();
-    let mut invalid = BTreeSet::new();
-    let mut waited_for = Vec::new();
-    let mut stalled = Vec::new();
-    let mut last_compare = Instant::now();
-    let mut missed = BTreeSet::new();
+    let mut checks = PeriodicChecks {
+        ctx: &ctx,
+        marked: None,
+        marked_at: Instant::now(),
+        missing: BTreeSet::new(),
+        compared_at: Instant::now(),
+        invalid_strategies: BTreeSet::new(),
+        unsynced_kinds: Vec::new(),
+        stalled_kinds: Vec::new(),
+    };
+
     loop {
         tokio::select! {
             biased;
             () = end.cancelled() => return,
             () = tokio::time::sleep(TICK) => {}
         }
+        checks.run().await;
+    }
+}
+
+/// What the periodic checks found last time, so that they act only on changes.
+struct PeriodicChecks<'a> {
+    ctx: &'a QuotaContext,
+    /// The counts that this leader last stored in the marker.
+    marked: Option<marker::RecordCounts>,
+    marked_at: Instant,
+    /// UIDs of the recorded Backups that did not exist at `compared_at`.
+    missing: BTreeSet<Arc<str>>,
+    compared_at: Instant,
+    invalid_strategies: BTreeSet<StrategyRef>,
+    unsynced_kinds: Vec<String>,
+    stalled_kinds: Vec<cache::Kind>,
+}
+
+impl PeriodicChecks<'_> {
+    async fn run(&mut self) {
+        let ctx = self.ctx;
         if !ctx.leadership.is_leader() {
-            marked = None;
-            continue;
+            self.marked = None;
+            return;
         }
-        let (records, unwritten) = ctx
-            .ledger
-            .read_with_unwritten(|ledger, unwritten| (ledger.len() - unwritten, unwritten));
+
         let resynced = ctx.cache.is_complete() && ctx.backlog.has_resynced();
-        let stalled_now = ctx.stalled_kinds();
-        ctx.metrics.quota.ledger(
-            records,
-            ctx.backlog.len() + unwritten,
-            resynced && stalled_now.is_empty(),
-        );
-        if stalled_now != stalled {
-            if stalled_now.is_empty() {
-                tracing::info!("quota watches recovered");
-            } else {
-                tracing::warn!(stalled = ?stalled_now, "quota watches stalled; usage is stale until they recover");
-            }
-            stalled = stalled_now;
-        }
+        self.check_watches();
+        let backlog = ctx.backlog.len();
+        let status = ctx.ledger.read_with_unwritten(|ledger, unwritten| LedgerStatus {
+            records: ledger.len() - unwritten,
+            backlog: backlog + unwritten,
+            complete: resynced && self.stalled_kinds.is_empty(),
+        });
+        ctx.metrics.quota.ledger(status);
+
         if !resynced {
-            let unsynced_kinds = ctx.cache.unsynced_kinds();
-            if unsynced_kinds != waited_for {
-                tracing::info!(?unsynced_kinds, "waiting for quota caches to sync");
-                waited_for = unsynced_kinds;
-            }
-            continue;
+            self.log_unsynced_kinds();
+            return;
         }
-        for name in ledger::due(&ctx) {
+
+        for name in ledger::due(ctx) {
             ctx.items.add(ledger::Item::Record(name));
         }
-        if last_compare.elapsed() >= COMPARE_INTERVAL {
-            missed = compare(&ctx, &missed);
-            last_compare = Instant::now();
+        self.queue_missing_backups();
+        self.queue_invalid_strategies();
+        self.update_marker().await;
+    }
+
+    /// Updates the list of stalled watches, and logs a change.
+    fn check_watches(&mut self) {
+        let stalled = self.ctx.stalled_kinds();
+        if stalled == self.stalled_kinds {
+            return;
         }
-        queue_invalid_strategies(&ctx, &mut invalid);
-        let counts = marker::RecordCounts::of(&ctx);
-        if counts.is_urgent(marked) || (marked != Some(counts) && last_mark.elapsed() >= MARKER_INTERVAL) {
-            match marker::store_counts(&ctx, counts).await {
-                Ok(()) => (marked, last_mark) = (Some(counts), Instant::now()),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot update the holdfast-ledger ConfigMap; retrying")
-                }
+
+        if stalled.is_empty() {
+            tracing::info!("quota watches recovered");
+        } else {
+            tracing::warn!(
+                ?stalled,
+                "quota watches stalled; usage is stale until they recover"
+            );
+        }
+        self.stalled_kinds = stalled;
+    }
+
+    fn log_unsynced_kinds(&mut self) {
+        let unsynced_kinds = self.ctx.cache.unsynced_kinds();
+        if unsynced_kinds != self.unsynced_kinds {
+            tracing::info!(?unsynced_kinds, "waiting for quota caches to sync");
+            self.unsynced_kinds = unsynced_kinds;
+        }
+    }
+
+    /// Queues recorded Backups that were missing in two consecutive checks, in case an event was lost.
+    fn queue_missing_backups(&mut self) {
+        if self.compared_at.elapsed() < COMPARE_INTERVAL {
+            return;
+        }
+
+        let missing = ledger::missing_backups(self.ctx);
+        for uid in missing.intersection(&self.missing) {
+            tracing::warn!(%uid, "an Artifact still references a deleted Backup; requeuing");
+            self.ctx.items.add(ledger::Item::Backup(Arc::clone(uid)));
+        }
+
+        self.missing = missing;
+        self.compared_at = Instant::now();
+    }
+
+    /// Queues strategies with an invalid capabilities annotation, including those that predate this process.
+    fn queue_invalid_strategies(&mut self) {
+        let invalid = self.ctx.cache.invalid_capabilities();
+        if invalid == self.invalid_strategies {
+            return;
+        }
+
+        self.ctx.metrics.quota.invalid_capabilities(invalid.len());
+        for strategy in invalid.difference(&self.invalid_strategies) {
+            self.ctx.items.add(ledger::Item::Strategy(strategy.clone()));
+        }
+        self.invalid_strategies = invalid;
+    }
+
+    async fn update_marker(&mut self) {
+        let counts = marker::RecordCounts::of(self.ctx);
+        let is_due = self.marked != Some(counts) && self.marked_at.elapsed() >= MARKER_INTERVAL;
+        if !is_due && !counts.is_urgent(self.marked) {
+            return;
+        }
+
+        match marker::store_counts(self.ctx, counts).await {
+            Ok(()) => {
+                self.marked = Some(counts);
+                self.marked_at = Instant::now();
             }
+            Err(error) => tracing::warn!(%error, "cannot update the holdfast-ledger ConfigMap; retrying"),
         }
     }
-}
-
-/// Queues recorded Backups that were missing in two consecutive checks, in case an event was lost. Returns
-/// the Backups missing now.
-fn compare(ctx: &QuotaContext, before: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
-    let gone = ledger::missing_backups(ctx);
-    for uid in gone.intersection(before) {
-        tracing::warn!(%uid, "an Artifact still references a deleted Backup; requeuing");
-        ctx.items.add(ledger::Item::Backup(Arc::clone(uid)));
-    }
-    gone
-}
-
-/// Queues strategies with an invalid capabilities annotation, including those that predate this process.
-fn queue_invalid_strategies(ctx: &QuotaContext, known: &mut BTreeSet<super::cache::views::StrategyRef>) {
-    let invalid = ctx.cache.invalid_capabilities();
-    if invalid == *known {
-        return;
-    }
-    ctx.metrics.quota.invalid_capabilities(invalid.len());
-    for strategy in invalid.difference(known) {
-        ctx.items.add(ledger::Item::Strategy(strategy.clone()));
-    }
-    *known = invalid;
 }

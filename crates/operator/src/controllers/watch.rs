@@ -157,13 +157,12 @@ fn update_cache(ctx: &Context, change: Change) -> BTreeSet<Dirty> {
         ));
     }
     let dirty = ctx.cache.apply(change, ctx.clock.now());
-    if (relisted || key.is_some())
-        && let Some(quota) = ctx.quota.get()
-    {
-        quota.changed(
-            key.as_ref()
-                .map(|key| (key.namespace.as_str(), key.name.as_str())),
-        );
+    if let Some(quota) = ctx.quota.get() {
+        if let Some(key) = &key {
+            quota.changed(&key.namespace, &key.name);
+        } else if relisted {
+            quota.relisted();
+        }
     }
     dirty
 }

@@ -2,7 +2,7 @@
 //!
 //! Memory use grows with the number of backups and directories, not with the number of objects.
 
-use super::scope::{Owner, Scope};
+use super::scope::{OtherBackups, Owner, Scope};
 use crate::snapshots::RepositoryPrefixes;
 use crate::{Ledger, Record, SizeSource, State};
 use jiff::{SignedDuration, Timestamp};
@@ -46,6 +46,7 @@ pub struct Directory {
     pub recent_bytes: i64,
 }
 
+/// A record that claims an object or a directory.
 #[derive(Debug, Clone)]
 struct KeyOwner {
     record: String,
@@ -57,6 +58,7 @@ struct KeyOwner {
     released: bool,
 }
 
+/// What the listing has found, and still expects, in a namespace that can be charged.
 #[derive(Debug, Clone)]
 struct Tenant {
     /// Directories by path, with a trailing slash.
@@ -79,6 +81,7 @@ pub struct ListingAccumulator {
 }
 
 impl ListingAccumulator {
+    /// Starts a listing, which looks for the data of the records that `scope` covers.
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         let mut keys: HashMap<String, Vec<KeyOwner>> = HashMap::new();
@@ -88,17 +91,24 @@ impl ListingAccumulator {
             .map(|name| (name.clone(), Tenant::new(ledger, &scope, name, started_at)))
             .collect();
         let mut covered = HashSet::new();
+
         for namespace in ledger.namespaces() {
             let stored_here: BTreeSet<_> = ledger
                 .of_namespace(namespace)
                 .filter(|record| scope.holds(record))
                 .map(|record| (&record.application, record.subject.strategy()))
                 .collect();
+
             for record in ledger.of_namespace(namespace) {
-                let beside_backups = stored_here.contains(&(&record.application, record.subject.strategy()));
-                let Some(search) = scope.search(record, beside_backups) else {
+                let others = if stored_here.contains(&(&record.application, record.subject.strategy())) {
+                    OtherBackups::InStore
+                } else {
+                    OtherBackups::Unknown
+                };
+                let Some(search) = scope.search(record, others) else {
                     continue;
                 };
+
                 covered.insert(record.name.clone());
                 for key in search.keys {
                     keys.entry(key).or_default().push(KeyOwner {
@@ -114,6 +124,7 @@ impl ListingAccumulator {
                 }
             }
         }
+
         // A released backup has no claim on a name that another backup has since reused.
         for owners in keys.values_mut() {
             if owners.iter().any(|owner| !owner.released) {
@@ -121,6 +132,7 @@ impl ListingAccumulator {
             }
             owners.sort_by_key(|owner| (!owner.from_backup, owner.released));
         }
+
         let result = CompletedListing {
             scope,
             started_at,
@@ -148,31 +160,26 @@ impl ListingAccumulator {
         if bytes == 0 && key.ends_with('/') {
             return;
         }
+
         let charged = self.add_to_backups(key, bytes) || self.repositories.contains(key);
         let result = &mut self.result;
         result.all.add(bytes);
-        let below = key.strip_prefix(&result.scope.prefix).unwrap_or(key);
-        let owner = result.scope.layout.owner(below);
+
+        let relative_key = key.strip_prefix(&result.scope.prefix).unwrap_or(key);
+        let owner = result.scope.layout.owner(relative_key);
+        let uncharged_bytes = if charged { 0 } else { bytes };
         if let Some(owner) = &owner
             && let Some(tenant) = self.tenants.get_mut(owner.namespace)
-            && tenant.add(key, owner, if charged { 0 } else { bytes }, modified)
+            && tenant.add(key, owner, uncharged_bytes, modified)
         {
             if !charged {
-                while let Some(name) = tenant.take_backup(owner.application, modified)
-                    && !result.found_by_time.insert(name)
-                {}
+                tenant.match_by_time(owner.application, modified, &mut result.found_by_time);
             }
         } else if !charged {
-            let namespace = owner.map_or("", |owner| truncated(owner.namespace, MAX_NAME));
-            if result.unaccounted.len() < MAX_NAMESPACES || result.unaccounted.contains_key(namespace) {
-                result
-                    .unaccounted
-                    .entry(namespace.to_owned())
-                    .or_default()
-                    .add(bytes);
-            } else {
-                result.unaccounted_other.add(bytes);
-            }
+            let namespace = owner
+                .map_or("", |owner| truncated(owner.namespace, MAX_NAME))
+                .to_owned();
+            result.add_unaccounted(namespace, bytes);
         }
     }
 
@@ -186,13 +193,19 @@ impl ListingAccumulator {
             let Some(owners) = self.keys.get(path).or_else(by_pattern) else {
                 continue;
             };
+
             // A run yields to a Backup, so that a failed job of the same name is not charged for the backup.
-            let rivals =
+            let claimants =
                 &owners[..owners.partition_point(|owner| owner.from_backup == owners[0].from_backup)];
-            let shared = rivals.iter().any(|owner| owner.namespace != rivals[0].namespace);
+            let shared = claimants
+                .iter()
+                .any(|owner| owner.namespace != claimants[0].namespace);
+
             for (index, owner) in owners.iter().enumerate() {
-                let is_first_in_namespace =
-                    rivals.iter().position(|rival| rival.namespace == owner.namespace) == Some(index);
+                let is_first_in_namespace = claimants
+                    .iter()
+                    .position(|other| other.namespace == owner.namespace)
+                    == Some(index);
                 let pays = is_first_in_namespace && !charged;
                 if pays && shared {
                     self.result.shared.insert(owner.record.clone());
@@ -205,6 +218,7 @@ impl ListingAccumulator {
             }
             charged = true;
         }
+
         charged
     }
 
@@ -227,6 +241,7 @@ impl ListingAccumulator {
             .into_iter()
             .map(|(namespace, tenant)| (namespace, tenant.directories))
             .collect();
+
         CompletedListing {
             completed_at,
             recent_from,
@@ -244,6 +259,7 @@ impl Tenant {
             recent_from: started_at,
             recent_until: started_at.checked_add(UPLOAD_WINDOW).unwrap_or(started_at),
         };
+
         for record in ledger
             .of_namespace(namespace)
             .filter(|record| record.state != State::Released)
@@ -259,6 +275,7 @@ impl Tenant {
                     .min(record.times.admitted_at.unwrap_or(started_at));
             }
         }
+
         tenant
     }
 
@@ -276,6 +293,7 @@ impl Tenant {
         let Some(time) = record.backup_time() else {
             return;
         };
+
         // A run without a Backup can be recorded a day after it started, so it also matches the window that opens at
         // its start.
         let first_window = record
@@ -283,6 +301,7 @@ impl Tenant {
             .started_at
             .and_then(|at| at.checked_add(UPLOAD_WINDOW - CLOCK_SKEW).ok())
             .filter(|at| *at < time);
+
         for application in applications {
             let times = std::iter::once(time).chain(first_window);
             self.keyless
@@ -302,6 +321,7 @@ impl Tenant {
         if known.is_none() && self.directories.len() >= MAX_DIRECTORIES {
             return false;
         }
+
         let owner_path = key.strip_suffix(owner.rest).filter(|path| !path.is_empty());
         let path = truncated(known.or(owner_path).unwrap_or("/"), MAX_PATH);
         let directory = self
@@ -311,11 +331,23 @@ impl Tenant {
                 application: truncated(owner.application, MAX_NAME).to_owned(),
                 ..Directory::default()
             });
+
         directory.sum.add(bytes);
         if (self.recent_from..self.recent_until).contains(&modified) {
             directory.recent_bytes = directory.recent_bytes.saturating_add(bytes.max(0));
         }
+
         true
+    }
+
+    /// Adds the backup that most likely wrote an object to `found`. A run is expected at up to two times, so backups
+    /// that were already found are skipped.
+    fn match_by_time(&mut self, application: &str, modified: Timestamp, found: &mut BTreeSet<String>) {
+        while let Some(name) = self.take_backup(application, modified) {
+            if found.insert(name) {
+                break;
+            }
+        }
     }
 
     /// Removes and returns the backup that most likely wrote an object: the first one after it, or else the last one
@@ -333,9 +365,9 @@ impl Tenant {
                 .next_back()
                 .filter(|(at, _)| modified.duration_since(*at) <= CLOCK_SKEW)
         };
+
         let backup = after.or_else(before)?.clone();
-        backups.remove(&backup);
-        Some(backup.1)
+        backups.take(&backup).map(|(_, name)| name)
     }
 }
 
@@ -370,4 +402,15 @@ pub struct CompletedListing {
     pub unaccounted_other: Sum,
     /// Totals of all listed objects.
     pub all: Sum,
+}
+
+impl CompletedListing {
+    /// Counts an object that no namespace is charged for.
+    fn add_unaccounted(&mut self, namespace: String, bytes: i64) {
+        if self.unaccounted.len() < MAX_NAMESPACES || self.unaccounted.contains_key(&namespace) {
+            self.unaccounted.entry(namespace).or_default().add(bytes);
+        } else {
+            self.unaccounted_other.add(bytes);
+        }
+    }
 }

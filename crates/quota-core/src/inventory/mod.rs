@@ -30,11 +30,12 @@ pub fn evaluate(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
     let updated = ledger
         .records()
         .filter_map(|record| observe(record, complete, now));
+
     new_prefixes(ledger, complete, now)
         .into_iter()
         .chain(updated)
         .filter(|record| ledger.get(&record.name) != Some(record))
-        .map(|record| Change::Write(Box::new(record)))
+        .map(Change::write)
         .collect()
 }
 
@@ -53,6 +54,7 @@ fn new_prefixes(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
             }
         }
     }
+
     records
 }
 
@@ -63,7 +65,11 @@ fn observe(record: &Record, complete: &CompletedListing, now: Timestamp) -> Opti
     } else {
         complete.covered.contains(&record.name)
     };
-    match covered.then(|| listed_size(record, complete))? {
+    if !covered {
+        return None;
+    }
+
+    match listed_size(record, complete) {
         Some(size) => found(record, size, complete),
         None if record.state == State::Released => None,
         None => missed(record, complete, now),
@@ -77,6 +83,7 @@ fn listed_size(record: &Record, complete: &CompletedListing) -> Option<Size> {
     } else {
         record.size.bytes.unwrap_or(0)
     };
+
     if record.is_prefix() {
         let directory = complete
             .directories
@@ -89,6 +96,7 @@ fn listed_size(record: &Record, complete: &CompletedListing) -> Option<Size> {
             .min(directory.sum.bytes);
         return (directory.sum.objects > 0).then(|| Size::measured(bytes));
     }
+
     if let Some(sum) = complete.found.get(&record.name) {
         return Some(Size::measured(sum.bytes));
     }
@@ -101,14 +109,16 @@ fn listed_size(record: &Record, complete: &CompletedListing) -> Option<Size> {
 /// The updated record when the listing contains its data; `None` if unchanged.
 fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option<Record> {
     let started = complete.started_at;
+    let superseded = record
+        .listing
+        .as_ref()
+        .is_some_and(|evaluated| evaluated.last_started_at > started);
+    if superseded {
+        return None;
+    }
+
+    let size = size_to_charge(record, measured, complete);
     let after_release = record.times.released_at.is_none_or(|at| at < started);
-    // A recent Backup may have written more than this listing charges.
-    let recent_from = *complete.recent_from.get(record.namespace()).unwrap_or(&started);
-    let no_new_backup = record.times.last_backup_at.is_none_or(|at| at < recent_from);
-    let size = match record.size.bytes {
-        Some(before) if !no_new_backup && measured.bytes.unwrap_or(0) < before => record.size,
-        Some(_) | None => measured,
-    };
     let next = match record.state {
         State::InFlight | State::Unknown => return None,
         // Writing off a directory must not exempt data that is added later.
@@ -117,34 +127,14 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
         State::Released if after_release => recharged(record),
         State::Released => return None,
     };
-    let entry = ListingEntry {
-        store: complete.scope.store.clone(),
-        last_started_at: started,
-        consecutive_misses: 0,
-    };
-    // An unchanged record is rewritten only once per `SEEN_REFRESH`, or each listing would write every Artifact.
-    let known = record
-        .listing
-        .as_ref()
-        .is_some_and(|existing| existing.store == entry.store && existing.consecutive_misses == 0);
-    let fresh = record
-        .times
-        .last_seen_in_listing
-        .is_some_and(|at| complete.completed_at.duration_since(at) < SEEN_REFRESH);
-    // Ignore a listing older than the last one evaluated.
-    if record
-        .listing
-        .as_ref()
-        .is_some_and(|existing| existing.last_started_at > started)
-    {
-        return None;
-    }
+
     let shared = complete.shared.contains(&record.name);
     let unchanged =
         next.state == record.state && size == record.size && shared == record.shared_across_namespaces;
-    if known && fresh && unchanged {
+    if unchanged && was_recently_found(record, complete) {
         return None;
     }
+
     Some(Record {
         size,
         shared_across_namespaces: shared,
@@ -152,9 +142,42 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
             last_seen_in_listing: Some(complete.completed_at),
             ..next.times
         },
-        listing: Some(Box::new(entry)),
+        listing: Some(Box::new(ListingEntry {
+            store: complete.scope.store.clone(),
+            last_started_at: started,
+            consecutive_misses: 0,
+        })),
         ..next
     })
+}
+
+/// The measured size, unless it is smaller and a recent Backup may have written more than this listing charges.
+fn size_to_charge(record: &Record, measured: Size, complete: &CompletedListing) -> Size {
+    let recent_from = complete
+        .recent_from
+        .get(record.namespace())
+        .unwrap_or(&complete.started_at);
+    let has_recent_backup = record.times.last_backup_at.is_some_and(|at| at >= *recent_from);
+
+    match record.size.bytes {
+        Some(before) if has_recent_backup && measured.bytes.unwrap_or(0) < before => record.size,
+        Some(_) | None => measured,
+    }
+}
+
+/// Whether the record already says that this store has its data. An unchanged record is rewritten only once per
+/// [`SEEN_REFRESH`], or each listing would write every Artifact.
+fn was_recently_found(record: &Record, complete: &CompletedListing) -> bool {
+    let found_here = record
+        .listing
+        .as_ref()
+        .is_some_and(|entry| entry.store == complete.scope.store && entry.consecutive_misses == 0);
+    let recent = record
+        .times
+        .last_seen_in_listing
+        .is_some_and(|at| complete.completed_at.duration_since(at) < SEEN_REFRESH);
+
+    found_here && recent
 }
 
 /// The updated record when the listing lacks its data; `None` if the miss does not count.
@@ -168,11 +191,13 @@ fn missed(record: &Record, complete: &CompletedListing, now: Timestamp) -> Optio
         Some(entry) if scope.all_stores.contains(&entry.store) => return None,
         Some(_) | None => 0,
     };
+
     let predates_listing = record.times.recorded_at.is_some_and(|at| at < started)
         && record.times.last_backup_at.is_none_or(|at| at < started);
     if !predates_listing || record.state == State::Unknown {
         return None;
     }
+
     let consecutive_misses = before.saturating_add(1);
     let mut next = if consecutive_misses >= REQUIRED_MISSES {
         released(record, Reason::NoLongerListed, now)
@@ -184,9 +209,11 @@ fn missed(record: &Record, complete: &CompletedListing, now: Timestamp) -> Optio
         last_started_at: started,
         consecutive_misses,
     }));
+
     Some(next)
 }
 
+/// Charges a released or written-off record again.
 fn recharged(record: &Record) -> Record {
     let state = if record.backups.is_empty() {
         State::Retained
@@ -198,6 +225,7 @@ fn recharged(record: &Record) -> Record {
     } else {
         Reason::Reappeared
     };
+
     Record {
         written_off_by: None,
         times: Times {

@@ -1,22 +1,25 @@
 //! Describes the part of an S3 bucket that a BackupStore lists, and maps object keys to their owners.
 
+use crate::capability::{FOUNDATIONDB, MARIADB, VELERO};
 use crate::{Location, Reason, Record, State};
 use std::collections::BTreeSet;
 
 /// Holds the metadata of each Velero backup in Cozystack's shared bucket.
 const VELERO_BACKUPS: &str = "velero/backups/";
+/// The length of the random suffix that the API server appends to a `generateName`.
+const GENERATED_SUFFIX_LENGTH: usize = 5;
 
 /// The drivers that Cozystack's default strategies point at its shared bucket. Altinity is not one of them:
 /// ClickHouse has its own bucket by default, and its Backups do not name a bucket.
 pub const COZYSTACK_DRIVERS: [&str; 8] = [
     "CNPG",
     "Etcd",
-    "FoundationDB",
+    FOUNDATIONDB,
     "Kafka",
-    "MariaDB",
+    MARIADB,
     "Rabbitmq",
     "Redis",
-    "Velero",
+    VELERO,
 ];
 
 /// A path template that maps object keys, relative to the prefix, to namespaces.
@@ -50,17 +53,33 @@ pub enum LayoutError {
     /// The namespace is named twice, or not at all.
     #[error(
         "spec.layout must specify the namespace exactly once: use either {{namespace}} in path or the \
-     namespace field"
+         namespace field"
     )]
     Namespace,
 }
 
 impl Layout {
-    /// Parses `spec.layout` of a BackupStore. Fails in the same cases as the CRD's validation.
+    /// Parses `spec.layout` of a BackupStore.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as the CRD's validation, which [`LayoutError`] lists.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use holdfast_quota_core::inventory::Layout;
+    ///
+    /// let layout = Layout::parse("dumps/{namespace}/{artifact...}", None)?;
+    /// assert_eq!(layout.namespace_of("dumps/tenant-a/db/monday.gz"), Some("tenant-a"));
+    /// assert_eq!(layout.namespace_of("logs/monday.gz"), None);
+    /// # Ok::<(), holdfast_quota_core::inventory::LayoutError>(())
+    /// ```
     pub fn parse(path: &str, namespace: Option<&str>) -> Result<Self, LayoutError> {
         let before = path
             .strip_suffix("{artifact...}")
             .ok_or(LayoutError::MissingArtifact)?;
+
         let mut segments = Vec::new();
         for text in before.split_terminator('/') {
             segments.push(match text {
@@ -76,10 +95,12 @@ impl Layout {
         if !before.is_empty() && !before.ends_with('/') {
             return Err(LayoutError::BadSegment(before.to_owned()));
         }
+
         let named = segments.iter().filter(|s| **s == Segment::Namespace).count();
         if named + usize::from(namespace.is_some()) != 1 {
             return Err(LayoutError::Namespace);
         }
+
         Ok(Self {
             segments,
             namespace: namespace.map(str::to_owned),
@@ -114,6 +135,7 @@ impl Layout {
                 rest,
             });
         }
+
         let mut owner = Owner {
             namespace: self.namespace.as_deref().unwrap_or_default(),
             application: "",
@@ -129,6 +151,7 @@ impl Layout {
             }
             owner.rest = after;
         }
+
         Some(owner)
     }
 }
@@ -170,6 +193,23 @@ pub(super) struct Search {
     pub applications: Vec<String>,
 }
 
+impl Search {
+    fn by_keys(keys: Vec<String>) -> Self {
+        Self {
+            keys,
+            ..Self::default()
+        }
+    }
+}
+
+/// Where the other backups of a record's application and strategy are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OtherBackups {
+    /// At least one names a location in the store.
+    InStore,
+    Unknown,
+}
+
 impl Scope {
     /// Whether this record's data, if it exists, appears in the listing: its URI lies in the store, or an administrator
     /// declared that its strategy writes there.
@@ -178,76 +218,91 @@ impl Scope {
         if record.is_prefix() {
             return record.location().is_some_and(|at| self.contains(at));
         }
-        self.search(record, false).is_some()
+        self.search(record, OtherBackups::Unknown).is_some()
     }
 
     /// How to find the record's data, or `None` if the store does not cover it. A run without a Backup has no URI, so
-    /// it is also covered if `beside_backups`: the store holds other backups of its application and strategy.
-    pub(super) fn search(&self, record: &Record, beside_backups: bool) -> Option<Search> {
+    /// it is also covered if the store holds other backups of its application and strategy.
+    pub(super) fn search(&self, record: &Record, others: OtherBackups) -> Option<Search> {
         let kind = &record.subject.identity()?.strategy.kind;
         if record.is_prefix() || record.is_snapshot() {
             return None;
         }
-        let by_key = |keys| {
-            Some(Search {
-                keys,
-                ..Search::default()
-            })
-        };
+
         let preset = self.layout.cozystack;
         let declared = self.declares(record.namespace(), kind);
         if let Some(at) = record.location() {
+            if self.contains(at) {
+                let mut search = Search::by_keys(vec![at.key.clone()]);
+                if kind == MARIADB {
+                    // MariaDB's URI has the right directory, but not the name of the file.
+                    search.applications = self.search_directory(record, &at.key)?.applications;
+                }
+                return Some(search);
+            }
+
             match at.base_uri.split_once("://") {
-                // MariaDB's URI has the right directory, but not the name of the file.
-                _ if self.contains(at) && kind == "MariaDB" => {
-                    let search = self.search_directory(record, &at.key)?;
-                    return Some(Search {
-                        keys: vec![at.key.clone()],
-                        ..search
-                    });
-                }
-                _ if self.contains(at) => return by_key(vec![at.key.clone()]),
-                Some(("velero", _)) if preset && declared => {
-                    return by_key(vec![format!("{}{VELERO_BACKUPS}{}", self.prefix, at.key)]);
-                }
-                Some(("velero", _)) if declared && self.charges_velero_repository(record.namespace()) => {
-                    return by_key(vec![format!("{VELERO_BACKUPS}{}", at.key)]);
-                }
-                // FoundationDB: `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
-                Some(("blobstore", host)) if preset => {
-                    let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
-                    let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
-                    if self.base_uri.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
-                        return None;
-                    }
-                    return by_key(self.foundationdb_keys(name));
-                }
+                Some(("velero", _)) if declared => return self.search_velero(record.namespace(), &at.key),
+                Some(("blobstore", host)) if preset => return self.search_foundationdb(host, &at.key),
                 // The data is in another bucket or cannot be recognized, whatever is declared.
                 Some(("s3" | "gs" | "velero" | "blobstore", _)) => return None,
                 Some(_) | None => {}
             }
         }
+
         if record.storage.is_some() {
             return self.search_directory(record, self.storage_key(record)?);
         }
+
         let was_covered = record
             .listing
             .as_ref()
             .is_some_and(|entry| entry.store == self.store);
-        if !(declared || (record.job.is_some() && (beside_backups || was_covered))) {
+        let is_run_in_store = record.job.is_some() && (others == OtherBackups::InStore || was_covered);
+        if !declared && !is_run_in_store {
             return None;
         }
+
         Some(Search {
             keys: self.run_keys(record).unwrap_or_default(),
-            // The leftovers of a failed run are not a backup. They are charged through their directory.
-            applications: if record.reason == Reason::FailedRun {
-                Vec::new()
-            } else if self.layout.segments.contains(&Segment::Application) {
-                record.application.directory_names().into()
-            } else {
-                vec![String::new()]
-            },
+            applications: self.application_directories(record),
         })
+    }
+
+    /// The `{application}` directories that may hold a backup without a location.
+    fn application_directories(&self, record: &Record) -> Vec<String> {
+        if record.reason == Reason::FailedRun {
+            // The leftovers of a failed run are not a backup. They are charged through their directory.
+            Vec::new()
+        } else if self.layout.segments.contains(&Segment::Application) {
+            record.application.directory_names().into()
+        } else {
+            vec![String::new()]
+        }
+    }
+
+    /// Searches for the metadata of a Velero backup.
+    fn search_velero(&self, namespace: &str, backup: &str) -> Option<Search> {
+        let key = if self.layout.cozystack {
+            format!("{}{VELERO_BACKUPS}{backup}", self.prefix)
+        } else if self.charges_velero_repository(namespace) {
+            format!("{VELERO_BACKUPS}{backup}")
+        } else {
+            return None;
+        };
+
+        Some(Search::by_keys(vec![key]))
+    }
+
+    /// Searches for a backup at `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
+    fn search_foundationdb(&self, host: &str, key: &str) -> Option<Search> {
+        let (name, query) = key.split_once('?').unwrap_or((key, ""));
+        let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
+        if self.base_uri.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
+            return None;
+        }
+
+        Some(Search::by_keys(self.foundationdb_keys(name)))
     }
 
     /// Searches the directory of `key`, provided that the layout assigns it to the record's namespace.
@@ -273,13 +328,16 @@ impl Scope {
         record.location().is_some_and(|at| self.contains(at)) || self.storage_key(record).is_some()
     }
 
+    /// Whether the spec or its preset says that a namespace's backups of a strategy kind are in the store.
     fn declares(&self, namespace: &str, kind: &str) -> bool {
-        self.layout
+        let serves_namespace = self
+            .layout
             .namespace
             .as_deref()
-            .is_none_or(|only| only == namespace)
-            && (self.strategy_kinds.contains(kind)
-                || (self.layout.cozystack && COZYSTACK_DRIVERS.contains(&kind)))
+            .is_none_or(|only| only == namespace);
+        let in_preset = self.layout.cozystack && COZYSTACK_DRIVERS.contains(&kind);
+
+        serves_namespace && (in_preset || self.strategy_kinds.contains(kind))
     }
 
     pub(super) fn contains(&self, at: &Location) -> bool {
@@ -292,9 +350,10 @@ impl Scope {
         if !self.layout.cozystack || record.state == State::Released {
             return None;
         }
+
         match record.subject.identity()?.strategy.kind.as_str() {
-            "FoundationDB" => Some(self.foundationdb_keys(job)),
-            "Velero" => {
+            FOUNDATIONDB => Some(self.foundationdb_keys(job)),
+            VELERO => {
                 // The API server keeps 58 characters of a `generateName`.
                 let base = format!("{}.{job}-", record.namespace());
                 Some(vec![format!("{}{VELERO_BACKUPS}{base:.58}*", self.prefix)])
@@ -312,7 +371,7 @@ impl Scope {
     /// The directory of a Velero backup with `*` for the random suffix of its name, or `None` for other paths.
     pub(super) fn velero_pattern(&self, path: &str) -> Option<String> {
         let name = path.strip_prefix(&self.prefix)?.strip_prefix(VELERO_BACKUPS)?;
-        let base = name.get(..name.len().checked_sub(5)?)?;
+        let base = name.get(..name.len().checked_sub(GENERATED_SUFFIX_LENGTH)?)?;
         Some(format!("{}{VELERO_BACKUPS}{base}*", self.prefix))
     }
 
@@ -324,6 +383,7 @@ impl Scope {
         let owner = blob
             .strip_prefix(&self.prefix)
             .and_then(|key| self.layout.namespace_of(key));
+
         owner == Some(namespace)
             && self.layout.namespace.is_none()
             && VELERO_BACKUPS.starts_with(&self.prefix)

@@ -2,9 +2,10 @@
 
 use super::{SnapshotFact, Stage, Tenant, application, desired_records, record_at};
 use crate::admission::{
-    AdmitReason, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, RejectReason,
+    AdmitReason, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Quota, RejectReason,
     Request, decide_all, lowest_limit,
 };
+use crate::usage::Totals;
 use crate::{Dimension, Dimensions, Ledger, Location, Reason, Record, State, Usage};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,28 @@ const PURGE: &str = ". Deleting Snapshots may not be enough, because data counts
     administrator to raise the limit, or to purge the data that is no longer needed";
 const RAISE: &str = ". The backup would not fit even if no backups were stored. Wait for any running backups, or ask an \
     administrator to raise the limit";
+
+/// The limits that apply to a namespace's backups.
+#[derive(Debug, Clone)]
+pub struct Limits<'a> {
+    pub dimensions: Dimensions<'a>,
+    /// The namespace, and each ancestor whose limits it shares. Must not include the namespace's [`Runs`].
+    pub states: Vec<NamespaceState>,
+    /// How often one backup may start although the recycle bin exceeds its allowance. Zero means never.
+    pub floor: SignedDuration,
+}
+
+impl Limits<'_> {
+    /// Adds the usage and the runs that the ledger does not show.
+    fn add_pending(&mut self, unrecorded: Usage, running: &[InFlight]) {
+        for state in &mut self.states {
+            state.in_flight.extend_from_slice(running);
+            if let LedgerState::Current(usage) = &mut state.ledger_state {
+                *usage = usage.plus(unrecorded);
+            }
+        }
+    }
+}
 
 /// A backup that is running or asks to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,11 +77,10 @@ impl Runs {
         let mut before = std::mem::take(&mut self.running);
         for fact in snapshots {
             let known = before.remove(&fact.uid);
-            if fact.stage == Stage::Running
-                || known
-                    .as_ref()
-                    .is_some_and(|run| run.snapshot.version == fact.version)
-            {
+            let is_starting = known
+                .as_ref()
+                .is_some_and(|run| run.snapshot.version == fact.version);
+            if fact.stage == Stage::Running || is_starting {
                 let run = known.unwrap_or_else(|| Run::new(fact.clone()));
                 self.running.insert(fact.uid.clone(), run);
             }
@@ -79,164 +101,95 @@ impl Runs {
             .collect()
     }
 
-    /// Decides whether `run` may start, and counts it from now on if so. `states` must not include these runs.
+    /// Decides whether `run` may start, and counts it from now on if so.
     ///
-    /// 1. Snapshots that are not recorded yet are added to the usage in `states`.
+    /// 1. Snapshots that are not recorded yet are added to the usage.
     /// 2. The recycle bin, recent safety backups and the snapshots that the run replaces are subtracted, up to the limit,
     ///    and [`decide_all`] decides. A backup that is admitted here therefore starts below twice the size limit. For a
     ///    safety backup, the other backups are subtracted instead, up to twice the limit and the largest of them.
-    /// 3. A backup that fits only without the whole bin starts once the namespace has had no backup for `floor`, oldest
-    ///    Snapshot first. A zero `floor` disables this step.
+    /// 3. A backup that fits only without the whole bin starts once the namespace has had no backup for
+    ///    [`Limits::floor`], oldest Snapshot first.
     ///
     /// The message of a rejection at a limit ends with what would make room, found by deciding again as if it were done.
     pub fn admit(
         &mut self,
         ledger: &Ledger,
         tenant: Tenant<'_>,
-        (dimensions, mut states): (Dimensions<'_>, Vec<NamespaceState>),
-        floor: SignedDuration,
+        mut limits: Limits<'_>,
         run: Run,
         now: Timestamp,
     ) -> Decision {
         self.refresh(tenant.snapshots);
         self.running.remove(&run.snapshot.uid);
-        let records = desired_records(ledger, tenant, now);
-        // The ledger is written a moment after a backup ends. Add the difference, so that the next backup cannot use
-        // the same room.
-        let mut unrecorded = Usage::default();
-        for record in records.values() {
-            if let Some(before) = ledger.get(&record.name) {
-                unrecorded.remove(before);
-            }
-            unrecorded.add(record);
-        }
-        // A snapshot makes room for only one run, and stays in the repository if a second object owns it.
-        let mut taken = BTreeSet::new();
-        let mut take = |at: &Location| {
-            let record = records
-                .get(at)
-                .or_else(|| record_at(ledger, tenant.namespace, at));
-            record.filter(|r| r.state.is_charged() && r.backups.len() == 1 && taken.insert(at.clone()))
+
+        let records = Records::of(ledger, tenant, now);
+        let mut claimed = BTreeSet::new();
+        let replaced = records.claim_replaced(&run, &mut claimed);
+        limits.add_pending(records.unrecorded_usage(), &self.growing(&records, claimed));
+
+        let previous = run.previous.as_ref().and_then(|at| records.at(at));
+        let check = LimitCheck {
+            limits: &limits,
+            request: run.request(tenant.namespace),
+            kind: BackupKind::of(&run.snapshot, &records, now),
+            freed: freed_by(&replaced, previous),
         };
-        let replaced: Vec<&Record> = run.replaces.iter().filter_map(&mut take).collect();
-        // Another run that replaces a snapshot is expected to leave usage unchanged.
-        let growing: Vec<InFlight> = self
-            .running
-            .values()
-            .filter(|other| other.replaces.iter().filter_map(&mut take).count() == 0)
-            .map(|other| other.in_flight(ledger, tenant.namespace))
-            .collect();
-        for state in &mut states {
-            state.in_flight.extend(growing.iter().cloned());
-            if let LedgerState::Current(usage) = &mut state.ledger_state {
-                *usage = usage.plus(unrecorded);
-            }
-        }
-        let request = Request {
-            namespace: tenant.namespace.to_owned(),
-            uid: run.snapshot.uid.clone(),
-            application: application(&run.snapshot.policy),
-            class: String::new(),
-            name_exists: NameExists::Unobserved,
-            operation: Operation::Create,
-            dry_run: false,
-        };
-        let previous = run.previous.as_ref().and_then(|at| {
-            records
-                .get(at)
-                .or_else(|| record_at(ledger, tenant.namespace, at))
-        });
-        let freed_bytes = freed_bytes(&replaced, previous);
-        let freed_count = i64::try_from(replaced.len()).unwrap_or(0);
-        let known = || {
-            let all = ledger.of_namespace(tenant.namespace).chain(records.values());
-            all.filter(|record| record.is_snapshot())
-        };
-        let is_safety_backup = run.snapshot.is_recent_safety_backup(now);
-        // Sizes are not known in advance, so one backup can exceed the limit by any amount.
-        let overshoot = if is_safety_backup {
-            let regular = known().filter(|record| is_regular(record));
-            regular.filter_map(|record| record.size.bytes).fold(0, i64::max)
-        } else {
-            0
-        };
-        // Leaves out the recycle bin with the `deleted` bytes and count added to it: with `up_to_limit` at most one
-        // limit's worth (step 2), and otherwise all of it (step 3).
-        let decide = |up_to_limit: bool, deleted: (i64, i64)| {
-            let mut states = states.clone();
-            for state in &mut states {
-                let allowance = |dimension, used: i64, binned: i64, safety: i64, overshoot: i64| {
-                    let limit = lowest_limit(dimensions, state.quotas.iter(), dimension).unwrap_or(i64::MAX);
-                    match (up_to_limit, is_safety_backup) {
-                        (true, true) => {
-                            let others = used.saturating_sub(binned).saturating_sub(safety);
-                            // Without a ceiling, pinning each safety backup would renew the allowance forever.
-                            let ceiling = limit.saturating_mul(2).saturating_add(overshoot);
-                            others.min(ceiling).max(limit)
-                        }
-                        (true, false) => binned.saturating_add(safety).min(limit),
-                        (false, _) => binned.saturating_add(safety.min(limit)),
-                    }
-                };
-                if let LedgerState::Current(usage) = &mut state.ledger_state {
-                    // A replaced snapshot keeps its bytes in the bin, but not its count.
-                    let bytes = usage
-                        .binned()
-                        .saturating_add(freed_bytes)
-                        .saturating_add(deleted.0);
-                    let count = usage.binned_count().saturating_add(deleted.1);
-                    let (safety_bytes, safety_count) = usage.safety_backups();
-                    let bytes = allowance(Dimension::Size, usage.used_size(), bytes, safety_bytes, overshoot);
-                    let count = allowance(Dimension::Count, usage.used_count(), count, safety_count, 0);
-                    usage.discount(bytes, count.saturating_add(freed_count));
-                }
-            }
-            decide_all(dimensions, &request, &states)
-        };
-        let mut decision = decide(true, (0, 0));
-        if !decision.reserves(&request) && decide(false, (0, 0)).reserves(&request) {
-            // Snapshots do not show the last backup, because a tenant can delete them or falsify their times.
-            let last = known().filter_map(|record| record.times.last_backup_at).max();
-            let due = if floor.is_positive() {
-                last.and_then(|at| at.checked_add(floor).ok())
-            } else {
-                None
-            };
-            if self.claim_turn(&run.snapshot, now)
-                && self.running.is_empty()
-                && due.is_some_and(|at| at <= now)
-            {
-                decision = Decision::Admit(AdmitReason::AllowedForPruning);
-            } else if let Decision::Reject { reason, message, .. } = &mut decision {
-                *reason = RejectReason::RecycleBinFull;
-                message.push_str(". Deleting more backups makes no room");
-                if let Some(due) = due.filter(|at| *at > now) {
-                    message.push_str(&format!(". One waiting backup starts at {due:.0} regardless"));
-                }
-            }
+
+        let mut decision = check.decide(BinAllowance::UpToLimit);
+        if !is_admitted(&decision) && is_admitted(&check.decide(BinAllowance::Unlimited)) {
+            let due = records.floor_due_at(limits.floor);
+            decision = self.apply_floor(decision, &run.snapshot, due, now);
         } else if let Decision::Reject {
             reason: RejectReason::ExceededQuota,
             message,
             ..
         } = &mut decision
         {
-            let latest: BTreeMap<_, _> = known().map(|record| (&record.name, record)).collect();
-            let owned = Usage::count_all(latest.into_values().filter(|record| is_regular(record)));
-            message.push_str(
-                if !is_exceeded(&decide(true, (owned.used_size(), owned.used_count()))) {
-                    DELETE
-                } else if !is_exceeded(&decide(false, (i64::MAX, i64::MAX))) {
-                    PURGE
-                } else {
-                    RAISE
-                },
-            );
+            message.push_str(check.advice(records.deletable()));
         }
-        if decision.reserves(&request) {
-            self.turn.take_if(|turn| turn.uid == request.uid);
-            self.running.insert(request.uid, run);
+
+        if is_admitted(&decision) {
+            self.turn.take_if(|turn| turn.uid == run.snapshot.uid);
+            self.running.insert(run.snapshot.uid.clone(), run);
         }
+
         decision
+    }
+
+    /// The runs that will add to the usage. A run that replaces a snapshot is expected to leave the usage unchanged.
+    fn growing(&self, records: &Records<'_>, mut claimed: BTreeSet<Location>) -> Vec<InFlight> {
+        let mut growing = Vec::new();
+        for run in self.running.values() {
+            if records.claim_replaced(run, &mut claimed).is_empty() {
+                growing.push(run.in_flight(records.ledger, records.namespace));
+            }
+        }
+
+        growing
+    }
+
+    /// Decides on a backup that only the recycle bin keeps from starting. One such backup starts when it is `due`.
+    fn apply_floor(
+        &mut self,
+        mut rejection: Decision,
+        snapshot: &SnapshotFact,
+        due: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Decision {
+        let has_turn = self.claim_turn(snapshot, now);
+        if has_turn && self.running.is_empty() && due.is_some_and(|at| at <= now) {
+            return Decision::Admit(AdmitReason::AllowedForPruning);
+        }
+
+        if let Decision::Reject { reason, message, .. } = &mut rejection {
+            *reason = RejectReason::RecycleBinFull;
+            message.push_str(". Deleting more backups makes no room");
+            if let Some(due) = due.filter(|at| *at > now) {
+                message.push_str(&format!(". One waiting backup starts at {due:.0} regardless"));
+            }
+        }
+
+        rejection
     }
 
     /// Gives `snapshot` the next turn, unless a Snapshot that has waited at least as long still holds it.
@@ -246,6 +199,7 @@ impl Runs {
                 || snapshot.created_at < turn.created_at
                 || now.duration_since(turn.asked_at) > TURN_TIMEOUT
         });
+
         if is_next {
             self.turn = Some(FloorTurn {
                 uid: snapshot.uid.clone(),
@@ -253,7 +207,209 @@ impl Runs {
                 asked_at: now,
             });
         }
+
         is_next
+    }
+}
+
+/// The snapshot records of a namespace, including the changes that are not in the ledger yet.
+struct Records<'a> {
+    ledger: &'a Ledger,
+    namespace: &'a str,
+    /// The records as the next sync will write them.
+    desired: BTreeMap<Location, Record>,
+}
+
+impl<'a> Records<'a> {
+    fn of(ledger: &'a Ledger, tenant: Tenant<'a>, now: Timestamp) -> Self {
+        Self {
+            ledger,
+            namespace: tenant.namespace,
+            desired: desired_records(ledger, tenant, now),
+        }
+    }
+
+    fn at(&self, at: &Location) -> Option<&Record> {
+        self.desired
+            .get(at)
+            .or_else(|| record_at(self.ledger, self.namespace, at))
+    }
+
+    /// The stored records, followed by the desired ones. A record can therefore appear twice.
+    fn versions(&self) -> impl Iterator<Item = &Record> {
+        self.ledger
+            .of_namespace(self.namespace)
+            .chain(self.desired.values())
+            .filter(|record| record.is_snapshot())
+    }
+
+    /// The usage that the next sync adds. The ledger is written a moment after a backup ends, and the next backup must
+    /// not use the same room.
+    fn unrecorded_usage(&self) -> Usage {
+        let mut unrecorded = Usage::default();
+        for record in self.desired.values() {
+            if let Some(stored) = self.ledger.get(&record.name) {
+                unrecorded.remove(stored);
+            }
+            unrecorded.add(record);
+        }
+
+        unrecorded
+    }
+
+    /// Returns the snapshots that make room for `run`, and adds them to `claimed`. A snapshot makes room for only one
+    /// run, and stays in the repository if a second object owns it.
+    fn claim_replaced(&self, run: &Run, claimed: &mut BTreeSet<Location>) -> Vec<&Record> {
+        let mut replaced = Vec::new();
+        for at in &run.replaces {
+            if let Some(record) = self.at(at)
+                && record.state.is_charged()
+                && record.backups.len() == 1
+                && claimed.insert(at.clone())
+            {
+                replaced.push(record);
+            }
+        }
+
+        replaced
+    }
+
+    /// When the namespace will have had no backup for `floor`. `None` if `floor` is zero or there is no backup.
+    fn floor_due_at(&self, floor: SignedDuration) -> Option<Timestamp> {
+        if !floor.is_positive() {
+            return None;
+        }
+
+        // Snapshots do not show the last backup, because a tenant can delete them or falsify their times.
+        let last_backup = self
+            .versions()
+            .filter_map(|record| record.times.last_backup_at)
+            .max()?;
+        last_backup.checked_add(floor).ok()
+    }
+
+    /// The usage that the tenant can move to the recycle bin by deleting its regular Snapshots.
+    fn deletable(&self) -> Totals {
+        let latest: BTreeMap<_, _> = self.versions().map(|record| (&record.name, record)).collect();
+        Usage::count_all(latest.into_values().filter(|record| is_regular(record))).used()
+    }
+}
+
+/// Selects the rule for a backup's allowance.
+#[derive(Debug, Clone, Copy)]
+enum BackupKind {
+    Regular,
+    /// The safety backup of a rollback.
+    Safety {
+        /// The bytes of the largest regular backup. Sizes are not known in advance, so one backup can have exceeded
+        /// the limit by that much.
+        overshoot: Totals,
+    },
+}
+
+impl BackupKind {
+    fn of(snapshot: &SnapshotFact, records: &Records<'_>, now: Timestamp) -> Self {
+        if !snapshot.is_recent_safety_backup(now) {
+            return Self::Regular;
+        }
+
+        let bytes = records
+            .versions()
+            .filter(|record| is_regular(record))
+            .filter_map(|record| record.size.bytes)
+            .fold(0, i64::max);
+        Self::Safety {
+            overshoot: Totals { bytes, count: 0 },
+        }
+    }
+}
+
+/// How much of the recycle bin is left out of the usage.
+#[derive(Debug, Clone, Copy)]
+enum BinAllowance {
+    /// At most one limit's worth.
+    UpToLimit,
+    /// All of it, as if the bin were empty.
+    Unlimited,
+}
+
+/// Compares one backup with the limits, under different assumptions about the recycle bin.
+struct LimitCheck<'a> {
+    limits: &'a Limits<'a>,
+    request: Request,
+    kind: BackupKind,
+    /// See [`freed_by`].
+    freed: Totals,
+}
+
+impl LimitCheck<'_> {
+    fn decide(&self, bin: BinAllowance) -> Decision {
+        self.decide_after_deleting(Totals::default(), bin)
+    }
+
+    /// Decides as if `deleted` had been moved to the recycle bin.
+    fn decide_after_deleting(&self, deleted: Totals, bin: BinAllowance) -> Decision {
+        let mut states = self.limits.states.clone();
+        for state in &mut states {
+            let LedgerState::Current(usage) = &mut state.ledger_state else {
+                continue;
+            };
+
+            // A replaced snapshot keeps its bytes in the bin, but not its count.
+            let binned = deleted.plus(Totals {
+                bytes: usage.binned().saturating_add(self.freed.bytes),
+                count: usage.binned_count(),
+            });
+            let bytes = self.allowance(Dimension::Size, &state.quotas, usage, binned, bin);
+            let count = self.allowance(Dimension::Count, &state.quotas, usage, binned, bin);
+            usage.discount(Totals {
+                bytes,
+                count: count.saturating_add(self.freed.count),
+            });
+        }
+
+        decide_all(self.limits.dimensions, &self.request, &states)
+    }
+
+    /// The part of the usage in one dimension that does not count against the limit.
+    fn allowance(
+        &self,
+        dimension: Dimension,
+        quotas: &[Quota],
+        usage: &Usage,
+        binned: Totals,
+        bin: BinAllowance,
+    ) -> i64 {
+        let limit = lowest_limit(self.limits.dimensions, quotas.iter(), dimension).unwrap_or(i64::MAX);
+        let used = usage.used().get(dimension);
+        let safety = usage.safety_backups().get(dimension);
+        let binned = binned.get(dimension);
+
+        match (bin, self.kind) {
+            (BinAllowance::UpToLimit, BackupKind::Regular) => binned.saturating_add(safety).min(limit),
+            (BinAllowance::UpToLimit, BackupKind::Safety { overshoot }) => {
+                let others = used.saturating_sub(binned).saturating_sub(safety);
+                // Without a ceiling, pinning each safety backup would renew the allowance forever.
+                let ceiling = limit.saturating_mul(2).saturating_add(overshoot.get(dimension));
+                others.min(ceiling).max(limit)
+            }
+            (BinAllowance::Unlimited, _) => binned.saturating_add(safety.min(limit)),
+        }
+    }
+
+    /// The least drastic remedy that makes room for a backup which exceeds a limit.
+    fn advice(&self, deletable: Totals) -> &'static str {
+        let without_snapshots = self.decide_after_deleting(deletable, BinAllowance::UpToLimit);
+        if !without_snapshots.exceeds_quota() {
+            return DELETE;
+        }
+
+        let without_any_data = self.decide_after_deleting(Totals::MAX, BinAllowance::Unlimited);
+        if without_any_data.exceeds_quota() {
+            RAISE
+        } else {
+            PURGE
+        }
     }
 }
 
@@ -262,26 +418,24 @@ fn is_regular(record: &Record) -> bool {
     record.state == State::Attributed && record.reason != Reason::SafetyBackup
 }
 
-fn is_exceeded(decision: &Decision) -> bool {
-    matches!(
-        decision,
-        Decision::Reject {
-            reason: RejectReason::ExceededQuota,
-            ..
-        }
-    )
+fn is_admitted(decision: &Decision) -> bool {
+    matches!(decision, Decision::Admit(_))
 }
 
-/// The bytes of the `replaced` snapshots, less those of the new one. The new snapshot is expected to be as large as the
-/// largest of them, or as its predecessor if the source has shrunk since.
-fn freed_bytes(replaced: &[&Record], previous: Option<&Record>) -> i64 {
+/// The number of the `replaced` snapshots, and their bytes less those of the new one. The new snapshot is expected to be
+/// as large as the largest of them, or as its predecessor if the source has shrunk since.
+fn freed_by(replaced: &[&Record], previous: Option<&Record>) -> Totals {
     let sizes = || replaced.iter().map(|record| record.size.bytes.unwrap_or(0));
     let Some(largest) = sizes().max() else {
-        return 0;
+        return Totals::default();
     };
+
     let expected = largest.min(previous.and_then(|record| record.size.bytes).unwrap_or(0));
-    // With its size accounted for, the run may fill the limit exactly, hence the extra byte.
-    sizes().fold(1, i64::saturating_add) - expected
+    Totals {
+        // With its size accounted for, the run may fill the limit exactly, hence the extra byte.
+        bytes: sizes().fold(1, i64::saturating_add) - expected,
+        count: i64::try_from(replaced.len()).unwrap_or(0),
+    }
 }
 
 impl Run {
@@ -292,6 +446,18 @@ impl Run {
             snapshot,
             replaces: BTreeSet::new(),
             previous: None,
+        }
+    }
+
+    fn request(&self, namespace: &str) -> Request {
+        Request {
+            namespace: namespace.to_owned(),
+            uid: self.snapshot.uid.clone(),
+            application: application(&self.snapshot.policy),
+            class: String::new(),
+            name_exists: NameExists::Unobserved,
+            operation: Operation::Create,
+            dry_run: false,
         }
     }
 

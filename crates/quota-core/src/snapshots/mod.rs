@@ -6,26 +6,32 @@
 
 mod admission;
 
-pub use admission::{Run, Runs};
+pub use admission::{Limits, Run, Runs};
 
-use super::record::{SNAPSHOT_STRATEGY, SnapshotEntry};
+use super::record::SnapshotEntry;
 use super::transitions::released;
 use super::{
     Application, ArtifactId, BackupEntry, Change, Identity, Ledger, Location, Reason, Record, Size, State,
     StrategyKind, Subject, shares,
 };
+use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A listing frees only records that are this much older, to allow for clock skew and slow storage.
 pub const MIN_AGE: SignedDuration = SignedDuration::from_mins(5);
 
+// Bounds on untrusted text in an Artifact, in characters.
+const MAX_ID: usize = 128;
+const MAX_NAME: usize = 253;
+const MAX_SOURCE: usize = 2_048;
+
 /// Identifies a snapshot by its repository's unique ID and its own ID.
 #[must_use]
 pub fn location(repository: &str, snapshot: &str) -> Location {
     Location {
-        base_uri: format!("repository://{}", bounded(repository, 128)),
-        key: bounded(snapshot, 128),
+        base_uri: format!("repository://{}", bounded(repository, MAX_ID)),
+        key: bounded(snapshot, MAX_ID),
     }
 }
 
@@ -37,12 +43,12 @@ pub fn entry(
     logical_bytes: Option<i64>,
     added_bytes: Option<i64>,
 ) -> SnapshotEntry {
-    let sane = |bytes: Option<i64>| Size::measured(bytes?).bytes;
+    let clamped = |bytes: i64| Size::measured(bytes).bytes;
     SnapshotEntry {
-        source: bounded(source, 2_048),
+        source: bounded(source, MAX_SOURCE),
         taken_at,
-        logical_bytes: sane(logical_bytes),
-        added_bytes: sane(added_bytes),
+        logical_bytes: logical_bytes.and_then(clamped),
+        added_bytes: added_bytes.and_then(clamped),
     }
 }
 
@@ -54,16 +60,16 @@ fn bounded(text: &str, limit: usize) -> String {
 
 fn strategy() -> StrategyKind {
     StrategyKind {
-        group: SNAPSHOT_STRATEGY.0.to_owned(),
-        kind: SNAPSHOT_STRATEGY.1.to_owned(),
+        group: names::GROUP.to_owned(),
+        kind: names::SNAPSHOT_KIND.to_owned(),
     }
 }
 
 fn application(policy: &str) -> Application {
     Application {
-        group: SNAPSHOT_STRATEGY.0.to_owned(),
-        kind: "SnapshotPolicy".to_owned(),
-        name: bounded(policy, 253),
+        group: names::GROUP.to_owned(),
+        kind: names::POLICY_KIND.to_owned(),
+        name: bounded(policy, MAX_NAME),
     }
 }
 
@@ -163,6 +169,7 @@ impl Tenant<'_> {
         let Some(names) = self.only else {
             return ledger.of_namespace(self.namespace).collect();
         };
+
         let mut records: Vec<&Record> = names
             .iter()
             .flat_map(|name| ledger.referenced_by(self.namespace, name))
@@ -172,6 +179,7 @@ impl Tenant<'_> {
                 records.extend(record_at(ledger, self.namespace, &stored.at));
             }
         }
+
         records
     }
 }
@@ -182,18 +190,24 @@ fn record_at<'a>(ledger: &'a Ledger, namespace: &str, at: &Location) -> Option<&
         .find(|record| record.namespace() == namespace && record.state != State::Unknown)
 }
 
+/// Whether any namespace has a record of the snapshot.
+fn is_recorded(ledger: &Ledger, at: &Location) -> bool {
+    ledger.at(&strategy(), at).next().is_some()
+}
+
 fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) -> Record {
     let identity = Identity {
         namespace: namespace.to_owned(),
         strategy: strategy(),
         artifact_id: ArtifactId::At(stored.at.clone()),
     };
-    let state = (State::Retained, Reason::SnapshotRetained);
+
     let mut record = Record::new(
         identity.record_name(),
         Subject::Artifact(identity),
         application(policy),
-        state,
+        State::Retained,
+        Reason::SnapshotRetained,
         now,
     );
     record.storage = stored.storage.clone();
@@ -210,7 +224,9 @@ fn charged(record: &Record) -> Record {
     } else {
         record.moved(State::Attributed, Reason::ReferencedBySnapshot)
     };
-    (next.times.released_at, next.written_off_by) = (None, None);
+
+    next.times.released_at = None;
+    next.written_off_by = None;
     next
 }
 
@@ -222,18 +238,17 @@ pub(super) fn is_releasable(record: &Record) -> bool {
 fn writes(ledger: &Ledger, records: impl IntoIterator<Item = Record>) -> Vec<Change> {
     let mut changed: Vec<Record> = records
         .into_iter()
-        .filter(|r| ledger.get(&r.name) != Some(r))
+        .filter(|record| ledger.get(&record.name) != Some(record))
         .collect();
+
     let shrinks = |record: &Record| {
         ledger
             .get(&record.name)
             .is_some_and(|old| old.size.bytes > record.size.bytes)
     };
     changed.sort_by_key(|record| (!record.state.is_charged(), shrinks(record)));
-    changed
-        .into_iter()
-        .map(|record| Change::Write(Box::new(record)))
-        .collect()
+
+    changed.into_iter().map(Change::write).collect()
 }
 
 /// Computes the changes that make a namespace's records match its Snapshot objects.
@@ -242,66 +257,107 @@ pub fn sync(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> Vec<Change> 
     writes(ledger, desired_records(ledger, tenant, now).into_values())
 }
 
+/// The records of a namespace's snapshots as its Snapshot objects imply them.
 fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTreeMap<Location, Record> {
-    let mut records = BTreeMap::new();
-    let mut by_uid = BTreeMap::new();
-    let strategy = strategy();
-    for record in tenant.records(ledger) {
-        if record.is_snapshot()
-            && record.state != State::Unknown
-            && let Some(at) = record.location()
-        {
-            let mut next = record.clone();
-            next.backups
-                .retain(|_, entry| tenant.only.is_some_and(|names| !names.contains(&entry.name)));
-            if next.is_binned() {
-                // Data that has left the bin without being deleted gets no discount.
-                next.reason = Reason::SnapshotRetained;
+    let mut desired = DesiredRecords::without_references(ledger, tenant, now);
+    for fact in tenant.snapshots {
+        desired.add(fact);
+    }
+
+    desired.finish()
+}
+
+/// The intermediate state of [`desired_records`].
+struct DesiredRecords<'a> {
+    ledger: &'a Ledger,
+    tenant: Tenant<'a>,
+    now: Timestamp,
+    records: BTreeMap<Location, Record>,
+    /// The stored records that refer to each Snapshot, by its UID.
+    by_uid: BTreeMap<&'a String, Vec<&'a Record>>,
+    /// The snapshots that need a size estimate, with their [`Stored::bytes_alone`].
+    without_size: BTreeMap<Location, Option<i64>>,
+    /// Names of the records whose snapshot is now charged under another ID.
+    renamed: BTreeSet<String>,
+    safety_backups: BTreeSet<&'a Location>,
+}
+
+impl<'a> DesiredRecords<'a> {
+    /// Starts from the stored records, less everything that [`Self::add`] derives from the tenant's objects.
+    fn without_references(ledger: &'a Ledger, tenant: Tenant<'a>, now: Timestamp) -> Self {
+        let mut records = BTreeMap::new();
+        let mut by_uid: BTreeMap<_, Vec<_>> = BTreeMap::new();
+
+        for record in tenant.records(ledger) {
+            if record.is_snapshot()
+                && record.state != State::Unknown
+                && let Some(at) = record.location()
+            {
+                let mut next = record.clone();
+                next.backups
+                    .retain(|_, entry| tenant.only.is_some_and(|names| !names.contains(&entry.name)));
+                if next.is_binned() {
+                    // Data that has left the bin without being deleted gets no discount.
+                    next.reason = Reason::SnapshotRetained;
+                }
+                records.insert(at.clone(), next);
+
+                for uid in record.backups.keys() {
+                    by_uid.entry(uid).or_default().push(record);
+                }
             }
-            records.insert(at.clone(), next);
-            for uid in record.backups.keys() {
-                by_uid.entry(uid).or_insert_with(Vec::new).push(record);
-            }
+        }
+
+        Self {
+            ledger,
+            tenant,
+            now,
+            records,
+            by_uid,
+            without_size: BTreeMap::new(),
+            renamed: BTreeSet::new(),
+            safety_backups: BTreeSet::new(),
         }
     }
-    let mut renamed = BTreeSet::new();
-    let mut safety_backups = BTreeSet::new();
-    let mut new = BTreeMap::new();
-    for fact in tenant.snapshots {
+
+    /// Creates or updates the record of one object's data.
+    fn add(&mut self, fact: &'a SnapshotFact) {
         let Some(stored) = fact.stage.stored() else {
-            continue;
+            return;
         };
+
         // Pinning gives a snapshot a new ID.
-        let previous = by_uid
-            .get(&fact.uid)
-            .into_iter()
-            .flatten()
-            .filter(|r| r.location() != Some(&stored.at));
-        let previous: Vec<&Record> = previous.copied().collect();
-        if (tenant.limited || !previous.is_empty()) && ledger.at(&strategy, &stored.at).next().is_none() {
-            records
+        let mut previous = self.by_uid.get(&fact.uid).cloned().unwrap_or_default();
+        previous.retain(|old| old.location() != Some(&stored.at));
+
+        let needs_record = self.tenant.limited || !previous.is_empty();
+        if needs_record && !is_recorded(self.ledger, &stored.at) {
+            self.records
                 .entry(stored.at.clone())
-                .or_insert_with(|| new_record(tenant.namespace, &fact.policy, stored, now));
+                .or_insert_with(|| new_record(self.tenant.namespace, &fact.policy, stored, self.now));
         }
-        let Some(record) = records.get_mut(&stored.at) else {
-            continue;
+        let Some(record) = self.records.get_mut(&stored.at) else {
+            return;
         };
+
         if record.size.bytes.is_none() {
             record.snapshot = Some(Box::new(stored.snapshot.clone()));
-            match previous.iter().find(|r| r.size.bytes.is_some()) {
-                Some(inherited) => record.size = inherited.size,
-                None => _ = new.insert(stored.at.clone(), stored.bytes_alone()),
+            if let Some(old) = previous.iter().find(|old| old.size.bytes.is_some()) {
+                record.size = old.size;
+            } else {
+                self.without_size.insert(stored.at.clone(), stored.bytes_alone());
             }
         }
+
         if record.state.is_charged() {
-            record.reason = match fact.stage {
-                Stage::Binned(_) => Reason::SnapshotBinned,
-                Stage::Pruned(_) => Reason::SnapshotPruned,
-                Stage::Owns(_) | Stage::Discovered(_) | Stage::NoData | Stage::Waiting | Stage::Running => {
-                    record.reason
-                }
-            };
+            match fact.stage {
+                Stage::Binned(_) => record.reason = Reason::SnapshotBinned,
+                Stage::Pruned(_) => record.reason = Reason::SnapshotPruned,
+                Stage::Owns(_) => self.renamed.extend(previous.iter().map(|old| old.name.clone())),
+                Stage::Discovered(_) | Stage::NoData | Stage::Waiting | Stage::Running => {}
+            }
         }
+
         if matches!(fact.stage, Stage::Owns(_)) {
             let entry = BackupEntry {
                 name: fact.name.clone(),
@@ -309,34 +365,44 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
                 reported: None,
             };
             record.backups.insert(fact.uid.clone(), entry);
-            if fact.is_recent_safety_backup(now) {
-                safety_backups.insert(&stored.at);
-            }
             record.times.attributed_at = record.times.attributed_at.or(fact.created_at);
-            if record.state.is_charged() {
-                renamed.extend(previous.iter().map(|r| r.name.clone()));
+            if fact.is_recent_safety_backup(self.now) {
+                self.safety_backups.insert(&stored.at);
             }
         }
     }
-    let new = new
-        .into_iter()
-        .filter(|(at, _)| records[at].size.bytes.is_none())
-        .collect();
-    shares::estimate(ledger, tenant.namespace, &mut records, new);
-    for (at, record) in records.iter_mut().filter(|(_, record)| record.state.is_charged()) {
-        // Two namespaces that share a repository can record a snapshot at the same moment.
-        let duplicate = ledger
-            .at(&strategy, at)
-            .any(|other| other.state.is_charged() && other.name < record.name);
-        *record = if duplicate || (record.backups.is_empty() && renamed.contains(&record.name)) {
-            released(record, Reason::ChargedToOtherArtifact, now)
-        } else if safety_backups.contains(at) {
-            charged(record).moved(State::Attributed, Reason::SafetyBackup)
-        } else {
-            charged(record)
-        };
+
+    /// Estimates the missing sizes, and gives each charged record the state that its references imply.
+    fn finish(mut self) -> BTreeMap<Location, Record> {
+        let mut records = self.records;
+        self.without_size.retain(|at, _| records[at].size.bytes.is_none());
+        shares::estimate(
+            self.ledger,
+            self.tenant.namespace,
+            &mut records,
+            self.without_size,
+        );
+
+        let strategy = strategy();
+        for (at, record) in records.iter_mut().filter(|(_, record)| record.state.is_charged()) {
+            // Two namespaces that share a repository can record a snapshot at the same moment.
+            let duplicate = self
+                .ledger
+                .at(&strategy, at)
+                .any(|other| other.state.is_charged() && other.name < record.name);
+            let renamed = record.backups.is_empty() && self.renamed.contains(&record.name);
+
+            *record = if duplicate || renamed {
+                released(record, Reason::ChargedToOtherArtifact, self.now)
+            } else if self.safety_backups.contains(at) {
+                charged(record).moved(State::Attributed, Reason::SafetyBackup)
+            } else {
+                charged(record)
+            };
+        }
+
+        records
     }
-    records
 }
 
 /// Frees the snapshots that a delete Job confirmed to be absent from their repository.
@@ -346,8 +412,9 @@ pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) 
     let records: Vec<&Record> = confirmed
         .iter()
         .flat_map(|at| ledger.at(&strategy, at))
-        .filter(|r| is_releasable(r))
+        .filter(|record| is_releasable(record))
         .collect();
+
     let freed = records
         .iter()
         .map(|record| released(record, Reason::SnapshotDeleted, now));
@@ -370,6 +437,50 @@ pub struct Listing {
     pub snapshots: BTreeMap<Location, Listed>,
 }
 
+impl Listing {
+    fn may_change(&self, namespace: &str) -> bool {
+        self.only_namespace
+            .as_deref()
+            .is_none_or(|only| only == namespace)
+    }
+
+    /// The records whose snapshot is in the listing if it exists, with their locations.
+    fn covered<'a>(&self, ledger: &'a Ledger) -> Vec<(&'a Location, &'a Record)> {
+        let base_uri = location(&self.repository, "").base_uri;
+
+        ledger
+            .namespaces()
+            .filter(|namespace| self.may_change(namespace))
+            .flat_map(|namespace| ledger.of_namespace(namespace))
+            .filter(|record| record.is_snapshot())
+            .filter(|record| record.storage.is_none() || record.storage == self.storage)
+            .filter_map(|record| Some((record.location()?, record)))
+            .filter(|(at, _)| at.base_uri == base_uri)
+            .collect()
+    }
+
+    /// Whether the snapshot was recorded so long before the scan that the scan cannot have missed it.
+    fn must_include(&self, record: &Record) -> bool {
+        record
+            .times
+            .last_backup_at
+            .is_some_and(|at| self.started_at.duration_since(at) > MIN_AGE)
+    }
+
+    /// Whether a listed snapshot was released before the scan, and no other record has taken over its charge.
+    fn has_reappeared(&self, ledger: &Ledger, at: &Location, record: &Record) -> bool {
+        let released_before_scan = record
+            .times
+            .released_at
+            .is_some_and(|released_at| released_at < self.started_at);
+
+        released_before_scan
+            && ledger
+                .at(&strategy(), at)
+                .all(|other| other.state == State::Released)
+    }
+}
+
 /// One snapshot of a [`Listing`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
@@ -386,80 +497,38 @@ pub struct Listed {
 /// Corrects sizes, charges snapshots that have no record, and frees those that are no longer stored.
 #[must_use]
 pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change> {
-    let strategy = strategy();
-    let base_uri = location(&listing.repository, "").base_uri;
-    let in_scope = |namespace: &&str| {
-        listing
-            .only_namespace
-            .as_deref()
-            .is_none_or(|only| only == *namespace)
-    };
-    let covered: Vec<(&Location, &Record)> = ledger
-        .namespaces()
-        .filter(in_scope)
-        .flat_map(|name| ledger.of_namespace(name))
-        .filter(|record| {
-            record.is_snapshot() && (record.storage.is_none() || record.storage == listing.storage)
-        })
-        .filter_map(|record| Some((record.location().filter(|at| at.base_uri == base_uri)?, record)))
-        .collect();
-    let age = |at: Option<Timestamp>| at.map(|at| listing.started_at.duration_since(at));
+    let covered = listing.covered(ledger);
+
     // A snapshot that is newer than the scan has taken over most of the bytes that the scan gives to its predecessor.
     let changed_sources: BTreeSet<_> = covered
         .iter()
         .filter(|(at, record)| record.state.is_charged() && !listing.snapshots.contains_key(at))
-        .filter(|(_, record)| age(record.times.last_backup_at).is_none_or(|age| age <= MIN_AGE))
+        .filter(|(_, record)| !listing.must_include(record))
         .filter_map(|(_, record)| shares::source(record))
         .collect();
-    let measured = |record: Record, found: &Listed| {
-        let before = record.snapshot.as_deref().cloned().unwrap_or_default();
-        let snapshot = SnapshotEntry {
-            added_bytes: before.added_bytes,
-            ..found.snapshot.clone()
-        };
-        let size = match found.stored_bytes {
-            _ if shares::source(&record).is_some_and(|source| changed_sources.contains(&source)) => {
-                return record;
-            }
-            Some(bytes) => Size::measured(bytes),
-            // The scan has no stored size. Keep the estimate, unless the listed logical size differs from the reported
-            // one that the estimate was based on.
-            None if snapshot.logical_bytes.is_none() || snapshot.logical_bytes == before.logical_bytes => {
-                record.size
-            }
-            None => shares::reported(snapshot.logical_bytes),
-        };
-        Record {
-            size,
-            snapshot: Some(Box::new(snapshot)),
-            ..record
-        }
-    };
+
     let mut records = Vec::new();
     for (at, record) in covered {
         match listing.snapshots.get(at) {
-            Some(found) if is_releasable(record) => records.push(measured(record.clone(), found)),
-            Some(found)
-                if age(record.times.released_at).is_some_and(|age| age > SignedDuration::ZERO)
-                    && ledger
-                        .at(&strategy, at)
-                        .all(|other| other.state == State::Released) =>
-            {
-                let mut reappeared = measured(charged(record), found);
+            Some(found) if is_releasable(record) => {
+                records.push(measured(record.clone(), found, &changed_sources));
+            }
+            Some(found) if listing.has_reappeared(ledger, at, record) => {
+                let mut reappeared = measured(charged(record), found, &changed_sources);
                 reappeared.times.last_backup_at = Some(now);
                 records.push(reappeared);
             }
-            None if is_releasable(record)
-                && age(record.times.last_backup_at).is_some_and(|age| age > MIN_AGE) =>
-            {
+            None if is_releasable(record) && listing.must_include(record) => {
                 records.push(released(record, Reason::SnapshotDeleted, now));
             }
             Some(_) | None => {}
         }
     }
+
     for (at, found) in &listing.snapshots {
-        if let Some(namespace) = found.namespace.as_deref().filter(in_scope)
-            && ledger.at(&strategy, at).next().is_none()
+        if let Some(namespace) = &found.namespace
+            && listing.may_change(namespace)
+            && !is_recorded(ledger, at)
         {
             let stored = Stored {
                 at: at.clone(),
@@ -467,13 +536,40 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
                 first_of_source: false,
                 storage: listing.storage.clone(),
             };
-            records.push(measured(
-                new_record(namespace, &found.policy, &stored, now),
-                found,
-            ));
+            let record = new_record(namespace, &found.policy, &stored, now);
+            records.push(measured(record, found, &changed_sources));
         }
     }
+
     writes(ledger, records)
+}
+
+/// The record with the sizes that a scan found, unless its source has changed since the scan.
+fn measured(record: Record, found: &Listed, changed_sources: &BTreeSet<shares::Source>) -> Record {
+    if shares::source(&record).is_some_and(|source| changed_sources.contains(&source)) {
+        return record;
+    }
+
+    let before = record.snapshot.as_deref().cloned().unwrap_or_default();
+    let snapshot = SnapshotEntry {
+        added_bytes: before.added_bytes,
+        ..found.snapshot.clone()
+    };
+    let size = match found.stored_bytes {
+        Some(bytes) => Size::measured(bytes),
+        // The scan has no stored size. Keep the estimate, unless the listed logical size differs from the reported
+        // one that the estimate was based on.
+        None if snapshot.logical_bytes.is_none() || snapshot.logical_bytes == before.logical_bytes => {
+            record.size
+        }
+        None => shares::reported(snapshot.logical_bytes),
+    };
+
+    Record {
+        size,
+        snapshot: Some(Box::new(snapshot)),
+        ..record
+    }
 }
 
 /// The key prefixes of the repositories in a bucket whose snapshots have records. A bucket listing must not charge
@@ -486,8 +582,8 @@ impl RepositoryPrefixes {
     pub fn of(ledger: &Ledger, bucket: &str) -> Self {
         let prefixes = ledger
             .records()
-            .filter(|r| r.is_snapshot())
-            .filter_map(|r| r.storage.as_deref()?.strip_prefix(bucket)?.strip_prefix('/'));
+            .filter(|record| record.is_snapshot())
+            .filter_map(|record| record.storage.as_deref()?.strip_prefix(bucket)?.strip_prefix('/'));
         Self(prefixes.map(str::to_owned).collect())
     }
 
@@ -504,14 +600,18 @@ impl RepositoryPrefixes {
     }
 }
 
+/// Whether a file name has no extension, and contains a hexadecimal hash of at least 128 bits.
+fn has_hash(name: &str) -> bool {
+    !name.contains('.')
+        && name
+            .split(|c: char| !c.is_ascii_hexdigit())
+            .any(|digits| digits.len() >= 32)
+}
+
+/// Whether a path, relative to a repository's root, is one that kopia or restic writes.
 fn is_repository_file(path: &str) -> bool {
-    let has_hash = |name: &str| {
-        !name.contains('.')
-            && name
-                .split(|c: char| !c.is_ascii_hexdigit())
-                .any(|run| run.len() >= 32)
-    };
-    match path.trim_start_matches('/').split('/').collect::<Vec<_>>()[..] {
+    let segments: Vec<&str> = path.trim_start_matches('/').split('/').collect();
+    match segments[..] {
         ["data", _, name] | ["index" | "keys" | "locks" | "snapshots", name] => has_hash(name),
         [name] => name == "config" || name.starts_with("kopia.") || has_hash(name),
         _ => false,

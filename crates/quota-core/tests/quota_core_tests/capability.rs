@@ -22,7 +22,9 @@ fn unknown_kind_or_group_has_no_capabilities() {
         kind: "Velero".into(),
     };
     for unknown in [strategy("TapeLibrary"), foreign] {
-        assert_eq!(effective(&unknown, None), (Capabilities::default(), None));
+        let found = effective(&unknown, None);
+        assert_eq!(found.capabilities, Capabilities::default());
+        assert!(found.error.is_none());
     }
 }
 
@@ -33,10 +35,9 @@ fn annotation_overrides_only_listed_fields() {
             deletes_data: true,
             prunes_after_backup,
         };
-        assert_eq!(
-            effective(&strategy(kind), Some(r#"{"deletesData":true}"#)),
-            (expected, None)
-        );
+        let found = effective(&strategy(kind), Some(r#"{"deletesData":true}"#));
+        assert_eq!(found.capabilities, expected);
+        assert!(found.error.is_none());
     }
 }
 
@@ -48,8 +49,8 @@ fn invalid_annotation_is_ignored_as_a_whole() {
         (r#"{"deletesData":"yes"}"#, "booleans"),
         (r#"{"deletesData":true,"prunes":true}"#, "unknown field prunes"),
     ] {
-        let (known, error) = effective(&strategy("Etcd"), Some(text));
-        assert!(error.unwrap().contains(expected), "{text}");
-        assert_eq!(known, capabilities("Etcd"), "{text}");
+        let found = effective(&strategy("Etcd"), Some(text));
+        assert!(found.error.unwrap().to_string().contains(expected), "{text}");
+        assert_eq!(found.capabilities, capabilities("Etcd"), "{text}");
     }
 }

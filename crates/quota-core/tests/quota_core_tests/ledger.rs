@@ -3,7 +3,7 @@
 use crate::support::*;
 use holdfast_quota_core::Ledger;
 use holdfast_quota_core::driver::{DriverFacts, DriverObject, Request};
-use holdfast_quota_core::ledger::{Change, Start, start};
+use holdfast_quota_core::ledger::Change;
 use holdfast_quota_core::record::{Reason, SizeSource, State};
 use holdfast_quota_core::transitions::*;
 
@@ -186,17 +186,7 @@ fn missed_deletion_is_found_after_restart() {
 }
 
 #[test]
-fn lost_ledger_is_detected_and_rebuilt() {
-    assert_eq!(start(None, false), Start::First);
-    assert_eq!(
-        start(Some(false), false),
-        Start::Resumed,
-        "there was nothing to lose"
-    );
-    assert_eq!(start(Some(true), false), Start::Rebuilt);
-    assert_eq!(start(Some(true), true), Start::Resumed);
-    assert_eq!(start(None, true), Start::Resumed);
-
+fn lost_ledger_is_rebuilt() {
     let mut ledger = Ledger::default();
     observe(&mut ledger, &backup("a", GI), 0);
     assert_eq!(usage(&ledger), (GI, 0, 1), "retained begins at zero");

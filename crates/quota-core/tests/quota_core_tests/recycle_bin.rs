@@ -6,7 +6,7 @@ use holdfast_core::recycle_bin::{self, Class};
 use holdfast_core::retention::{Completed, Keep, retain};
 use holdfast_quota_core::admission::{AdmitReason, Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::snapshots::{
-    self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
+    self, Limits, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
 };
 use holdfast_quota_core::{Ledger, transitions};
 use jiff::SignedDuration;
@@ -272,15 +272,15 @@ impl World {
             previous: self.live(source).last().map(|backup| backup.stored.at.clone()),
         };
         let facts = self.facts();
-        let floor = SignedDuration::from_secs(WEEK);
-        match self.runs.admit(
-            &self.ledger,
-            tenant(&facts),
-            (DIMENSIONS, states),
-            floor,
-            run,
-            t(self.now),
-        ) {
+        let limits = Limits {
+            dimensions: DIMENSIONS,
+            states,
+            floor: SignedDuration::from_secs(WEEK),
+        };
+        match self
+            .runs
+            .admit(&self.ledger, tenant(&facts), limits, run, t(self.now))
+        {
             Decision::Admit(reason) => Some(reason),
             Decision::Reject { .. } | Decision::AlreadyExists => None,
         }

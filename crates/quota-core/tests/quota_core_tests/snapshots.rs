@@ -5,7 +5,7 @@ use super::support::{DIMENSIONS, NS, apply, t};
 use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, Scope};
 use holdfast_quota_core::snapshots::{
-    self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
+    self, Limits, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
 };
 use holdfast_quota_core::transitions::{self, WriteOff};
 use holdfast_quota_core::{Change, Ledger, Location, Reason, State};
@@ -123,21 +123,16 @@ impl World {
             ..Quota::default()
         }];
         let uid = snapshot.uid.clone();
-        let states = self.states(&quotas);
+        let limits = self.limits(&quotas);
         let run = Run {
             snapshot,
             replaces: replaces.iter().cloned().collect(),
             previous: None,
         };
         let incremental = self.admit_from_changes(&quotas, run.clone());
-        let decision = self.runs.admit(
-            &self.ledger,
-            tenant(&self.objects),
-            (DIMENSIONS, states),
-            SignedDuration::ZERO,
-            run,
-            t(self.now),
-        );
+        let decision = self
+            .runs
+            .admit(&self.ledger, tenant(&self.objects), limits, run, t(self.now));
         if let Some(incremental) = incremental {
             assert_eq!(incremental, decision);
         }
@@ -180,14 +175,19 @@ impl World {
             only: Some(&names),
             ..tenant(&objects)
         };
-        Some(self.runs.clone().admit(
-            &self.ledger,
-            tenant,
-            (DIMENSIONS, self.states(quotas)),
-            SignedDuration::ZERO,
-            run,
-            t(self.now),
-        ))
+        Some(
+            self.runs
+                .clone()
+                .admit(&self.ledger, tenant, self.limits(quotas), run, t(self.now)),
+        )
+    }
+
+    fn limits(&self, quotas: &[Quota]) -> Limits<'static> {
+        Limits {
+            dimensions: DIMENSIONS,
+            states: self.states(quotas),
+            floor: SignedDuration::ZERO,
+        }
     }
 
     /// If every run succeeds and prunes, the data that the operator knows about fits the limit.
@@ -592,15 +592,8 @@ impl World {
             replaces: replaces.into_iter().cloned().collect(),
             previous: Some(previous.clone()),
         };
-        let states = (DIMENSIONS, self.states(&quotas));
-        let decision = Runs::default().admit(
-            &self.ledger,
-            tenant(&self.objects),
-            states,
-            SignedDuration::ZERO,
-            run,
-            t(self.now),
-        );
+        let limits = self.limits(&quotas);
+        let decision = Runs::default().admit(&self.ledger, tenant(&self.objects), limits, run, t(self.now));
         matches!(decision, Decision::Admit(_))
     }
 }

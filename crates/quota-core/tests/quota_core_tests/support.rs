@@ -32,7 +32,7 @@ pub fn strategy(kind: &str) -> StrategyKind {
 }
 
 pub fn capabilities(kind: &str) -> Capabilities {
-    capability::effective(&strategy(kind), None).0
+    capability::effective(&strategy(kind), None).capabilities
 }
 
 /// The driver's objects after a successful deletion.

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use holdfast_api::names;
 use holdfast_quota_core::tenancy::Tenants;
 use holdfast_runtime::certs::Certs;
-use holdfast_runtime::write::Writer;
+use holdfast_runtime::write::{WriteError, Writer};
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use kube::api::Patch;
 use kube::runtime::watcher::Event;
@@ -29,18 +29,33 @@ pub const LIMITED_WEBHOOK: &str = "quota.holdfast.backups.cozystack.io";
 /// The webhook for all other namespaces, whose failures are ignored.
 const UNLIMITED_WEBHOOK: &str = "unlimited.quota.holdfast.backups.cozystack.io";
 
+/// Why the configuration could not be updated.
+#[derive(Debug, thiserror::Error)]
+enum SyncError {
+    #[error("ValidatingWebhookConfiguration {0} not found: install the chart with quota.enforcement=true")]
+    NotFound(&'static str),
+    #[error(transparent)]
+    Read(#[from] kube::Error),
+    #[error(transparent)]
+    Patch(#[from] serde_json::Error),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
 /// Keeps the configuration current until `end`.
 pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebhook>, end: CancellationToken) {
     let leadership = &admission.leadership;
     let source = &admission.source;
     let writer = Writer::new(client.clone(), leadership.clone());
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
+
     // A Helm upgrade may clear the bundle and the selectors at any time.
     let only =
         watcher::Config::default().fields(&format!("metadata.name={}", names::QUOTA_WEBHOOK_CONFIGURATION));
     let mut events = watcher(configurations.clone(), only).default_backoff().boxed();
     let mut limits = source.limit_changes();
     let mut role = leadership.changed();
+
     let mut observed: Option<ValidatingWebhookConfiguration> = None;
     // The bundle of the last successful comparison, unless something has changed since.
     let mut published: Option<Arc<str>> = None;
@@ -60,8 +75,11 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
             Ok(()) = role.changed() => published = None,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }
+
         let bundle = certs.bundle().filter(|bundle| published.as_ref() != Some(bundle));
-        if let (Some(bundle), true) = (bundle, leadership.is_leader()) {
+        if let Some(bundle) = bundle
+            && leadership.is_leader()
+        {
             let outcome = sync(
                 &configurations,
                 observed.as_ref(),
@@ -71,7 +89,8 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
             )
             .await;
             published = outcome.is_ok().then_some(bundle);
-            let message = outcome.err().unwrap_or_default();
+
+            let message = outcome.err().map(|error| error.to_string()).unwrap_or_default();
             if !message.is_empty() && message != last_error {
                 tracing::warn!(
                     error = message,
@@ -90,33 +109,27 @@ async fn sync(
     bundle: &[u8],
     source: &dyn QuotaSource,
     writer: &Writer,
-) -> Result<(), String> {
+) -> Result<(), SyncError> {
     let name = names::QUOTA_WEBHOOK_CONFIGURATION;
     let configuration = match observed {
-        Some(observed) => Some(observed.clone()),
+        Some(observed) => observed.clone(),
         None => configurations
             .get_opt(name)
-            .await
-            .map_err(|error| error.to_string())?,
+            .await?
+            .ok_or(SyncError::NotFound(name))?,
     };
-    let configuration = configuration.ok_or_else(|| {
-        format!(
-            "ValidatingWebhookConfiguration {name} not found: install the chart with quota.enforcement=true"
-        )
-    })?;
-    let patch = changes(
-        &configuration,
-        bundle,
-        source.is_synced().then(|| source.tenants()).as_ref(),
-    );
+
+    let tenants = source.is_synced().then(|| source.tenants());
+    let patch = changes(&configuration, bundle, tenants.as_ref());
+
     if patch.is_empty() {
         return Ok(());
     }
-    let patch: json_patch::Patch = serde_json::from_value(patch.into()).map_err(|error| error.to_string())?;
+
+    let patch: json_patch::Patch = serde_json::from_value(patch.into())?;
     writer
         .patch_unversioned(configurations, name, &Patch::Json(patch))
-        .await
-        .map_err(|error| error.to_string())?;
+        .await?;
     tracing::info!("updated the configuration of the quota webhook");
     Ok(())
 }
@@ -140,6 +153,7 @@ fn changes(
         ),
         _ => None,
     };
+
     let mut patch = Vec::new();
     for (index, webhook) in webhooks.iter().enumerate() {
         let mut set = |field: &str, current: Value, value: Value| {
@@ -152,6 +166,7 @@ fn changes(
                 );
             }
         };
+
         let wanted = k8s_openapi::ByteString(bundle.to_vec());
         set(
             "clientConfig/caBundle",
@@ -159,23 +174,33 @@ fn changes(
             json!(wanted),
         );
         if let Some(limited) = &limited {
-            // The API server sets this label to the namespace's name, so a tenant cannot change it.
-            let key = "kubernetes.io/metadata.name";
-            let expression = match (webhook.name == LIMITED_WEBHOOK, limited.is_empty()) {
-                (true, false) => json!({ "key": key, "operator": "In", "values": limited }),
-                (false, false) => json!({ "key": key, "operator": "NotIn", "values": limited }),
-                // `values` must not be empty.
-                (true, true) => json!({ "key": key, "operator": "DoesNotExist" }),
-                (false, true) => json!({ "key": key, "operator": "Exists" }),
-            };
             set(
                 "namespaceSelector",
                 json!(webhook.namespace_selector),
-                json!({ "matchExpressions": [expression] }),
+                namespace_selector(&webhook.name, limited),
             );
         }
     }
+
     patch
+}
+
+/// Selects the `limited` namespaces for [`LIMITED_WEBHOOK`], and all other namespaces for the other webhook.
+fn namespace_selector(webhook: &str, limited: &[&String]) -> Value {
+    // The API server sets this label to the namespace's name, so a tenant cannot change it.
+    let key = "kubernetes.io/metadata.name";
+    let selects_limited = webhook == LIMITED_WEBHOOK;
+
+    let expression = if limited.is_empty() {
+        // `values` must not be empty.
+        let operator = if selects_limited { "DoesNotExist" } else { "Exists" };
+        json!({ "key": key, "operator": operator })
+    } else {
+        let operator = if selects_limited { "In" } else { "NotIn" };
+        json!({ "key": key, "operator": operator, "values": limited })
+    };
+
+    json!({ "matchExpressions": [expression] })
 }
 
 #[cfg(test)]

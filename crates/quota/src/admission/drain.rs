@@ -7,10 +7,14 @@ use super::AdmissionWebhook;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+/// How often draining checks the remaining reservations.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 impl AdmissionWebhook {
     /// Stops admitting and waits up to `timeout`. Returns whether all admitted jobs were recorded.
     pub async fn close(&self, timeout: Duration) -> bool {
         self.closed.store(true, Ordering::Release);
+
         let started = Instant::now();
         loop {
             let remaining = self.release_recorded();
@@ -25,7 +29,8 @@ impl AdmissionWebhook {
                 );
                 return false;
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -37,7 +42,8 @@ impl AdmissionWebhook {
             .map(|reservation| reservation.uid.clone())
             .collect();
         self.release_if_recorded(&mut reservations, all);
-        self.count.reserved(reservations.len());
+
+        self.metrics.reserved(reservations.len());
         reservations.len()
     }
 }

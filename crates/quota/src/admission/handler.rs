@@ -47,6 +47,7 @@ pub(super) async fn handle(
             );
         }
     };
+
     if !admission.is_open() {
         return http_error(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -54,19 +55,23 @@ pub(super) async fn handle(
              few seconds",
         );
     }
+
     let Some((job, quota_request)) = quota_request(&request) else {
         admission
-            .count
+            .metrics
             .record_decision("NotSubjectToQuota", started.elapsed());
         return Json(AdmissionResponse::from(&request).into_review()).into_response();
     };
     let decision = match admission.admit(quota_request.clone(), &request.name).await {
         Ok(decision) => decision,
         Err(error) => {
-            admission.count.record_decision("LookupFailed", started.elapsed());
+            admission
+                .metrics
+                .record_decision("LookupFailed", started.elapsed());
             return http_error(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
         }
     };
+
     // Discard the decision if the Lease expired meanwhile: a new leader may have granted the same quota.
     if !admission.is_open() {
         return http_error(
@@ -75,13 +80,23 @@ pub(super) async fn handle(
              try again in a few seconds",
         );
     }
+
     admission
-        .count
+        .metrics
         .record_decision(decision.reason(), started.elapsed());
-    if let (Decision::Reject { reason, message, .. }, false) = (&decision, quota_request.dry_run) {
+    report(&admission, job, &request.name, &quota_request, &decision);
+
+    Json(response(&request, &decision).into_review()).into_response()
+}
+
+/// Logs a rejection, and passes the decision on to the job's Plan. A dry run is not reported.
+fn report(admission: &AdmissionWebhook, job: &BackupJob, name: &str, request: &Request, decision: &Decision) {
+    if let Decision::Reject { reason, message, .. } = decision
+        && !request.dry_run
+    {
         tracing::info!(
-            namespace = quota_request.namespace,
-            job = request.name,
+            namespace = request.namespace,
+            job = name,
             cause = ?reason,
             message,
             "quota webhook rejected a BackupJob"
@@ -89,21 +104,19 @@ pub(super) async fn handle(
         if let Some(plan) = &job.spec.plan_ref {
             admission.plans.report(RejectedJob {
                 plan: plan.name.clone(),
-                job: request.name.clone(),
+                job: name.to_owned(),
                 reason: reason.reason(),
                 message: message.clone(),
-                request: quota_request.clone(),
+                request: request.clone(),
             });
         }
     }
-    if decision.reserves(&quota_request)
+
+    if decision.reserves(request)
         && let Some(plan) = &job.spec.plan_ref
     {
-        admission
-            .plans
-            .admitted(&quota_request.namespace, &plan.name, &request.name);
+        admission.plans.admitted(&request.namespace, &plan.name, name);
     }
-    Json(response(&request, &decision).into_review()).into_response()
 }
 
 /// Extracts the quota request; `None` if the operation does not start a backup.
@@ -120,6 +133,7 @@ fn quota_request(review: &AdmissionRequest<BackupJob>) -> Option<(&BackupJob, Re
             if same || finished {
                 return None;
             }
+
             let started_at = before.status.as_ref().and_then(|status| status.started_at);
             if started_at.is_some() || phase == Some(JobPhase::Running) {
                 Operation::ChangeStartedApplication
@@ -129,6 +143,7 @@ fn quota_request(review: &AdmissionRequest<BackupJob>) -> Option<(&BackupJob, Re
         }
         admission::Operation::Delete | admission::Operation::Connect => return None,
     };
+
     let request = Request {
         // A BackupJob can only name an application of its own namespace.
         namespace: review.namespace.clone()?,
@@ -150,6 +165,7 @@ fn response(request: &AdmissionRequest<BackupJob>, decision: &Decision) -> Admis
         Decision::AlreadyExists => (409, "AlreadyExists", format!("{object} already exists")),
         Decision::Reject { message, .. } => (403, "Forbidden", format!("{object} is forbidden: {message}")),
     };
+
     response.allowed = false;
     response.result = Status::failure(&message, reason).with_code(code);
     response

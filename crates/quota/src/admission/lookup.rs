@@ -25,6 +25,10 @@ pub type LookupFuture<'a> = Pin<Box<dyn Future<Output = Result<bool, LookupError
 /// Looks up BackupJobs by name.
 pub trait JobLookup: Send + Sync + 'static {
     /// Whether a BackupJob of this name exists now.
+    ///
+    /// # Errors
+    ///
+    /// [`LookupError`] if the request fails or times out.
     fn exists<'a>(&'a self, namespace: &'a str, name: &'a str) -> LookupFuture<'a>;
 }
 
@@ -40,6 +44,7 @@ impl JobLookup for KubeJobLookup {
                 name: name.to_owned(),
                 cause,
             };
+
             match tokio::time::timeout(TIMEOUT, jobs.get_metadata_opt(name)).await {
                 Ok(Ok(job)) => Ok(job.is_some()),
                 Ok(Err(failure)) => Err(error(failure.to_string())),

@@ -1,6 +1,6 @@
 //! The validating admission webhook that rejects BackupJobs when a namespace's backup quota is exhausted.
 //!
-//! Only the leader answers. Each request is decided by [`decide`] and its quota reserved under one lock, so
+//! Only the leader answers. Each request is decided by [`decide_all`] and its quota reserved under one lock, so
 //! concurrent requests cannot exceed a limit. The reservation lasts until the job is recorded as an Artifact.
 //! Dry runs reserve nothing. Restores, Backups and deletions are never checked
 //! (`docs/design/quota.md#admission-webhook`).
@@ -19,7 +19,7 @@ mod takeover;
 pub use configuration::{LIMITED_WEBHOOK, publish as configure};
 pub use handler::PATH;
 pub use lookup::{JobLookup, KubeJobLookup, LookupError};
-pub use plans::{PlanNotice, PlanNotifier, RejectedJob, run as notify_plans};
+pub use plans::{PlanNotice, PlanNotifier, PlanRetry, RejectedJob, run as notify_plans};
 pub use takeover::{ListedJob, run as take_over};
 
 use super::DIMENSIONS;
@@ -95,9 +95,9 @@ impl AdmissionMetrics for super::Exporter {
 /// The state of the admission webhook.
 pub struct AdmissionWebhook {
     source: Arc<dyn QuotaSource>,
-    names: Arc<dyn JobLookup>,
+    lookup: Arc<dyn JobLookup>,
     leadership: Leadership,
-    count: Arc<dyn AdmissionMetrics>,
+    metrics: Arc<dyn AdmissionMetrics>,
     plans: PlanNotifier,
     /// Reservation times are measured from `started`.
     reservations: Mutex<Reservations>,
@@ -112,16 +112,16 @@ impl AdmissionWebhook {
     #[must_use]
     pub fn new(
         source: Arc<dyn QuotaSource>,
-        names: Arc<dyn JobLookup>,
+        lookup: Arc<dyn JobLookup>,
         leadership: Leadership,
-        count: Arc<dyn AdmissionMetrics>,
+        metrics: Arc<dyn AdmissionMetrics>,
         plans: PlanNotifier,
     ) -> Arc<Self> {
         Arc::new(Self {
             source,
-            names,
+            lookup,
             leadership,
-            count,
+            metrics,
             plans,
             reservations: Mutex::default(),
             started: Instant::now(),
@@ -136,15 +136,21 @@ impl AdmissionWebhook {
         !self.closed.load(Ordering::Acquire) && self.leadership.is_leader()
     }
 
-    /// Decides a request and reserves quota if it is admitted. Fails without deciding if a required name
-    /// lookup fails.
+    /// Decides a request and reserves quota if it is admitted.
+    ///
+    /// # Errors
+    ///
+    /// [`LookupError`] if the decision depends on whether the name exists, and the lookup fails. Nothing is reserved
+    /// then.
     pub async fn admit(&self, mut request: Request, name: &str) -> Result<Decision, LookupError> {
         if let Some(decision) = self.try_admit_cached(&request, name) {
             return Ok(decision);
         }
-        if request.operation == Operation::Create && self.names.exists(&request.namespace, name).await? {
+
+        if request.operation == Operation::Create && self.lookup.exists(&request.namespace, name).await? {
             request.name_exists = NameExists::Yes;
         }
+
         // Decide again, because usage may have changed during the lookup.
         Ok(self.decide_and_reserve(&request))
     }
@@ -153,6 +159,7 @@ impl AdmissionWebhook {
     fn try_admit_cached(&self, request: &Request, name: &str) -> Option<Decision> {
         let mut reservations = self.reservations();
         self.release_in_namespace(&mut reservations, &request.namespace);
+
         let decision = self.decision(request, &reservations);
         match decision {
             Decision::Admit(_) if !self.source.has_job_named(&request.namespace, name) => {
@@ -166,6 +173,7 @@ impl AdmissionWebhook {
     fn decide_and_reserve(&self, request: &Request) -> Decision {
         let mut reservations = self.reservations();
         self.release_in_namespace(&mut reservations, &request.namespace);
+
         let decision = self.decision(request, &reservations);
         self.reserve(&mut reservations, request, &decision);
         decision
@@ -180,6 +188,7 @@ impl AdmissionWebhook {
         }
     }
 
+    /// Applies [`Self::release_if_recorded`] to every namespace that shares a limit with this one.
     fn release_in_namespace(&self, reservations: &mut Reservations, namespace: &str) {
         let tenants = self.source.tenants();
         let holders = std::iter::once(namespace).chain(tenants.shared_limits(namespace));
@@ -188,6 +197,7 @@ impl AdmissionWebhook {
             .flat_map(|member| reservations.of_namespace(member))
             .map(|reservation| reservation.uid.clone())
             .collect();
+
         self.release_if_recorded(reservations, uids);
     }
 
@@ -204,6 +214,7 @@ impl AdmissionWebhook {
             .chain(shared)
             .map(state)
             .collect();
+
         let decision = decide_all(DIMENSIONS, request, &states);
         floor::apply(decision, request, &states[0].in_flight, || {
             self.source.is_floor_due(request)
@@ -218,7 +229,7 @@ impl AdmissionWebhook {
                 application: request.application.clone(),
                 at: self.now(),
             });
-            self.count.reserved(reservations.len());
+            self.metrics.reserved(reservations.len());
         }
     }
 
@@ -238,6 +249,7 @@ impl AdmissionWebhook {
         let now = self.now();
         let idle_for = self.source.job_watch_idle_for();
         let last_activity = idle_for.map(|idle_for| now.saturating_sub(idle_for));
+
         let mut reservations = self.reservations();
         for old in reservations.expire(now, last_activity) {
             match self.source.job(&old.uid) {
@@ -251,7 +263,8 @@ impl AdmissionWebhook {
                 ),
             }
         }
-        self.count.reserved(reservations.len());
+
+        self.metrics.reserved(reservations.len());
     }
 
     fn now(&self) -> Duration {

@@ -13,7 +13,7 @@ use holdfast_api::backups::Plan;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::admission::Request;
-use holdfast_runtime::events::{Events, Published};
+use holdfast_runtime::events::Events;
 use holdfast_runtime::write::{WriteError, Writer};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -93,33 +93,44 @@ impl PlanNotifier {
     }
 }
 
+/// When a Plan's rejected backup is retried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlanRetry {
+    /// Holdfast annotates the Plan if quota is freed while the Plan controller still retries the tick.
+    WhenQuotaIsFreed,
+    /// Holdfast triggers no retry.
+    OnSchedule,
+}
+
 /// A scheduled run that was rejected.
 struct Tick {
     rejected: RejectedJob,
     /// When the Plan controller stops retrying.
     until: Timestamp,
     reported_at: Timestamp,
+    /// Whether the Plan has been annotated since the last rejection.
     touched: bool,
 }
 
-/// Processes decisions until cancelled. Plans are annotated only if `touch` is set.
+/// Processes decisions until cancelled.
 pub async fn run(
     admission: Arc<AdmissionWebhook>,
     mut notices: mpsc::Receiver<PlanNotice>,
     client: Client,
     events: Events,
-    touch: bool,
+    retry: PlanRetry,
     end: CancellationToken,
 ) {
     let mut tracker = TickTracker {
         ticks: BTreeMap::new(),
         client: client.clone(),
-        writer: Writer::new(client.clone(), admission.leadership.clone()),
+        writer: Writer::new(client, admission.leadership.clone()),
         events,
-        touch,
+        retry,
     };
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             () = end.cancelled() => return,
@@ -128,17 +139,7 @@ pub async fn run(
                 Some(PlanNotice::Admitted { namespace, plan }) => tracker.set_condition(&namespace, &plan, None).await,
                 None => return,
             },
-            _ = poll.tick() => {
-                let now = Timestamp::now();
-                tracker.ticks.retain(|_, tick| now.duration_since(tick.reported_at) < TICK_TTL);
-                if touch && admission.is_open() {
-                    for tick in tracker.ticks.values_mut().filter(|tick| wants_touch(tick, now)) {
-                        if admission.would_admit(&tick.rejected.request) {
-                            tick.touched = touch_plan(&client, &tracker.writer, &tick.rejected, now).await;
-                        }
-                    }
-                }
-            }
+            _ = poll.tick() => tracker.poll(&admission, Timestamp::now()).await,
         }
     }
 }
@@ -153,37 +154,65 @@ struct TickTracker {
     client: Client,
     writer: Writer,
     events: Events,
-    touch: bool,
+    retry: PlanRetry,
 }
 
 impl TickTracker {
+    /// Forgets old ticks, and triggers a retry of those that would be admitted now.
+    async fn poll(&mut self, admission: &AdmissionWebhook, now: Timestamp) {
+        self.ticks
+            .retain(|_, tick| now.duration_since(tick.reported_at) < TICK_TTL);
+        if self.retry == PlanRetry::OnSchedule || !admission.is_open() {
+            return;
+        }
+
+        for tick in self.ticks.values_mut().filter(|tick| wants_touch(tick, now)) {
+            if admission.would_admit(&tick.rejected.request) {
+                tick.touched = touch_plan(&self.client, &self.writer, &tick.rejected, now).await;
+            }
+        }
+    }
+
     async fn on_rejection(&mut self, rejected: RejectedJob, now: Timestamp) {
-        let key = (rejected.request.namespace.clone(), rejected.job.clone());
+        let namespace = &rejected.request.namespace;
+        let key = (namespace.clone(), rejected.job.clone());
+
         if let Some(tick) = self.ticks.get_mut(&key) {
             // Another job may have used the freed quota, so allow another retry.
             tick.touched = false;
-            if std::mem::replace(&mut tick.rejected, rejected.clone()).reason != rejected.reason {
-                self.set_condition(&key.0, &rejected.plan, Some(&rejected)).await;
+            let previous = std::mem::replace(&mut tick.rejected, rejected.clone());
+            if previous.reason != rejected.reason {
+                self.set_condition(namespace, &rejected.plan, Some(&rejected))
+                    .await;
             }
             return;
         }
+
         let Some(at) = scheduled_time(&rejected.plan, &rejected.job).filter(|at| is_recent(*at, now)) else {
             return;
         };
-        let until = at.checked_add(RETRY_WINDOW).unwrap_or(at);
-        let of_namespace = self.ticks.keys().filter(|(namespace, _)| *namespace == key.0);
+        let of_namespace = self.ticks.keys().filter(|(other, _)| other == namespace);
         if of_namespace.count() >= MAX_TICKS_PER_NAMESPACE {
             tracing::debug!(
-                namespace = key.0,
-                job = key.1,
+                namespace,
+                job = rejected.job,
                 "skipping the Plan event: too many rejected BackupJobs in this namespace"
             );
             return;
         }
-        if !report(&self.client, &self.events, &rejected, self.touch && now < until).await {
+
+        let until = at.checked_add(RETRY_WINDOW).unwrap_or(at);
+        let retry = if now < until {
+            self.retry
+        } else {
+            PlanRetry::OnSchedule
+        };
+        if !report(&self.client, &self.events, &rejected, retry).await {
             return;
         }
-        self.set_condition(&key.0, &rejected.plan, Some(&rejected)).await;
+        self.set_condition(namespace, &rejected.plan, Some(&rejected))
+            .await;
+
         let tick = Tick {
             rejected,
             until,
@@ -195,46 +224,54 @@ impl TickTracker {
 
     /// Sets or removes the condition `BackupRejected`. Cozystack's controller keeps conditions of other types.
     async fn set_condition(&self, namespace: &str, name: &str, rejected: Option<&RejectedJob>) {
-        let plans: Api<Plan> = Api::namespaced(self.client.clone(), namespace);
-        let attempt = || async {
-            let Some(plan) = holdfast_runtime::read::find(&plans, name)
-                .await
-                .map_err(WriteError::Api)?
-            else {
-                return Ok(());
-            };
-            let version = plan.resource_version().unwrap_or_default();
-            let kind = conditions::BACKUP_REJECTED;
-            let mut all = plan.status.unwrap_or_default().conditions;
-            let changed = match rejected {
-                Some(rejected) => {
-                    let message = note(&rejected.job, &rejected.message, false);
-                    conditions::set(
-                        &mut all,
-                        kind,
-                        true,
-                        rejected.reason,
-                        &message,
-                        plan.metadata.generation,
-                        Timestamp::now(),
-                    )
-                }
-                None => conditions::clear(&mut all, kind),
-            };
-            if changed {
-                self.writer
-                    .patch_status(&plans, name, &version, json!({ "conditions": all }))
-                    .await?;
-            }
-            Ok(())
-        };
-        let result = match attempt().await {
-            Err(WriteError::Conflict) => attempt().await,
+        let result = match self.write_condition(namespace, name, rejected).await {
+            Err(WriteError::Conflict) => self.write_condition(namespace, name, rejected).await,
             result => result,
         };
         if let Err(error) = result {
             tracing::warn!(%error, namespace, plan = name, "cannot update the BackupRejected condition of the Plan");
         }
+    }
+
+    async fn write_condition(
+        &self,
+        namespace: &str,
+        name: &str,
+        rejected: Option<&RejectedJob>,
+    ) -> Result<(), WriteError> {
+        let plans: Api<Plan> = Api::namespaced(self.client.clone(), namespace);
+        let Some(plan) = holdfast_runtime::read::find(&plans, name)
+            .await
+            .map_err(WriteError::Api)?
+        else {
+            return Ok(());
+        };
+
+        let version = plan.resource_version().unwrap_or_default();
+        let kind = conditions::BACKUP_REJECTED;
+        let mut all = plan.status.unwrap_or_default().conditions;
+        let changed = match rejected {
+            Some(rejected) => {
+                let message = note(&rejected.job, &rejected.message, PlanRetry::OnSchedule);
+                conditions::set(
+                    &mut all,
+                    kind,
+                    true,
+                    rejected.reason,
+                    &message,
+                    plan.metadata.generation,
+                    Timestamp::now(),
+                )
+            }
+            None => conditions::clear(&mut all, kind),
+        };
+
+        if changed {
+            self.writer
+                .patch_status(&plans, name, &version, json!({ "conditions": all }))
+                .await?;
+        }
+        Ok(())
     }
 }
 
@@ -250,6 +287,7 @@ fn scheduled_time(plan: &str, job: &str) -> Option<Timestamp> {
     if !minutes.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }
+
     let minutes: i64 = minutes.parse().ok()?;
     Timestamp::from_second(minutes.checked_mul(60)?).ok()
 }
@@ -261,8 +299,8 @@ fn event_name(plan: &str, uid: &str, job: &str) -> String {
     format!("{}.{tag}", plan.trim_end_matches(['-', '.']))
 }
 
-/// Emits the event and returns whether the Plan was found. `touched` selects the retry hint.
-async fn report(client: &Client, events: &Events, rejected: &RejectedJob, touched: bool) -> bool {
+/// Emits the event and returns whether the Plan was found.
+async fn report(client: &Client, events: &Events, rejected: &RejectedJob, retry: PlanRetry) -> bool {
     let namespace = &rejected.request.namespace;
     let plans: Api<Plan> = Api::namespaced(client.clone(), namespace);
     let plan = match holdfast_runtime::read::find(&plans, &rejected.plan).await {
@@ -273,8 +311,9 @@ async fn report(client: &Client, events: &Events, rejected: &RejectedJob, touche
             return false;
         }
     };
+
     let regarding = ObjectReference {
-        api_version: Some(format!("{}/v1alpha1", names::BACKUPS_GROUP)),
+        api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
         kind: Some("Plan".to_owned()),
         name: Some(plan.name_any()),
         namespace: Some(namespace.clone()),
@@ -282,24 +321,24 @@ async fn report(client: &Client, events: &Events, rejected: &RejectedJob, touche
         resource_version: plan.resource_version(),
         field_path: None,
     };
+
     let name = event_name(&rejected.plan, &plan.uid().unwrap_or_default(), &rejected.job);
-    let note = note(&rejected.job, &rejected.message, touched);
-    match events
+    let note = note(&rejected.job, &rejected.message, retry);
+    events
         .publish_once(&name, &regarding, rejected.reason, &note, "CreateBackupJob")
-        .await
-    {
-        Published::Yes | Published::NamespaceTerminating | Published::No => {}
-    }
+        .await;
+
     true
 }
 
 /// The event message. Mentions an early retry only if one will be triggered.
-fn note(job: &str, message: &str, touched: bool) -> String {
-    let retry_hint = if touched {
-        "The backup is retried at the next scheduled time, or sooner if quota is freed within a few \
-         minutes"
-    } else {
-        "The backup is retried at the next scheduled time"
+fn note(job: &str, message: &str, retry: PlanRetry) -> String {
+    let retry_hint = match retry {
+        PlanRetry::WhenQuotaIsFreed => {
+            "The backup is retried at the next scheduled time, or sooner if quota is freed within a few \
+             minutes"
+        }
+        PlanRetry::OnSchedule => "The backup is retried at the next scheduled time",
     };
     format!("the scheduled backup {job} was rejected: {message}. {retry_hint}")
 }
@@ -311,6 +350,7 @@ async fn touch_plan(client: &Client, writer: &Writer, rejected: &RejectedJob, no
     let touched = writer
         .patch_unversioned(&plans, &rejected.plan, &Patch::Merge(patch))
         .await;
+
     match touched {
         Ok(_) => {
             tracing::info!(

@@ -35,20 +35,22 @@ impl QuotaContext {
             ledger_state: self.ledger_state(namespace, tenants.charged(ledger, namespace)),
             in_flight: Vec::new(),
         };
+
         for member in std::iter::once(namespace).chain(tenants.members(namespace)) {
             state.in_flight.extend(in_flight(ledger, reservations, member));
             if let Some(pending) = snapshots.get(member) {
                 state.in_flight.extend(pending.runs.in_flight(ledger, member));
             }
+
+            // The shared usage is unknown if that of any member is.
             if member != namespace {
-                match self.ledger_state(member, Usage::default()) {
-                    LedgerState::Current(_) => {}
-                    unknown @ (LedgerState::LedgerNotSynced
-                    | LedgerState::Stale
-                    | LedgerState::LeaderChanged) => state.ledger_state = unknown,
+                let of_member = self.ledger_state(member, Usage::default());
+                if !matches!(of_member, LedgerState::Current(_)) {
+                    state.ledger_state = of_member;
                 }
             }
         }
+
         state
     }
 }
@@ -76,6 +78,7 @@ impl QuotaSource for QuotaContext {
         let Some(strategy) = self.cache.strategy_of(&request.class, &request.application) else {
             return false;
         };
+
         self.ledger.read(|ledger| {
             floor::is_due(
                 ledger,
@@ -99,10 +102,13 @@ impl QuotaSource for QuotaContext {
         let seen = self.cache.has_job(uid);
         let recorded = self.ledger.read(|ledger| ledger.get(uid).is_some());
         let pending = !self.backlog.has_resynced() || self.backlog.contains(&Item::Job(uid.into()));
-        match (recorded, seen, pending) {
-            (true, _, _) | (false, true, false) => JobSeen::Recorded,
-            (false, true, true) => JobSeen::Seen,
-            (false, false, _) => JobSeen::Unseen,
+
+        if recorded || (seen && !pending) {
+            JobSeen::Recorded
+        } else if seen {
+            JobSeen::Seen
+        } else {
+            JobSeen::Unseen
         }
     }
 }

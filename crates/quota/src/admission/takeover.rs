@@ -43,12 +43,8 @@ impl AdmissionWebhook {
         let now = self.now();
         let mut reservations = self.reservations();
         for job in listed {
-            let count = match self.source.job(&job.uid) {
-                JobSeen::Recorded => false,
-                // Include finished jobs: their Backup may not be recorded yet.
-                JobSeen::Seen | JobSeen::Unseen => true,
-            };
-            if count {
+            // Include finished jobs: their Backup may not be recorded yet.
+            if self.source.job(&job.uid) != JobSeen::Recorded {
                 reservations.reserve(Reservation {
                     uid: job.uid,
                     namespace: job.namespace,
@@ -57,7 +53,8 @@ impl AdmissionWebhook {
                 });
             }
         }
-        self.count.reserved(reservations.len());
+
+        self.metrics.reserved(reservations.len());
         drop(reservations);
         self.taken_over.store(term, Ordering::Release);
     }
@@ -73,6 +70,7 @@ fn state_in_term(term: Option<Term>, listed: u64, now: Instant, ledger_state: Le
             Takeover::Unannounced => now.saturating_duration_since(term.since) < TAKEOVER_DELAY,
         },
     };
+
     match ledger_state {
         LedgerState::Current(_) | LedgerState::Stale if taking_over => LedgerState::LeaderChanged,
         LedgerState::Current(_)
@@ -86,6 +84,7 @@ fn state_in_term(term: Option<Term>, listed: u64, now: Instant, ledger_state: Le
 pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: CancellationToken) {
     let mut role = admission.leadership.changed();
     let mut cleanup = tokio::time::interval(Duration::from_secs(1));
+
     loop {
         tokio::select! {
             () = end.cancelled() => return,
@@ -95,12 +94,14 @@ pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: Cancella
                 admission.expire();
             }
         }
+
         let Role::Leader { term } = *role.borrow() else {
             continue;
         };
         if admission.taken_over.load(Ordering::Acquire) == term {
             continue;
         }
+
         match list(&client).await {
             Ok(listed) => {
                 tracing::info!(
@@ -113,8 +114,11 @@ pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: Cancella
             // The BackupJob CRD is not installed.
             Err(kube::Error::Api(status)) if status.code == 404 => admission.taken_over(term, []),
             Err(error) => {
-                tracing::warn!(%error, "cannot list BackupJobs; namespaces with a backup limit reject new BackupJobs until a \
-                 retry succeeds");
+                tracing::warn!(
+                    %error,
+                    "cannot list BackupJobs; namespaces with a backup limit reject new BackupJobs until a \
+                     retry succeeds"
+                );
                 tokio::select! {
                     () = end.cancelled() => return,
                     () = tokio::time::sleep(RETRY_INTERVAL) => {}
@@ -128,6 +132,7 @@ async fn list(client: &Client) -> kube::Result<Vec<ListedJob>> {
     let jobs: Api<holdfast_api::decode::Decoded<BackupJob>> = Api::all(client.clone());
     let mut params = ListParams::default().limit(PAGE_SIZE);
     let mut all = Vec::new();
+
     loop {
         let page = jobs.list(&params).await?;
         all.extend(page.items.into_iter().filter_map(|job| listed(job.0.ok()?)));

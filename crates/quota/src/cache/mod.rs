@@ -14,7 +14,7 @@ pub mod wire;
 use holdfast_quota_core::driver::{self, DriverFacts};
 use holdfast_quota_core::runs::JobStart;
 use holdfast_quota_core::tenancy::Tenants;
-use holdfast_quota_core::{Application, Capabilities, Location, capability};
+use holdfast_quota_core::{Application, Location, capability};
 use parking_lot::{RwLock, RwLockReadGuard};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
@@ -54,13 +54,12 @@ impl Cache {
         let complete = state.is_complete();
         let version = state.limits_version;
         drop(state);
+
         self.limits_version
             .send_if_modified(|known| std::mem::replace(known, version) != version);
-        self.complete.send_if_modified(|known| {
-            let changed = *known != complete;
-            *known = complete;
-            changed
-        });
+        self.complete
+            .send_if_modified(|known| std::mem::replace(known, complete) != complete);
+
         dirty
     }
 
@@ -168,7 +167,7 @@ impl Cache {
 
     /// A strategy's effective capabilities, and the error if its annotation is invalid.
     #[must_use]
-    pub fn effective(&self, strategy: &StrategyRef) -> (Capabilities, Option<String>) {
+    pub fn effective(&self, strategy: &StrategyRef) -> capability::Effective {
         let state = self.read();
         let view = state.strategies.get(strategy);
         let declared = view.and_then(|view| view.capabilities.as_deref());
@@ -186,9 +185,10 @@ impl Cache {
                 .filter(|view| view.capabilities.is_some());
             annotated.map(|view| view.strategy.clone()).collect()
         };
+
         declared
             .into_iter()
-            .filter(|strategy| self.effective(strategy).1.is_some())
+            .filter(|strategy| self.effective(strategy).error.is_some())
             .collect()
     }
 

@@ -1,7 +1,7 @@
 //! The maps and indexes inside the quota watch cache, and how each watch event updates them.
 
 use super::views::{
-    BackupView, ClassView, DriverView, JobView, NamespaceView, QuotaView, RequestView, StrategyRef,
+    BackupView, ClassView, DriverView, JobName, JobView, NamespaceView, QuotaView, RequestView, StrategyRef,
     StrategyView, UploadView,
 };
 use crate::DIMENSIONS;
@@ -126,8 +126,8 @@ pub enum Dirty {
     Quotas(String),
     /// The records at this location.
     Location(Location),
-    /// The runs of this BackupJob, by namespace and name.
-    Run(String, String),
+    /// The runs of this BackupJob.
+    Run(JobName),
     /// A strategy's capabilities annotation.
     Strategy(StrategyRef),
 }
@@ -136,15 +136,28 @@ pub enum Dirty {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Key {
     Uid(Arc<str>),
+    /// Namespace, which is empty for a cluster-scoped object, and name.
     Named(String, String),
     Strategy(StrategyRef),
+}
+
+impl Key {
+    fn namespaced(namespace: &str, name: &str) -> Self {
+        Self::Named(namespace.to_owned(), name.to_owned())
+    }
+
+    fn cluster_scoped(name: &str) -> Self {
+        Self::namespaced("", name)
+    }
 }
 
 #[derive(Default)]
 pub(super) struct State {
     sync_states: HashMap<Kind, SyncState>,
     strategy_kinds: BTreeSet<StrategyKind>,
+    /// Whether CRD discovery has finished once.
     installed_known: bool,
+    /// The objects that each running relist has delivered so far.
     listing: HashMap<Kind, HashSet<Key>>,
     pub(super) backups: HashMap<Arc<str>, Arc<BackupView>>,
     pub(super) jobs: HashMap<Arc<str>, Arc<JobView>>,
@@ -169,7 +182,8 @@ pub(super) struct State {
     requests: HashMap<Location, Request>,
     /// The driver objects that were observed and then deleted.
     gone: HashSet<Location>,
-    runs: HashMap<(String, String), BTreeMap<String, RunState>>,
+    /// The state of each driver object of a BackupJob, by the object's UID.
+    runs: HashMap<JobName, BTreeMap<String, RunState>>,
     interner: Interner,
 }
 
@@ -192,27 +206,32 @@ fn intern<T: ?Sized + Eq + Hash>(all: &mut HashSet<Arc<T>>, value: &Arc<T>) -> A
 }
 
 impl Interner {
+    /// No value is dropped below this entry count.
+    const MIN_SWEEP_SIZE: usize = 1_024;
+
+    fn len(&self) -> usize {
+        self.texts.len() + self.applications.len() + self.strategies.len()
+    }
+
     fn sweep(&mut self) {
-        let all = self.texts.len() + self.applications.len() + self.strategies.len();
-        if all < self.sweep_at.max(1_024) {
+        if self.len() < self.sweep_at.max(Self::MIN_SWEEP_SIZE) {
             return;
         }
+
         self.texts.retain(|text| Arc::strong_count(text) > 1);
         self.applications.retain(|value| Arc::strong_count(value) > 1);
         self.strategies.retain(|value| Arc::strong_count(value) > 1);
-        self.sweep_at = 2 * (self.texts.len() + self.applications.len() + self.strategies.len());
+        self.sweep_at = 2 * self.len();
     }
 }
 
-/// The location of a driver object, in the form that artifact identities use.
-fn location(scheme: &str, authority: &str, key: &str) -> Location {
+/// The location of a Velero Backup, in the form that artifact identities use.
+fn velero_location(namespace: &str, name: &str) -> Location {
     Location {
-        base_uri: format!("{scheme}://{authority}"),
-        key: key.to_owned(),
+        base_uri: format!("velero://{namespace}"),
+        key: name.to_owned(),
     }
 }
-
-const VELERO: &str = "velero";
 
 impl State {
     pub(super) fn sync_state(&self, kind: &Kind) -> SyncState {
@@ -245,6 +264,7 @@ impl State {
         if !self.installed_known {
             all.push("CustomResourceDefinition".to_owned());
         }
+
         all
     }
 
@@ -254,6 +274,7 @@ impl State {
 
     pub(super) fn apply(&mut self, change: Change) -> BTreeSet<Dirty> {
         let mut dirty = BTreeSet::new();
+
         match change {
             Change::Set(observed) => {
                 let (kind, key) = key_of(&observed);
@@ -289,17 +310,22 @@ impl State {
                         self.gone(&kind, &key, &mut dirty);
                     }
                 }
-                self.limits_version += u64::from(matches!(kind, Kind::Quota | Kind::Namespace));
+
+                if matches!(kind, Kind::Quota | Kind::Namespace) {
+                    self.limits_version += 1;
+                }
                 self.sync_states.insert(kind, SyncState::Synced);
             }
             Change::Installed(installed) => self.installed(installed, &mut dirty),
         }
+
         dirty
     }
 
     /// Updates sync states after CRD discovery. Removing a CRD is not evidence that data was deleted.
     fn installed(&mut self, installed: Installed, dirty: &mut BTreeSet<Dirty>) {
         self.installed_known = true;
+
         let gone: Vec<StrategyKind> = self
             .strategy_kinds
             .difference(&installed.strategies)
@@ -310,19 +336,19 @@ impl State {
             self.strategies.retain(|strategy, _| strategy.kind != kind);
         }
         self.strategy_kinds = installed.strategies;
+
         for kind in Kind::FIXED {
             let always = matches!(kind, Kind::Quota | Kind::Namespace);
             let is_installed = always || installed.kinds.contains(&kind);
             let sync_state = self.sync_states.entry(kind.clone()).or_default();
-            match (is_installed, *sync_state) {
-                (true, SyncState::Unknown | SyncState::Absent) => *sync_state = SyncState::Listing,
-                (true, SyncState::Listing | SyncState::Synced) => {}
-                (false, SyncState::Absent) => {}
-                (false, SyncState::Unknown | SyncState::Listing | SyncState::Synced) => {
-                    *sync_state = SyncState::Absent;
-                    self.listing.remove(&kind);
-                    self.forget(&kind, dirty);
+            if is_installed {
+                if matches!(sync_state, SyncState::Unknown | SyncState::Absent) {
+                    *sync_state = SyncState::Listing;
                 }
+            } else if *sync_state != SyncState::Absent {
+                *sync_state = SyncState::Absent;
+                self.listing.remove(&kind);
+                self.forget(&kind, dirty);
             }
         }
     }
@@ -352,6 +378,7 @@ impl State {
         }
     }
 
+    /// The keys of the cached objects of a kind.
     fn known(&self, kind: &Kind) -> Vec<Key> {
         let uids = |readable: Vec<&Arc<str>>| -> Vec<Key> {
             let unreadable = self.unreadable.get(kind).into_iter().flatten();
@@ -362,19 +389,26 @@ impl State {
                 .map(Key::Uid)
                 .collect()
         };
+
         match kind {
             Kind::Backup => uids(self.backups.keys().collect()),
             Kind::Job => uids(self.jobs.keys().collect()),
-            Kind::Quota => {
-                let keys_in = |(namespace, all): (&String, &BTreeMap<String, _>)| -> Vec<Key> {
-                    all.keys()
-                        .map(|name| Key::Named(namespace.clone(), name.clone()))
-                        .collect()
-                };
-                self.quotas.iter().flat_map(keys_in).collect()
-            }
-            Kind::Namespace => named(self.namespaces.keys()),
-            Kind::Class => named(self.classes.keys()),
+            Kind::Quota => self
+                .quotas
+                .values()
+                .flat_map(BTreeMap::values)
+                .map(|view| Key::namespaced(&view.namespace, &view.quota.name))
+                .collect(),
+            Kind::Namespace => self
+                .namespaces
+                .keys()
+                .map(|name| Key::cluster_scoped(name))
+                .collect(),
+            Kind::Class => self
+                .classes
+                .keys()
+                .map(|name| Key::cluster_scoped(name))
+                .collect(),
             Kind::Strategy(kind) => {
                 let of_kind = self.strategies.keys().filter(|strategy| strategy.kind == *kind);
                 of_kind.cloned().map(Key::Strategy).collect()
@@ -391,50 +425,12 @@ impl State {
         match observed {
             Observed::Backup(view) => self.set_backup(*view, dirty),
             Observed::Job(view) => self.set_job(*view, dirty),
-            Observed::Class(view) => {
-                let name = view.name.clone();
-                if self.classes.insert(name.clone(), *view.clone()).as_ref() != Some(&view) {
-                    self.class_changed(&name, dirty);
-                }
-            }
-            Observed::Strategy(view) => {
-                let strategy = view.strategy.clone();
-                let before = self.strategies.insert(strategy.clone(), *view.clone());
-                if before.and_then(|before| before.capabilities) != view.capabilities {
-                    dirty.insert(Dirty::Strategy(strategy));
-                }
-            }
-            Observed::Namespace(view) => {
-                let name = view.name.clone();
-                if !self.namespaces.contains_key(&name) {
-                    Arc::make_mut(&mut self.tenants.live).insert(name.clone());
-                    self.limits_version += u64::from(self.tenants.is_limited(&name));
-                }
-                if self.namespaces.insert(name.clone(), *view.clone()).as_ref() != Some(&view) {
-                    dirty.insert(Dirty::Namespace(name));
-                }
-            }
+            Observed::Class(view) => self.set_class(*view, dirty),
+            Observed::Strategy(view) => self.set_strategy(*view, dirty),
+            Observed::Namespace(view) => self.set_namespace(*view, dirty),
             Observed::Quota(view) => self.set_quota(*view, dirty),
-            Observed::VeleroBackup(view) => {
-                let at = location(VELERO, &view.namespace, &view.name);
-                self.velero_backups.insert(key, *view.clone());
-                if self.gone.remove(&at) {
-                    // The object was recreated, so earlier deletion requests do not apply.
-                    self.requests.remove(&at);
-                }
-                self.run_changed(&view, Some(view.phase), dirty);
-                dirty.insert(Dirty::Location(at));
-            }
-            Observed::VeleroRequest(view) => {
-                let at = location(VELERO, &view.namespace, &view.backup);
-                let known = self.requests.entry(at.clone()).or_default();
-                let now = known.with(view.processed);
-                if *known != now {
-                    *known = now;
-                    dirty.insert(Dirty::Location(at));
-                }
-                self.velero_requests.insert(key, *view);
-            }
+            Observed::VeleroBackup(view) => self.set_velero_backup(key, *view, dirty),
+            Observed::VeleroRequest(view) => self.set_velero_request(key, *view, dirty),
             Observed::VeleroUpload(view) => self.set_upload(key, *view, dirty),
             Observed::CnpgBackup(view) => {
                 self.run_changed(&view, Some(view.phase), dirty);
@@ -451,11 +447,13 @@ impl State {
         view.namespace = intern(&mut self.interner.texts, &view.namespace);
         view.application = intern(&mut self.interner.applications, &view.application);
         view.strategy = intern(&mut self.interner.strategies, &view.strategy);
-        self.readable(&Kind::Backup, &view.uid);
+
+        self.mark_readable(&Kind::Backup, &view.uid);
         let uid = Arc::clone(&view.uid);
         if self.backups.get(&uid).is_some_and(|known| **known == view) {
             return;
         }
+
         self.backups.insert(Arc::clone(&uid), Arc::new(view));
         dirty.insert(Dirty::Backup(uid));
     }
@@ -465,20 +463,75 @@ impl State {
         view.namespace = intern(&mut self.interner.texts, &view.namespace);
         view.class = intern(&mut self.interner.texts, &view.class);
         view.application = intern(&mut self.interner.applications, &view.application);
-        self.readable(&Kind::Job, &view.uid);
+
+        self.mark_readable(&Kind::Job, &view.uid);
         let uid = Arc::clone(&view.uid);
         if self.jobs.get(&uid).is_some_and(|known| **known == view) {
             return;
         }
+
         self.job_names
             .insert((Arc::clone(&view.namespace), view.name.clone()));
         self.jobs.insert(Arc::clone(&uid), Arc::new(view));
         dirty.insert(Dirty::Job(uid));
     }
 
+    fn set_class(&mut self, view: ClassView, dirty: &mut BTreeSet<Dirty>) {
+        if self.classes.get(&view.name) != Some(&view) {
+            self.class_changed(&view.name, dirty);
+        }
+        self.classes.insert(view.name.clone(), view);
+    }
+
+    fn set_strategy(&mut self, view: StrategyView, dirty: &mut BTreeSet<Dirty>) {
+        let before = self.strategies.insert(view.strategy.clone(), view.clone());
+        if before.and_then(|before| before.capabilities) != view.capabilities {
+            dirty.insert(Dirty::Strategy(view.strategy));
+        }
+    }
+
+    fn set_namespace(&mut self, view: NamespaceView, dirty: &mut BTreeSet<Dirty>) {
+        let before = self.namespaces.insert(view.name.clone(), view.clone());
+        if before.is_none() {
+            Arc::make_mut(&mut self.tenants.live).insert(view.name.clone());
+            if self.tenants.is_limited(&view.name) {
+                self.limits_version += 1;
+            }
+        }
+
+        if before.as_ref() != Some(&view) {
+            dirty.insert(Dirty::Namespace(view.name));
+        }
+    }
+
+    fn set_velero_backup(&mut self, key: Key, view: DriverView, dirty: &mut BTreeSet<Dirty>) {
+        let at = velero_location(&view.namespace, &view.name);
+        if self.gone.remove(&at) {
+            // The object was recreated, so earlier deletion requests do not apply.
+            self.requests.remove(&at);
+        }
+
+        self.run_changed(&view, Some(view.phase), dirty);
+        self.velero_backups.insert(key, view);
+        dirty.insert(Dirty::Location(at));
+    }
+
+    fn set_velero_request(&mut self, key: Key, view: RequestView, dirty: &mut BTreeSet<Dirty>) {
+        let at = velero_location(&view.namespace, &view.backup);
+        let known = self.requests.entry(at.clone()).or_default();
+        let merged = known.with(view.processed);
+        if *known != merged {
+            *known = merged;
+            dirty.insert(Dirty::Location(at));
+        }
+
+        self.velero_requests.insert(key, view);
+    }
+
     fn set_upload(&mut self, key: Key, view: UploadView, dirty: &mut BTreeSet<Dirty>) {
         self.drop_upload(&key);
-        let at = location(VELERO, &view.namespace, &view.backup);
+
+        let at = velero_location(&view.namespace, &view.backup);
         *self.uploaded.entry(at.clone()).or_default() += i128::from(view.bytes);
         self.velero_uploads.insert(key, view);
         dirty.insert(Dirty::Location(at));
@@ -488,7 +541,8 @@ impl State {
         let Some(view) = self.velero_uploads.remove(key) else {
             return;
         };
-        let at = location(VELERO, &view.namespace, &view.backup);
+
+        let at = velero_location(&view.namespace, &view.backup);
         let rest = self.uploaded.remove(&at).unwrap_or_default() - i128::from(view.bytes);
         if rest > 0 {
             self.uploaded.insert(at, rest);
@@ -504,33 +558,27 @@ impl State {
     fn set_quota(&mut self, view: QuotaView, dirty: &mut BTreeSet<Dirty>) {
         let namespace = view.namespace.clone();
         let name = view.quota.name.clone();
+
         // The response to a status write may be newer than pending watch events.
-        let newer = |known: &QuotaView| {
-            known.uid == view.uid && is_older(&view.resource_version, &known.resource_version)
-        };
-        if self
-            .quotas
-            .get(&namespace)
-            .and_then(|all| all.get(&name))
-            .is_some_and(|known| newer(known))
+        if let Some(known) = self.quotas.get(&namespace).and_then(|all| all.get(&name))
+            && known.uid == view.uid
+            && is_older(&view.resource_version, &known.resource_version)
         {
             return;
         }
+
         let quota = &view.quota;
         if quota.hard.is_empty() && quota.used.is_empty() && quota.breakdown.is_none() {
             self.drop_quota(&namespace, &name, dirty);
             return;
         }
+
         let of_namespace = self.quotas.entry(namespace.clone()).or_default();
-        let same = of_namespace.get(&name).is_some_and(|known| {
-            let version = known.resource_version.clone();
-            **known
-                == QuotaView {
-                    resource_version: version,
-                    ..view.clone()
-                }
-        });
+        let same = of_namespace
+            .get(&name)
+            .is_some_and(|known| known.uid == view.uid && known.quota == view.quota);
         of_namespace.insert(name, Arc::new(view));
+
         self.update_limits(&namespace, dirty);
         if !same {
             dirty.insert(Dirty::Quotas(namespace));
@@ -547,6 +595,7 @@ impl State {
         if of_namespace.is_empty() {
             self.quotas.remove(namespace);
         }
+
         self.update_limits(namespace, dirty);
     }
 
@@ -561,23 +610,26 @@ impl State {
         if self.tenants.limits.get(namespace) == limited.as_ref() {
             return;
         }
+
         self.limits_version += 1;
         let limits = Arc::make_mut(&mut self.tenants.limits);
         match limited {
             Some(limited) => limits.insert(namespace.to_owned(), limited),
             None => limits.remove(namespace),
         };
+
         let above = tenancy::ancestors(namespace).filter(|ancestor| limits.contains_key(*ancestor));
         let below = tenancy::descendants(namespace, &self.tenants.live).map(String::as_str);
         dirty.extend(above.chain(below).map(|name| Dirty::Quotas(name.to_owned())));
     }
 
-    fn readable(&mut self, kind: &Kind, uid: &str) {
+    fn mark_readable(&mut self, kind: &Kind, uid: &str) {
         if let Some(unreadable) = self.unreadable.get_mut(kind) {
             unreadable.remove(uid);
         }
     }
 
+    /// Removes a deleted object.
     fn gone(&mut self, kind: &Kind, key: &Key, dirty: &mut BTreeSet<Dirty>) {
         match (kind, key) {
             (Kind::Backup, Key::Uid(uid)) => {
@@ -602,7 +654,9 @@ impl State {
             (Kind::Namespace, Key::Named(_, name)) => {
                 if self.namespaces.remove(name).is_some() {
                     Arc::make_mut(&mut self.tenants.live).remove(name);
-                    self.limits_version += u64::from(self.tenants.is_limited(name));
+                    if self.tenants.is_limited(name) {
+                        self.limits_version += 1;
+                    }
                     dirty.insert(Dirty::Namespace(name.clone()));
                 }
             }
@@ -618,13 +672,15 @@ impl State {
             }
             (Kind::VeleroBackup, key) => {
                 if let Some(view) = self.velero_backups.remove(key) {
-                    let at = location(VELERO, &view.namespace, &view.name);
+                    let at = velero_location(&view.namespace, &view.name);
                     self.gone.insert(at.clone());
                     self.run_changed(&view, None, dirty);
                     dirty.insert(Dirty::Location(at));
                 }
             }
-            (Kind::VeleroRequest, key) => _ = self.velero_requests.remove(key),
+            (Kind::VeleroRequest, key) => {
+                self.velero_requests.remove(key);
+            }
             (Kind::VeleroUpload, key) => self.drop_upload(key),
             (Kind::CnpgBackup, key) => {
                 if let Some(view) = self.cnpg_backups.remove(key) {
@@ -645,8 +701,10 @@ impl State {
         }
     }
 
+    /// Records the phase of a driver object, which is `None` once the object is gone.
     fn run_changed(&mut self, view: &DriverView, phase: Option<RunState>, dirty: &mut BTreeSet<Dirty>) {
         let Some(job) = &view.job else { return };
+
         let known = self.runs.entry(job.clone()).or_default();
         let before = match phase {
             Some(phase) => known.insert(view.uid.clone(), phase),
@@ -655,8 +713,9 @@ impl State {
         if known.is_empty() {
             self.runs.remove(job);
         }
+
         if before != phase {
-            dirty.insert(Dirty::Run(job.0.clone(), job.1.clone()));
+            dirty.insert(Dirty::Run(job.clone()));
         }
     }
 
@@ -683,7 +742,7 @@ impl State {
 
     pub(super) fn driver_facts(&self, at: &Location) -> Option<DriverFacts> {
         let namespace = at.base_uri.strip_prefix("velero://")?;
-        let key = Key::Named(namespace.to_owned(), at.key.clone());
+        let key = Key::namespaced(namespace, &at.key);
         let driver_object = if self.velero_backups.contains_key(&key) {
             DriverObject::Exists
         } else if self.gone.contains(at) {
@@ -691,6 +750,7 @@ impl State {
         } else {
             DriverObject::NeverSeen
         };
+
         Some(DriverFacts {
             request: self.requests.get(at).copied().unwrap_or_default(),
             driver_object,
@@ -699,13 +759,13 @@ impl State {
 
     pub(super) fn run_location(&self, namespace: &str, job: &str) -> Option<Location> {
         // Runs rarely outlive their BackupJob, so a scan is cheaper than an index.
-        let job = Some((namespace.to_owned(), job.to_owned()));
+        let job = Some(JobName::new(namespace, job));
         let mut of_job = self.velero_backups.values().filter(|view| view.job == job);
         let view = of_job.next()?;
         of_job
             .next()
             .is_none()
-            .then(|| location(VELERO, &view.namespace, &view.name))
+            .then(|| velero_location(&view.namespace, &view.name))
     }
 
     pub(super) fn forget_location(&mut self, at: &Location) {
@@ -714,7 +774,7 @@ impl State {
     }
 
     pub(super) fn driver_run(&self, namespace: &str, job: &str) -> RunState {
-        let known = self.runs.get(&(namespace.to_owned(), job.to_owned()));
+        let known = self.runs.get(&JobName::new(namespace, job));
         known
             .into_iter()
             .flat_map(BTreeMap::values)
@@ -731,43 +791,21 @@ pub(crate) fn is_older(version: &str, than: &str) -> bool {
     }
 }
 
-fn named<'a>(names: impl Iterator<Item = &'a String>) -> Vec<Key> {
-    names
-        .map(|name| Key::Named(String::new(), name.clone()))
-        .collect()
-}
-
 fn key_of(observed: &Observed) -> (Kind, Key) {
-    let cluster = |name: &String| Key::Named(String::new(), name.clone());
     match observed {
-        Observed::Quota(view) => (
-            Kind::Quota,
-            Key::Named(view.namespace.clone(), view.quota.name.clone()),
-        ),
-        Observed::Namespace(view) => (Kind::Namespace, cluster(&view.name)),
+        Observed::Quota(view) => (Kind::Quota, Key::namespaced(&view.namespace, &view.quota.name)),
+        Observed::Namespace(view) => (Kind::Namespace, Key::cluster_scoped(&view.name)),
         Observed::Backup(view) => (Kind::Backup, Key::Uid(Arc::clone(&view.uid))),
         Observed::Job(view) => (Kind::Job, Key::Uid(Arc::clone(&view.uid))),
-        Observed::Class(view) => (Kind::Class, cluster(&view.name)),
+        Observed::Class(view) => (Kind::Class, Key::cluster_scoped(&view.name)),
         Observed::Strategy(view) => (
             Kind::Strategy(view.strategy.kind.clone()),
             Key::Strategy(view.strategy.clone()),
         ),
-        Observed::VeleroBackup(view) => (
-            Kind::VeleroBackup,
-            Key::Named(view.namespace.clone(), view.name.clone()),
-        ),
-        Observed::VeleroRequest(view) => (
-            Kind::VeleroRequest,
-            Key::Named(view.namespace.clone(), view.name.clone()),
-        ),
-        Observed::VeleroUpload(view) => (
-            Kind::VeleroUpload,
-            Key::Named(view.namespace.clone(), view.name.clone()),
-        ),
-        Observed::CnpgBackup(view) => (
-            Kind::CnpgBackup,
-            Key::Named(view.namespace.clone(), view.name.clone()),
-        ),
+        Observed::VeleroBackup(view) => (Kind::VeleroBackup, Key::namespaced(&view.namespace, &view.name)),
+        Observed::VeleroRequest(view) => (Kind::VeleroRequest, Key::namespaced(&view.namespace, &view.name)),
+        Observed::VeleroUpload(view) => (Kind::VeleroUpload, Key::namespaced(&view.namespace, &view.name)),
+        Observed::CnpgBackup(view) => (Kind::CnpgBackup, Key::namespaced(&view.namespace, &view.name)),
         Observed::Unreadable(kind, uid) => (kind.clone(), Key::Uid(uid.as_str().into())),
     }
 }

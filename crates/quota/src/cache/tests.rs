@@ -250,16 +250,13 @@ fn run_finishes_when_all_driver_objects_finish() {
             name: uid.to_owned(),
             uid: uid.to_owned(),
             phase,
-            job: Some(("a".to_owned(), "j".to_owned())),
+            job: Some(JobName::new("a", "j")),
         }))
     };
     let run = || cache.driver_run("a", "j");
     assert_eq!(run(), driver::RunState::Unobserved);
     let dirty = cache.apply(Change::Set(of_run("1", RunState::Failed)));
-    assert_eq!(
-        dirty,
-        BTreeSet::from([Dirty::Run("a".to_owned(), "j".to_owned())])
-    );
+    assert_eq!(dirty, BTreeSet::from([Dirty::Run(JobName::new("a", "j"))]));
     cache.apply(Change::Set(of_run("2", RunState::Running)));
     assert_eq!(run(), driver::RunState::Running);
     cache.apply(Change::Set(of_run("2", RunState::Completed)));

@@ -33,6 +33,7 @@ pub struct StrategyRef {
     pub name: String,
 }
 
+/// A Cozystack Backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupView {
     pub uid: Arc<str>,
@@ -69,6 +70,24 @@ impl BackupView {
     }
 }
 
+/// Identifies a BackupJob as the labels of a driver's objects do.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct JobName {
+    pub namespace: String,
+    pub name: String,
+}
+
+impl JobName {
+    #[must_use]
+    pub fn new(namespace: &str, name: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+}
+
+/// A BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobView {
     pub uid: Arc<str>,
@@ -108,6 +127,7 @@ pub struct ClassView {
     pub spec: BackupClassSpec,
 }
 
+/// The metadata of a backup strategy of any kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StrategyView {
     /// Group, kind and name.
@@ -120,6 +140,7 @@ pub struct StrategyView {
     pub capabilities: Option<String>,
 }
 
+/// A Namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamespaceView {
     pub name: String,
@@ -146,8 +167,8 @@ pub struct DriverView {
     pub uid: String,
     /// The normalized `status.phase`.
     pub phase: RunState,
-    /// Namespace and name of the owning BackupJob.
-    pub job: Option<(String, String)>,
+    /// The owning BackupJob.
+    pub job: Option<JobName>,
 }
 
 /// Velero's DeleteBackupRequest.

@@ -5,7 +5,7 @@
 
 use super::Observed;
 use super::views::{
-    BackupView, ClassView, DriverView, JobView, NamespaceView, QuotaView, RequestView, StrategyRef,
+    BackupView, ClassView, DriverView, JobName, JobView, NamespaceView, QuotaView, RequestView, StrategyRef,
     StrategyView, UploadView, phase,
 };
 use holdfast_api::backups::{BackupClass, BackupJobStatus, NameRef, TypedRef};
@@ -23,6 +23,9 @@ use kube::{Resource, ResourceExt};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The kind of the Velero object that owns a DataUpload.
+const VELERO_BACKUP_KIND: &str = "Backup";
 
 /// A Backup on the wire.
 #[derive(Debug, Clone, Resource, Serialize, Deserialize)]
@@ -85,6 +88,7 @@ pub fn strategy(reference: &TypedRef) -> StrategyRef {
 pub fn backup(wire: WireBackup) -> Observed {
     let artifact = wire.status.and_then(|status| status.artifact).unwrap_or_default();
     let created_at = created(&wire.metadata).unwrap_or(Timestamp::UNIX_EPOCH);
+
     Observed::Backup(Box::new(BackupView {
         uid: shared(wire.metadata.uid),
         namespace: shared(wire.metadata.namespace),
@@ -121,7 +125,7 @@ struct WireJobSpec {
 #[must_use]
 pub fn job(wire: WireJob) -> Observed {
     let status = wire.status.unwrap_or_default();
-    let named = |reference: Option<NameRef>| reference.map(|r| r.name).filter(|name| !name.is_empty());
+
     Observed::Job(Box::new(JobView {
         created_at: created(&wire.metadata),
         uid: shared(wire.metadata.uid),
@@ -129,11 +133,17 @@ pub fn job(wire: WireJob) -> Observed {
         name: wire.metadata.name.unwrap_or_default().into(),
         application: application(wire.spec.application_ref),
         class: wire.spec.backup_class_name.into(),
-        plan: named(wire.spec.plan_ref).map(Into::into),
+        plan: name_of(wire.spec.plan_ref),
         phase: phase(status.phase),
         started_at: status.started_at,
-        backup: named(status.backup_ref).map(Into::into),
+        backup: name_of(status.backup_ref),
     }))
+}
+
+/// The name in a reference. An empty name counts as no reference.
+fn name_of(reference: Option<NameRef>) -> Option<Box<str>> {
+    let name = reference?.name;
+    (!name.is_empty()).then(|| name.into())
 }
 
 /// Converts a BackupClass to its cached form.
@@ -142,6 +152,7 @@ pub fn class(mut class: BackupClass) -> Observed {
     for entry in &mut class.spec.strategies {
         entry.parameters.clear();
     }
+
     Observed::Class(Box::new(ClassView {
         name: class.metadata.name.unwrap_or_default(),
         spec: class.spec,
@@ -173,23 +184,25 @@ struct WireQuotaStatus {
     used: BTreeMap<String, Quantity>,
 }
 
+fn backup_keys(amounts: BTreeMap<String, Quantity>) -> BTreeMap<String, String> {
+    amounts
+        .into_iter()
+        .filter(|(key, _)| key.contains(names::BACKUPS_GROUP))
+        .map(|(key, Quantity(amount))| (key, amount))
+        .collect()
+}
+
 /// Converts a ResourceQuota to its cached form, keeping only backup-related keys.
 #[must_use]
 pub fn quota(wire: WireQuota) -> Observed {
-    let backup_keys = |amounts: BTreeMap<String, Quantity>| -> BTreeMap<String, String> {
-        amounts
-            .into_iter()
-            .filter(|(key, _)| key.contains(names::BACKUPS_GROUP))
-            .map(|(key, amount)| (key, amount.0))
-            .collect()
-    };
-    let breakdown = |all: &BTreeMap<String, String>| all.get(names::BREAKDOWN).cloned();
+    let breakdown = wire.annotations().get(names::BREAKDOWN).cloned();
+
     Observed::Quota(Box::new(QuotaView {
         namespace: wire.metadata.namespace.unwrap_or_default(),
         uid: wire.metadata.uid.unwrap_or_default(),
         resource_version: wire.metadata.resource_version.unwrap_or_default(),
         quota: Quota {
-            breakdown: wire.metadata.annotations.as_ref().and_then(breakdown),
+            breakdown,
             name: wire.metadata.name.unwrap_or_default(),
             scoped: !wire.spec.scopes.is_empty() || wire.spec.scope_selector.is_some(),
             hard: backup_keys(wire.spec.hard),
@@ -265,23 +278,30 @@ fn cnpg_phase(raw_phase: &str) -> RunState {
     }
 }
 
+/// The BackupJob that a driver object's labels name. Its namespace defaults to that of the object.
+fn owning_job(metadata: &ObjectMeta) -> Option<JobName> {
+    let labels = metadata.labels.as_ref()?;
+    let name = labels.get(names::OWNED_BY_JOB)?;
+    let namespace = labels
+        .get(names::OWNED_BY_JOB_NAMESPACE)
+        .or(metadata.namespace.as_ref())?;
+
+    Some(JobName::new(namespace, name))
+}
+
 fn driver(wire: WireDriver, parse_phase: fn(&str) -> RunState) -> DriverView {
     let phase = wire
         .status
         .as_ref()
         .map(|status| status.phase.clone())
         .unwrap_or_default();
-    let label = |key: &str| wire.metadata.labels.as_ref()?.get(key).cloned();
-    let job = label(names::OWNED_BY_JOB).and_then(|name| {
-        let object_namespace = wire.metadata.namespace.clone();
-        Some((label(names::OWNED_BY_JOB_NAMESPACE).or(object_namespace)?, name))
-    });
+
     DriverView {
         namespace: wire.metadata.namespace.clone().unwrap_or_default(),
         name: wire.name_any(),
         uid: wire.metadata.uid.clone().unwrap_or_default(),
         phase: parse_phase(&phase),
-        job,
+        job: owning_job(&wire.metadata),
     }
 }
 
@@ -348,7 +368,8 @@ pub fn velero_upload(wire: Object<IgnoredSpec, WireUploadStatus>) -> Observed {
     let owner = wire
         .owner_references()
         .iter()
-        .find(|owner| owner.kind == "Backup");
+        .find(|owner| owner.kind == VELERO_BACKUP_KIND);
+
     Observed::VeleroUpload(Box::new(UploadView {
         backup: owner.map(|owner| owner.name.clone()).unwrap_or_default(),
         namespace: wire.metadata.namespace.unwrap_or_default(),
@@ -396,7 +417,7 @@ mod tests {
         }
         let view = cnpg(Value::Null);
         assert_eq!(view.phase, RunState::Running, "no status yet");
-        let owner = ("tenant-acme".to_owned(), "db-29790000".to_owned());
+        let owner = JobName::new("tenant-acme", "db-29790000");
         assert_eq!((view.job, view.uid.as_str()), (Some(owner), "u-1"));
     }
 

@@ -5,11 +5,15 @@
 //! self-hosted S3 servers expect.
 
 use super::reason::ListingError;
+use axum::http::StatusCode;
+use axum::http::uri::InvalidUri;
 use holdfast_api::ledger::BackupStoreSpec;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
-use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpRequestBody, ReqwestConnector,
+};
 use object_store::{Certificate, ClientOptions};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
@@ -17,9 +21,12 @@ use std::time::Duration;
 
 /// Timeout of one request, including its body.
 const TIMEOUT: Duration = Duration::from_secs(60);
-const REGION: &str = "us-east-1";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_REGION: &str = "us-east-1";
 /// Attempts per request if the connection fails or the server is overloaded.
 const ATTEMPTS: u32 = 3;
+/// The delay after the first attempt, which grows linearly.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The characters that Signature Version 4 requires to be escaped in a query.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -27,6 +34,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
+/// An S3 access key.
 pub struct Credentials {
     /// Access key id.
     pub id: String,
@@ -34,19 +42,68 @@ pub struct Credentials {
     pub secret: String,
 }
 
+/// Why a request to the S3 server failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error("spec.endpoint and spec.bucket do not form a valid URL: {0}")]
+    InvalidUrl(InvalidUri),
+    #[error("cannot sign the request: {0}")]
+    Signing(object_store::Error),
+    #[error("{}", with_causes(.0))]
+    Transport(#[from] HttpError),
+    #[error("the S3 server responded with {description}")]
+    Response {
+        status: StatusCode,
+        /// The status, followed by the error code and the message in the body.
+        description: String,
+    },
+    #[error("the response is not an S3 object listing; check spec.endpoint: {0}")]
+    NotAListing(quick_xml::DeError),
+    #[error("the S3 server truncated the listing without a continuation token")]
+    MissingToken,
+}
+
+impl RequestError {
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::Transport(_) => true,
+            Self::Response { status, .. } => {
+                status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
+            }
+            Self::InvalidUrl(_) | Self::Signing(_) | Self::NotAListing(_) | Self::MissingToken => false,
+        }
+    }
+}
+
+/// An object in a bucket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Object {
+    /// The full key. Bytes that are not UTF-8 become U+FFFD.
+    pub key: String,
+    pub bytes: i64,
+    pub modified: Timestamp,
+}
+
 /// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// Full object keys with sizes in bytes and modification times. Bytes that are not UTF-8 become U+FFFD.
-    pub objects: Vec<(String, i64, Timestamp)>,
+    pub objects: Vec<Object>,
     /// The continuation token; `None` on the last page.
     pub next: Option<String>,
 }
 
 /// A bucket that can be listed.
 pub trait Pages: Send + Sync {
-    /// Lists one page of the keys under `prefix`. The error is the server's or transport's message.
-    fn page(&self, prefix: &str, token: Option<String>) -> impl Future<Output = Result<Page, String>> + Send;
+    /// Lists one page of the keys under `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// If the request fails, or the response is not a complete page.
+    fn page(
+        &self,
+        prefix: &str,
+        token: Option<String>,
+    ) -> impl Future<Output = Result<Page, RequestError>> + Send;
 }
 
 /// A bucket of an S3 server.
@@ -59,14 +116,18 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Builds a client without sending a request. Fails with [`Reason::InvalidSpec`] if the endpoint or CA
-    /// bundle is invalid.
+    /// Builds a client without sending a request.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::InvalidSpec`] if the endpoint or the CA bundle is invalid.
     pub fn open(
         spec: &BackupStoreSpec,
         keys: Credentials,
         certificates: Option<&[u8]>,
     ) -> Result<Self, ListingError> {
         let bad_spec = |message: String| ListingError::new(Reason::InvalidSpec, message);
+
         let endpoint = spec.endpoint.trim_end_matches('/');
         let (scheme, host) = endpoint
             .split_once("://")
@@ -82,10 +143,11 @@ impl Bucket {
         } else {
             format!("{scheme}://{bucket}.{host}")
         };
+
         let mut options = ClientOptions::new()
             .with_allow_http(scheme == "http")
             .with_timeout(TIMEOUT)
-            .with_connect_timeout(Duration::from_secs(10));
+            .with_connect_timeout(CONNECT_TIMEOUT);
         if let Some(pem) = certificates {
             let all = Certificate::from_pem_bundle(pem).map_err(|error| {
                 bad_spec(format!("cannot parse the certificates in spec.caBundle: {error}"))
@@ -97,12 +159,14 @@ impl Bucket {
                 options = options.with_root_certificate(certificate);
             }
         }
-        let region = spec.region.clone().unwrap_or_else(|| REGION.to_owned());
+
+        let region = spec.region.clone().unwrap_or_else(|| DEFAULT_REGION.to_owned());
         let client = ReqwestConnector::default().connect(&options).map_err(|error| {
             bad_spec(format!(
                 "cannot create an S3 client from the BackupStore spec: {error}"
             ))
         })?;
+
         Ok(Self {
             client,
             credential: AwsCredential {
@@ -120,43 +184,39 @@ impl Bucket {
         versioning(&self.get("versioning=").await.ok()?)
     }
 
-    /// Returns the body of a successful response to a signed request for the bucket.
-    async fn get(&self, query: &str) -> Result<String, String> {
-        let mut attempt = 1;
-        loop {
-            let mut request = HttpRequest::new(HttpRequestBody::empty());
-            *request.uri_mut() = format!("{}?{query}", self.url)
-                .parse()
-                .map_err(|error| format!("spec.endpoint and spec.bucket do not form a valid URL: {error}"))?;
-            AwsAuthorizer::new(&self.credential, "s3", &self.region)
-                .try_authorize(&mut request, None)
-                .map_err(|error| format!("cannot sign the request: {error}"))?;
-            let response = async {
-                let response = self.client.execute(request).await?;
-                let status = response.status();
-                response.into_body().bytes().await.map(|body| (status, body))
-            };
-            let (error, is_transient) = match response.await {
-                Ok((status, body)) => {
-                    let body = String::from_utf8_lossy(&body).into_owned();
-                    if status.is_success() {
-                        return Ok(body);
-                    }
-                    let ErrorResponse { code, message } = quick_xml::de::from_str(&body).unwrap_or_default();
-                    let error = format!("the S3 server responded with {status} {code} {message}");
-                    (
-                        error.trim_end().to_owned(),
-                        status.is_server_error() || status.as_u16() == 429,
-                    )
-                }
-                Err(error) => (with_causes(&error), true),
-            };
-            if !is_transient || attempt == ATTEMPTS {
-                return Err(error);
+    /// Like [`Self::get_once`], but retries after a transient failure.
+    async fn get(&self, query: &str) -> Result<String, RequestError> {
+        for attempt in 1..ATTEMPTS {
+            match self.get_once(query).await {
+                Err(error) if error.is_transient() => tokio::time::sleep(RETRY_DELAY * attempt).await,
+                result => return result,
             }
-            tokio::time::sleep(Duration::from_millis(100) * attempt).await;
-            attempt += 1;
         }
+
+        self.get_once(query).await
+    }
+
+    /// Returns the body of a successful response to a signed request for the bucket.
+    async fn get_once(&self, query: &str) -> Result<String, RequestError> {
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.uri_mut() = format!("{}?{query}", self.url)
+            .parse()
+            .map_err(RequestError::InvalidUrl)?;
+        AwsAuthorizer::new(&self.credential, "s3", &self.region)
+            .try_authorize(&mut request, None)
+            .map_err(RequestError::Signing)?;
+
+        let response = self.client.execute(request).await?;
+        let status = response.status();
+        let body = response.into_body().bytes().await?;
+        let body = String::from_utf8_lossy(&body).into_owned();
+        if status.is_success() {
+            return Ok(body);
+        }
+
+        let ErrorResponse { code, message } = quick_xml::de::from_str(&body).unwrap_or_default();
+        let description = format!("{status} {code} {message}").trim_end().to_owned();
+        Err(RequestError::Response { status, description })
     }
 }
 
@@ -168,6 +228,7 @@ fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
             text = format!("{text}: {cause}");
         }
     }
+
     if text.contains("certificate") {
         text.push_str("; if a private CA signed the endpoint's certificate, set spec.caBundle");
     }
@@ -202,15 +263,15 @@ struct ListedObject {
 }
 
 /// Parses a `ListBucketResult`.
-fn parse_page(text: &str) -> Result<Page, String> {
-    let response: ListResponse = quick_xml::de::from_str(text)
-        .map_err(|error| format!("the response is not an S3 object listing; check spec.endpoint: {error}"))?;
+fn parse_page(text: &str) -> Result<Page, RequestError> {
+    let response: ListResponse = quick_xml::de::from_str(text).map_err(RequestError::NotAListing)?;
     let next = response
         .next_continuation_token
         .filter(|token| response.is_truncated && !token.is_empty());
     if response.is_truncated && next.is_none() {
-        return Err("the S3 server truncated the listing without a continuation token".to_owned());
+        return Err(RequestError::MissingToken);
     }
+
     // Some servers ignore `encoding-type`.
     let is_encoded = response.encoding_type.as_deref() == Some("url");
     let objects = response.contents.into_iter().map(|object| {
@@ -222,9 +283,13 @@ fn parse_page(text: &str) -> Result<Page, String> {
             object.key
         };
         let bytes = object.size.trim().parse::<u128>().unwrap_or(0);
-        let modified = object.last_modified.trim().parse().unwrap_or_default();
-        (key, i64::try_from(bytes).unwrap_or(i64::MAX), modified)
+        Object {
+            key,
+            bytes: i64::try_from(bytes).unwrap_or(i64::MAX),
+            modified: object.last_modified.trim().parse().unwrap_or_default(),
+        }
     });
+
     Ok(Page {
         objects: objects.collect(),
         next,
@@ -236,6 +301,7 @@ fn versioning(text: &str) -> Option<bool> {
     if !text.contains("VersioningConfiguration") {
         return None;
     }
+
     let status = text
         .split_once("<Status>")
         .and_then(|(_, rest)| rest.split_once("</Status>"))
@@ -248,7 +314,7 @@ fn versioning(text: &str) -> Option<bool> {
 }
 
 impl Pages for Bucket {
-    async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, String> {
+    async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, RequestError> {
         let mut query = "encoding-type=url&list-type=2".to_owned();
         for (name, value) in [
             ("continuation-token", token.as_deref().unwrap_or_default()),
@@ -258,6 +324,7 @@ impl Pages for Bucket {
                 query = format!("{query}&{name}={}", utf8_percent_encode(value, RESERVED));
             }
         }
+
         parse_page(&self.get(&query).await?)
     }
 }
@@ -266,7 +333,15 @@ impl Pages for Bucket {
 mod tests {
     use super::*;
 
-    fn page(head: &str, key: &str, size: &str, modified: &str) -> Result<Page, String> {
+    fn object(key: &str, bytes: i64, second: i64) -> Object {
+        Object {
+            key: key.to_owned(),
+            bytes,
+            modified: Timestamp::from_second(second).unwrap(),
+        }
+    }
+
+    fn page(head: &str, key: &str, size: &str, modified: &str) -> Result<Page, RequestError> {
         parse_page(&format!(
             "<ListBucketResult>{head}<Contents><Key>{key}</Key><Size>{size}</Size>\
              <LastModified>{modified}</LastModified></Contents></ListBucketResult>"
@@ -283,13 +358,13 @@ mod tests {
             (plain, "a/%41+&amp;&#xD;&#x1; ", "a/%41+&\r\u{1} "),
         ] {
             let objects = page(head, sent, "7", "1970-01-01T00:00:09.000Z").unwrap().objects;
-            assert_eq!(objects, [(key.to_owned(), 7, Timestamp::from_second(9).unwrap())]);
+            assert_eq!(objects, [object(key, 7, 9)]);
         }
         for (size, bytes) in [("-1", 0), ("", 0), ("18446744073709551616", i64::MAX)] {
             let objects = page(plain, "k", size, "292277026596-12-04T15:30:07Z")
                 .unwrap()
                 .objects;
-            assert_eq!(objects, [("k".to_owned(), bytes, Timestamp::UNIX_EPOCH)]);
+            assert_eq!(objects, [object("k", bytes, 0)]);
         }
     }
 

@@ -31,6 +31,7 @@ pub enum PageOutcome {
 }
 
 impl Listing {
+    /// Prepares a listing without sending a request.
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         Self {
@@ -42,40 +43,50 @@ impl Listing {
         }
     }
 
-    /// Reads one page. A failed request or invalid response returns [`Reason::OperationFailed`] and leaves
-    /// the listing unchanged.
+    /// Reads one page.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::OperationFailed`] if the request fails or the response is invalid. The listing is then unchanged.
     pub async fn read_page(&mut self, pages: &impl Pages) -> Result<PageOutcome, ListingError> {
         let failed = |message: String| ListingError::new(Reason::OperationFailed, message);
         let page = pages
             .page(&self.prefix, self.token.clone())
             .await
             .map_err(|error| failed(format!("cannot list the bucket: {error}")))?;
+
         if page.next.is_some() && page.next == self.token {
             return Err(failed(
                 "cannot list the bucket: the S3 server repeated a continuation token".to_owned(),
             ));
         }
-        // Some servers return the directory marker of the prefix without its trailing slash.
-        let directory = self.prefix.trim_end_matches('/');
-        let outside_prefix = |key: &str| !key.starts_with(&self.prefix) && key != directory;
-        if let Some((key, ..)) = page.objects.iter().find(|(key, ..)| outside_prefix(key)) {
+        let mut keys = page.objects.iter().map(|object| &object.key);
+        if let Some(key) = keys.find(|key| !self.is_in_prefix(key)) {
             return Err(failed(format!(
                 "cannot list the bucket: the S3 server returned the key {key:?}, which is outside \
                  spec.prefix"
             )));
         }
-        for (key, bytes, modified) in &page.objects {
-            self.accumulator.object(key, *bytes, *modified);
+
+        for object in &page.objects {
+            self.accumulator
+                .object(&object.key, object.bytes, object.modified);
         }
-        if let Some((key, ..)) = page.objects.last() {
-            self.last_key = Some(key.clone());
+        if let Some(last) = page.objects.last() {
+            self.last_key = Some(last.key.clone());
         }
         self.token = page.next;
+
         Ok(if self.token.is_some() {
             PageOutcome::More
         } else {
             PageOutcome::End
         })
+    }
+
+    fn is_in_prefix(&self, key: &str) -> bool {
+        // Some servers return the directory marker of the prefix without its trailing slash.
+        key.starts_with(&self.prefix) || key == self.prefix.trim_end_matches('/')
     }
 
     /// Objects and bytes so far.

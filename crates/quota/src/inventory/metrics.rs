@@ -2,7 +2,6 @@
 
 use holdfast_api::ledger::BackupStoreStatus;
 use holdfast_core::reasons::Reason;
-use holdfast_runtime::metrics::declare;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -30,6 +29,15 @@ struct ByOutcome {
     reason: &'static str,
 }
 
+impl ByOutcome {
+    fn new(store: &str, reason: Reason) -> Self {
+        Self {
+            store: store.to_owned(),
+            reason: reason.as_str(),
+        }
+    }
+}
+
 /// The `cozystack_backup_store_*` metrics.
 #[derive(Debug, Default)]
 pub struct StoreMetrics {
@@ -41,12 +49,14 @@ pub struct StoreMetrics {
 }
 
 impl StoreMetrics {
-    pub fn register(&self, r: &mut Registry) {
-        r.register(
+    /// Adds the metrics to the registry.
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register(
             "cozystack_backup_store_listings",
             "Bucket listing attempts, by outcome",
             self.listings.clone(),
         );
+
         for (name, help, family) in [
             (
                 "listed_timestamp_seconds",
@@ -69,33 +79,23 @@ impl StoreMetrics {
                 &self.unaccounted,
             ),
         ] {
-            r.register(format!("cozystack_backup_store_{name}"), help, family.clone());
+            registry.register(format!("cozystack_backup_store_{name}"), help, family.clone());
         }
     }
 
     /// Counts a listing attempt.
     pub fn attempted(&self, store: &str, reason: Reason) {
-        self.listings
-            .get_or_create(&ByOutcome {
-                store: store.to_owned(),
-                reason: reason.as_str(),
-            })
-            .inc();
-    }
-
-    fn declare_listings(&self, store: &str, exists: bool) {
-        for reason in OUTCOMES {
-            let labels = ByOutcome {
-                store: store.to_owned(),
-                reason: reason.as_str(),
-            };
-            declare(&self.listings, &labels, exists);
-        }
+        self.listings.get_or_create(&ByOutcome::new(store, reason)).inc();
     }
 
     /// Sets the gauges from a BackupStore's status, and initializes the listing counters to 0.
     pub fn set_from_status(&self, store: &str, status: &BackupStoreStatus) {
-        self.declare_listings(store, true);
+        for reason in OUTCOMES {
+            self.listings
+                .get_or_create(&ByOutcome::new(store, reason))
+                .inc_by(0);
+        }
+
         let labels = ByStore {
             store: store.to_owned(),
         };
@@ -105,6 +105,7 @@ impl StoreMetrics {
                 .set(last.completed_at.as_second());
             self.objects.get_or_create(&labels).set(last.objects);
             self.bytes.get_or_create(&labels).set(last.bytes);
+
             let elsewhere = status.unaccounted_other.iter().map(|rest| rest.bytes);
             let unaccounted = status.unaccounted.iter().map(|part| part.bytes).chain(elsewhere);
             self.unaccounted
@@ -115,7 +116,10 @@ impl StoreMetrics {
 
     /// Removes a store's series after its deletion or the loss of leadership.
     pub fn forget(&self, store: &str) {
-        self.declare_listings(store, false);
+        for reason in OUTCOMES {
+            self.listings.remove(&ByOutcome::new(store, reason));
+        }
+
         let labels = ByStore {
             store: store.to_owned(),
         };

@@ -18,6 +18,7 @@ use holdfast_api::decode::Decoded;
 use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
 use holdfast_runtime::supervisor::{Cause, Exit, Tasks};
+use kube::Resource as _;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -37,10 +38,12 @@ impl Stores {
     /// Initializes a store's totals from its status until this process has listed it.
     fn learn(&self, ctx: &QuotaContext, store: &str, status: &BackupStoreStatus) {
         ctx.metrics.stores.set_from_status(store, status);
+
         let mut all = self.unaccounted.lock();
         if all.contains_key(store) || status.last_complete_listing.is_none() {
             return;
         }
+
         all.insert(store.to_owned(), report(status));
         publish(ctx, &all);
     }
@@ -55,6 +58,7 @@ impl Stores {
     fn forget(&self, ctx: &QuotaContext, store: &str) {
         self.names.lock().remove(store);
         ctx.metrics.stores.forget(store);
+
         let mut all = self.unaccounted.lock();
         if all.remove(store).is_some() {
             publish(ctx, &all);
@@ -75,6 +79,7 @@ fn publish(ctx: &QuotaContext, all: &BTreeMap<String, StoreReport>) {
     ctx.set_unaccounted(Unaccounted::of(all.values()));
 }
 
+/// The handle of one BackupStore's task.
 struct Task {
     object: watch::Sender<BackupStore>,
     end: CancellationToken,
@@ -83,108 +88,126 @@ struct Task {
 /// Runs one task per BackupStore until cancelled.
 ///
 /// # Errors
+///
 /// If the task of a store panics outside a reconcile.
 pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) -> Result<(), Exit> {
-    let stores = Arc::new(Stores::default());
     let mut events =
         super::watch::stream::<BackupStore>(&ctx, ctx.client.clone(), (), watcher::Config::default());
-    let mut tasks: HashMap<String, Task> = HashMap::new();
-    let mut set = Tasks::default();
-    let mut listed = HashSet::new();
-    let mut is_failing = false;
+    let mut controller = Controller {
+        ctx,
+        end: end.clone(),
+        stores: Arc::default(),
+        tasks: HashMap::new(),
+        workers: Tasks::default(),
+        listed: HashSet::new(),
+        is_failing: false,
+    };
+
     loop {
         let event = tokio::select! {
             biased;
             () = end.cancelled() => break,
-            Some(exit) = set.next_exit() => match exit.cause {
+            Some(exit) = controller.workers.next_exit() => match exit.cause {
                 // The store was deleted.
                 Cause::Returned => continue,
                 Cause::Failed(_) | Cause::Panicked(_) => return Err(exit),
             },
             event = events.next() => event,
         };
-        let object = match event {
-            None => break,
-            Some(Err(error)) => {
+        let Some(event) = event else { break };
+        controller.handle(event);
+    }
+
+    for task in controller.tasks.values() {
+        task.end.cancel();
+    }
+
+    // Let in-progress writes finish.
+    controller.workers.join_workers().await
+}
+
+/// Starts and stops the tasks as BackupStores are created and deleted.
+struct Controller {
+    ctx: Arc<QuotaContext>,
+    end: CancellationToken,
+    stores: Arc<Stores>,
+    /// By the name of the BackupStore.
+    tasks: HashMap<String, Task>,
+    workers: Tasks,
+    /// The names seen since the last relist began.
+    listed: HashSet<String>,
+    /// Whether the watch has failed since its last complete list.
+    is_failing: bool,
+}
+
+impl Controller {
+    fn handle(&mut self, event: watcher::Result<watcher::Event<Decoded<BackupStore>>>) {
+        match event {
+            Ok(watcher::Event::Init) => self.listed.clear(),
+            Ok(watcher::Event::InitApply(store) | watcher::Event::Apply(store)) => self.apply(store),
+            Ok(watcher::Event::InitDone) => {
+                self.is_failing = false;
+                self.forget_unlisted();
+            }
+            Ok(watcher::Event::Delete(store)) => {
+                if let Some(name) = &store.meta().name {
+                    self.forget(name);
+                }
+            }
+            Err(error) => {
                 // Log once, because the error repeats for as long as the CRD is missing.
-                if !is_failing {
+                if !self.is_failing {
                     tracing::info!(%error, "cannot watch BackupStores; retrying");
                 }
-                is_failing = true;
-                continue;
+                self.is_failing = true;
             }
-            Some(Ok(watcher::Event::Init)) => {
-                listed.clear();
-                continue;
-            }
-            Some(Ok(watcher::Event::InitDone)) => {
-                is_failing = false;
-                let gone: Vec<String> = tasks
-                    .keys()
-                    .filter(|name| !listed.contains(*name))
-                    .cloned()
-                    .collect();
-                for name in gone {
-                    forget(&ctx, &stores, &mut tasks, &name);
-                }
-                continue;
-            }
-            Some(Ok(watcher::Event::Delete(guard))) => {
-                if let Some(name) = name_of(&guard) {
-                    forget(&ctx, &stores, &mut tasks, &name);
-                }
-                continue;
-            }
-            Some(Ok(watcher::Event::InitApply(guard) | watcher::Event::Apply(guard))) => guard,
-        };
-        let Some(name) = name_of(&object) else {
-            continue;
-        };
-        listed.insert(name.clone());
-        stores.names.lock().insert(name.clone());
-        let Ok(object) = object.0 else {
-            continue;
-        };
-        if let Some(task) = tasks.get(&name) {
-            task.object.send_replace(object);
-            continue;
         }
-        let (sender, receiver) = watch::channel(object);
-        let task_token = end.child_token();
-        set.worker(
-            format!("BackupStore {name}"),
-            task::follow(
-                Arc::clone(&ctx),
-                Arc::clone(&stores),
-                receiver,
-                task_token.clone(),
-            ),
-        );
-        tasks.insert(
-            name,
-            Task {
-                object: sender,
-                end: task_token,
-            },
-        );
     }
-    for task in tasks.values() {
-        task.end.cancel();
-    }
-    // Let in-progress writes finish.
-    set.join_workers().await
-}
 
-fn name_of(guard: &Decoded<BackupStore>) -> Option<String> {
-    match &guard.0 {
-        Ok(object) => object.metadata.name.clone(),
-        Err(error) => error.metadata.name.clone(),
-    }
-}
+    /// Passes a store to its task, and starts the task if necessary.
+    fn apply(&mut self, store: Decoded<BackupStore>) {
+        let Some(name) = store.meta().name.clone() else {
+            return;
+        };
+        self.listed.insert(name.clone());
+        self.stores.names.lock().insert(name.clone());
 
-fn forget(ctx: &QuotaContext, stores: &Stores, tasks: &mut HashMap<String, Task>, name: &str) {
-    if let Some(task) = tasks.remove(name) {
-        task.end.cancel();
+        let Decoded(Ok(store)) = store else {
+            return;
+        };
+        if let Some(task) = self.tasks.get(&name) {
+            task.object.send_replace(store);
+            return;
+        }
+
+        let (object, receiver) = watch::channel(store);
+        let end = self.end.child_token();
+        let worker = task::follow(
+            Arc::clone(&self.ctx),
+            Arc::clone(&self.stores),
+            receiver,
+            end.clone(),
+        );
+        self.workers.worker(format!("BackupStore {name}"), worker);
+        self.tasks.insert(name, Task { object, end });
     }
-    stores.forget(ctx, name);
+
+    fn forget_unlisted(&mut self) {
+        let gone: Vec<String> = self
+            .tasks
+            .keys()
+            .filter(|name| !self.listed.contains(*name))
+            .cloned()
+            .collect();
+        for name in gone {
+            self.forget(&name);
+        }
+    }
+
+    fn forget(&mut self, name: &str) {
+        if let Some(task) = self.tasks.remove(name) {
+            task.end.cancel();
+        }
+        self.stores.forget(&self.ctx, name);
+    }
 }

@@ -9,12 +9,12 @@ use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 
-/// Returns the credentials and the optional PEM CA bundle. Fails if a
-/// Secret or key is missing or unreadable.
-pub async fn read(
-    ctx: &QuotaContext,
-    spec: &BackupStoreSpec,
-) -> Result<(Credentials, Option<Vec<u8>>), ListingError> {
+/// Reads the store's access key.
+///
+/// # Errors
+///
+/// If the Secret or one of its keys is missing or unreadable.
+pub async fn credentials(ctx: &QuotaContext, spec: &BackupStoreSpec) -> Result<Credentials, ListingError> {
     let credentials = &spec.credentials;
     let secret = SecretRef {
         namespace: credentials
@@ -24,21 +24,31 @@ pub async fn read(
         name: &credentials.name,
     };
     let object = secret.get(ctx).await?;
+
     let (id_key, secret_key) =
         spec.credential_keys(|key| object.data.as_ref().is_some_and(|data| data.contains_key(key)));
-    let keys = Credentials {
+    Ok(Credentials {
         id: secret.text(&object, id_key)?,
         secret: secret.text(&object, secret_key)?,
-    };
+    })
+}
+
+/// Reads the store's CA bundle in PEM format, if the spec names one.
+///
+/// # Errors
+///
+/// If the Secret or its key is missing or unreadable.
+pub async fn ca_bundle(ctx: &QuotaContext, spec: &BackupStoreSpec) -> Result<Option<Vec<u8>>, ListingError> {
     let Some(bundle) = &spec.ca_bundle else {
-        return Ok((keys, None));
+        return Ok(None);
     };
+
     let secret = SecretRef {
         namespace: bundle.namespace.as_deref().unwrap_or(&ctx.settings.namespace),
         name: &bundle.name,
     };
     let object = secret.get(ctx).await?;
-    Ok((keys, Some(secret.bytes(&object, &bundle.key)?)))
+    secret.bytes(&object, &bundle.key).map(Some)
 }
 
 struct SecretRef<'a> {
@@ -70,6 +80,7 @@ impl SecretRef<'_> {
                 return ListingError::new(Reason::SecretAccessDenied, message);
             }
         }
+
         self.unusable(
             Reason::OperationFailed,
             &format!("cannot be read: {error}; the listing will be retried"),
@@ -84,8 +95,10 @@ impl SecretRef<'_> {
             .map(|value| value.0.clone())
             .filter(|value| !value.is_empty())
             .ok_or_else(|| {
-                self.unusable(Reason::MissingCredentialsKey, &format!("has no valid value for key {key}: add the key or set another key in the BackupStore spec"
-                ))
+                let problem = format!(
+                    "has no valid value for key {key}: add the key or set another key in the BackupStore spec"
+                );
+                self.unusable(Reason::MissingCredentialsKey, &problem)
             })
     }
 

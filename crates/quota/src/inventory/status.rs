@@ -22,16 +22,22 @@ use std::collections::BTreeMap;
 const MAX_NAMESPACES: usize = 100;
 /// Maximum length of `status.lastError`, in characters.
 const MAX_ERROR_CHARS: usize = 1024;
+/// Maximum attempts when status updates conflict.
+const MAX_ATTEMPTS: usize = 5;
 
-/// Applies `change` to a store's current status and returns the updated object. Fails with
-/// [`Error::Conflict`] if the store is deleted meanwhile or conflicts persist.
+/// Applies `change` to a store's current status and generation, and returns the updated object.
+///
+/// # Errors
+///
+/// [`Error::Conflict`] if the store is deleted meanwhile or conflicts persist, or the error of a failed request.
 pub async fn update(
     ctx: &QuotaContext,
     name: &str,
     change: impl Fn(&mut BackupStoreStatus, Option<i64>),
 ) -> Result<BackupStore, Error> {
     let api: Api<BackupStore> = Api::all(ctx.client.clone());
-    for _ in 0..5 {
+
+    for _ in 0..MAX_ATTEMPTS {
         let object = api.get(name).await?;
         let before = object.status.clone().unwrap_or_default();
         let mut after = before.clone();
@@ -39,6 +45,7 @@ pub async fn update(
         let Some(patch) = diff::merge_patch(&before, &after) else {
             return Ok(object);
         };
+
         let version = object.metadata.resource_version.as_deref().unwrap_or_default();
         match ctx.writer.patch_status(&api, name, version, patch).await {
             Ok(written) => {
@@ -50,19 +57,20 @@ pub async fn update(
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(Error::Conflict)
 }
 
-fn ready(
+/// Sets `Ready`, `Reconciling` and `Stalled` as the reason implies.
+fn set_readiness(
     status: &mut BackupStoreStatus,
-    is_ready: bool,
     reason: Reason,
     message: &str,
     generation: Option<i64>,
     now: Timestamp,
 ) {
     let kstatus = Kstatus {
-        ready: is_ready,
+        ready: matches!(reason, Reason::Succeeded | Reason::Suspended),
         reconciling: false,
         stalled: reason == Reason::InvalidSpec,
     };
@@ -74,8 +82,9 @@ fn ready(
 pub fn suspended(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestamp) {
     status.next_listing_at = None;
     status.progress = None;
+
     let message = "bucket listing is paused because spec.suspend is true; earlier measurements still apply";
-    ready(status, true, Reason::Suspended, message, generation, now);
+    set_readiness(status, Reason::Suspended, message, generation, now);
 }
 
 /// Records the progress of a running listing.
@@ -98,8 +107,9 @@ pub fn failed(
     let message: String = failure.message.chars().take(MAX_ERROR_CHARS).collect();
     status.failures = status.failures.saturating_add(1);
     status.last_attempt_at = Some(now);
+
     let condition_message = format!("{message}. Quota usage is unchanged and the listing will be retried");
-    ready(status, false, failure.reason, &condition_message, generation, now);
+    set_readiness(status, failure.reason, &condition_message, generation, now);
     status.last_error = Some(message);
 }
 
@@ -121,38 +131,49 @@ pub fn complete(
         objects: listing.all.objects,
         bytes: listing.all.bytes,
     });
-    (status.unaccounted, status.unaccounted_other) = largest(&listing.unaccounted, listing.unaccounted_other);
-    // An unknown result clears the previous value, which may be stale.
-    status.versioned = versioned;
-    match versioned {
-        None => _ = conditions::clear(&mut status.conditions, conditions::VERSIONED),
-        Some(enabled) => {
-            let (reason, message) = if enabled {
-                (
-                    Reason::BucketVersioningEnabled,
-                    "bucket versioning is or was enabled: listings do not see old object versions, so \
-                     their storage is not counted against any quota",
-                )
-            } else {
-                (Reason::AsExpected, "the bucket keeps no old versions")
-            };
-            conditions::set(
-                &mut status.conditions,
-                conditions::VERSIONED,
-                enabled,
-                reason,
-                message,
-                generation,
-                now,
-            );
-        }
-    }
+
+    set_unaccounted(status, &listing.unaccounted, listing.unaccounted_other);
+    set_versioned(status, versioned, generation, now);
+
     let message = "the bucket was listed completely and quota usage was updated";
-    ready(status, true, Reason::Succeeded, message, generation, now);
+    set_readiness(status, Reason::Succeeded, message, generation, now);
 }
 
-/// The largest namespaces in descending order, and the total of the rest.
-fn largest(all: &BTreeMap<String, Sum>, elsewhere: Sum) -> (Vec<UnaccountedBytes>, Option<UnaccountedOther>) {
+/// Reports whether the bucket keeps old versions. An unknown result clears the previous value, which may be stale.
+fn set_versioned(
+    status: &mut BackupStoreStatus,
+    versioned: Option<bool>,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    status.versioned = versioned;
+    let Some(enabled) = versioned else {
+        conditions::clear(&mut status.conditions, conditions::VERSIONED);
+        return;
+    };
+
+    let (reason, message) = if enabled {
+        (
+            Reason::BucketVersioningEnabled,
+            "bucket versioning is or was enabled: listings do not see old object versions, so \
+             their storage is not counted against any quota",
+        )
+    } else {
+        (Reason::AsExpected, "the bucket keeps no old versions")
+    };
+    conditions::set(
+        &mut status.conditions,
+        conditions::VERSIONED,
+        enabled,
+        reason,
+        message,
+        generation,
+        now,
+    );
+}
+
+/// Lists the largest namespaces in descending order, and sums the rest.
+fn set_unaccounted(status: &mut BackupStoreStatus, all: &BTreeMap<String, Sum>, elsewhere: Sum) {
     let mut listed: Vec<UnaccountedBytes> = all
         .iter()
         .map(|(namespace, sum)| UnaccountedBytes {
@@ -162,6 +183,7 @@ fn largest(all: &BTreeMap<String, Sum>, elsewhere: Sum) -> (Vec<UnaccountedBytes
         })
         .collect();
     listed.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.namespace.cmp(&b.namespace)));
+
     let mut rest = UnaccountedOther {
         objects: elsewhere.objects,
         bytes: elsewhere.bytes,
@@ -170,8 +192,10 @@ fn largest(all: &BTreeMap<String, Sum>, elsewhere: Sum) -> (Vec<UnaccountedBytes
         rest.objects = rest.objects.saturating_add(part.objects);
         rest.bytes = rest.bytes.saturating_add(part.bytes);
     }
+
     listed.truncate(MAX_NAMESPACES);
-    (listed, (rest.objects > 0).then_some(rest))
+    status.unaccounted = listed;
+    status.unaccounted_other = (rest.objects > 0).then_some(rest);
 }
 
 #[cfg(test)]
@@ -185,18 +209,23 @@ mod tests {
 
     #[test]
     fn status_lists_largest_hundred_namespaces_and_sums_the_rest() {
-        let (listed, rest) = largest(&parts(100), Sum::default());
-        assert_eq!((listed.len(), rest), (100, None), "all namespaces are listed");
-        let (listed, rest) = largest(
+        let mut status = BackupStoreStatus::default();
+        set_unaccounted(&mut status, &parts(100), Sum::default());
+        assert_eq!(status.unaccounted.len(), 100);
+        assert_eq!(status.unaccounted_other, None, "all namespaces are listed");
+
+        set_unaccounted(
+            &mut status,
             &parts(103),
             Sum {
                 objects: 5,
                 bytes: 50,
             },
         );
-        assert_eq!((listed.len(), listed[0].bytes), (100, 103));
+        assert_eq!(status.unaccounted.len(), 100);
+        assert_eq!(status.unaccounted[0].bytes, 103);
         assert_eq!(
-            rest,
+            status.unaccounted_other,
             Some(UnaccountedOther {
                 objects: 8,
                 bytes: 1 + 2 + 3 + 50

@@ -57,14 +57,16 @@ pub async fn follow(
     let mut interrupted = None;
     // The result of the last status write, used until the watch catches up.
     let mut written: Option<BackupStore> = None;
+
     loop {
-        let wait = if is_ready(&ctx) {
+        let wait = if ctx.may_write() {
             let cached = object.borrow_and_update().clone();
-            let now = newer(cached, written.as_ref());
-            let span = worker::span("BackupStore", &now.metadata.name.as_deref().unwrap_or_default());
-            let run = worker::catch_panic(reconcile(&ctx, &stores, &now, &mut interrupted, &end));
+            let store = newer(cached, written.as_ref());
+            let span = worker::span("BackupStore", &store.metadata.name.as_deref().unwrap_or_default());
+            let run = worker::catch_panic(reconcile(&ctx, &stores, &store, &mut interrupted, &end));
+
             match run.instrument(span.clone()).await {
-                Ok(Ok((updated, wait))) => {
+                Ok(Ok(Reconciled { updated, wait })) => {
                     written = updated.or(written);
                     wait
                 }
@@ -86,6 +88,7 @@ pub async fn follow(
             ctx.metrics.stores.forget(name.as_deref().unwrap_or_default());
             POLL_INTERVAL
         };
+
         tokio::select! {
             biased;
             () = end.cancelled() => return,
@@ -95,15 +98,13 @@ pub async fn follow(
     }
 }
 
-fn is_ready(ctx: &QuotaContext) -> bool {
-    ctx.leadership.is_leader() && ctx.cache.is_complete() && ctx.backlog.has_resynced()
-}
-
+/// The newer of the cached store and the result of the last write.
 fn newer(cached: BackupStore, written: Option<&BackupStore>) -> BackupStore {
     let version = |object: &BackupStore| -> u64 {
         let version = object.metadata.resource_version.as_deref().unwrap_or_default();
         version.parse().unwrap_or(0)
     };
+
     match written {
         Some(written)
             if written.metadata.uid == cached.metadata.uid && version(written) > version(&cached) =>
@@ -114,7 +115,26 @@ fn newer(cached: BackupStore, written: Option<&BackupStore>) -> BackupStore {
     }
 }
 
-type Reconciled = (Option<BackupStore>, Duration);
+/// The result of one reconcile.
+struct Reconciled {
+    /// The store after its status was written.
+    updated: Option<BackupStore>,
+    /// The time until the next reconcile.
+    wait: Duration,
+}
+
+impl Reconciled {
+    fn unchanged(wait: Duration) -> Self {
+        Self { updated: None, wait }
+    }
+
+    fn updated(store: BackupStore, wait: Duration) -> Self {
+        Self {
+            updated: Some(store),
+            wait,
+        }
+    }
+}
 
 async fn reconcile(
     ctx: &QuotaContext,
@@ -127,18 +147,20 @@ async fn reconcile(
     let name = store.metadata.name.as_deref().unwrap_or_default();
     let reported = store.status.clone().unwrap_or_default();
     stores.learn(ctx, name, &reported);
+
     if store.spec.suspend {
         *interrupted = None;
         let up_to_date = reported.conditions.iter().any(|c| c.reason == Reason::Suspended)
             && reported.observed_generation == store.metadata.generation;
         if up_to_date {
-            return Ok((None, MAX_SLEEP));
+            return Ok(Reconciled::unchanged(MAX_SLEEP));
         }
+
         let written = status::update(ctx, name, |status, generation| {
             status::suspended(status, generation, now);
         })
         .await?;
-        return Ok((Some(written), MAX_SLEEP));
+        return Ok(Reconciled::updated(written, MAX_SLEEP));
     }
 
     let scope = match scope(store) {
@@ -148,31 +170,28 @@ async fn reconcile(
         },
         Err(error) if reported.observed_generation == store.metadata.generation && reported.failures > 0 => {
             tracing::debug!(store = name, %error, "spec.layout of the BackupStore is still invalid");
-            return Ok((None, MAX_SLEEP));
+            return Ok(Reconciled::unchanged(MAX_SLEEP));
         }
         Err(error) => {
             let failure = ListingError::new(Reason::InvalidSpec, error.to_string());
-            return record_failure(ctx, store, &failure)
-                .await
-                .map(|updated| (Some(updated), MAX_SLEEP));
+            let written = record_failure(ctx, store, &failure).await?;
+            return Ok(Reconciled::updated(written, MAX_SLEEP));
         }
     };
+
     let due = next_listing(store, &reported, now);
     if due > now {
-        let wait = due.duration_since(now);
-        return Ok((None, Duration::try_from(wait).unwrap_or(POLL_INTERVAL)));
+        let wait = Duration::try_from(due.duration_since(now)).unwrap_or(POLL_INTERVAL);
+        return Ok(Reconciled::unchanged(wait));
     }
-    match list(ctx, name, store, scope, interrupted, end).await {
-        Ok(Some(complete)) => {
-            let written = record_success(ctx, stores, store, &complete).await?;
-            Ok((Some(written), POLL_INTERVAL))
-        }
+
+    let written = match list(ctx, name, store, scope, interrupted, end).await {
+        Ok(Some(complete)) => record_success(ctx, stores, store, &complete).await?,
         // Cancelled, or leadership was lost.
-        Ok(None) => Ok((None, POLL_INTERVAL)),
-        Err(failure) => record_failure(ctx, store, &failure)
-            .await
-            .map(|updated| (Some(updated), POLL_INTERVAL)),
-    }
+        Ok(None) => return Ok(Reconciled::unchanged(POLL_INTERVAL)),
+        Err(failure) => record_failure(ctx, store, &failure).await?,
+    };
+    Ok(Reconciled::updated(written, POLL_INTERVAL))
 }
 
 fn annotation<'a>(store: &'a BackupStore, key: &str) -> Option<&'a String> {
@@ -188,6 +207,7 @@ fn next_listing(store: &BackupStore, status: &BackupStoreStatus, now: Timestamp)
     if status.observed_generation != store.metadata.generation {
         return now;
     }
+
     let history = listing_schedule::ListingHistory {
         last_complete_start: status.last_complete_listing.as_ref().map(|last| last.started_at),
         attempted: status.last_attempt_at,
@@ -207,6 +227,7 @@ async fn record_success(
     let name = store.metadata.name.as_deref().unwrap_or_default();
     let versioned = versioned(ctx, store).await;
     apply_listing(ctx, complete).await?;
+
     let unaccounted = complete.unaccounted.iter();
     let reported = StoreReport {
         by_namespace: unaccounted
@@ -215,6 +236,7 @@ async fn record_success(
         is_complete: complete.unaccounted_other.objects == 0,
     };
     stores.found(ctx, name, reported);
+
     let now = ctx.clock.now();
     // Report the generation that was listed, even if the spec has changed since.
     let generation = store.metadata.generation;
@@ -223,6 +245,7 @@ async fn record_success(
         status.next_listing_at = now.checked_add(interval(store)).ok();
     })
     .await?;
+
     ctx.metrics.stores.attempted(name, Reason::Succeeded);
     tracing::info!(
         store = name,
@@ -242,8 +265,9 @@ async fn record_failure(
     let generation = store.metadata.generation;
     tracing::warn!(store = name, reason = %failure.reason, error = %failure, "bucket listing failed");
     ctx.metrics.stores.attempted(name, failure.reason);
+
     let now = ctx.clock.now();
-    let written = status::update(ctx, name, |status, _| {
+    status::update(ctx, name, |status, _| {
         status::failed(status, failure, generation, now);
         let history = listing_schedule::ListingHistory {
             last_complete_start: None,
@@ -257,12 +281,12 @@ async fn record_failure(
             now,
         ));
     })
-    .await?;
-    Ok(written)
+    .await
 }
 
 async fn open(ctx: &QuotaContext, store: &BackupStore) -> Result<Bucket, ListingError> {
-    let (keys, certificates) = secrets::read(ctx, &store.spec).await?;
+    let keys = secrets::credentials(ctx, &store.spec).await?;
+    let certificates = secrets::ca_bundle(ctx, &store.spec).await?;
     Bucket::open(&store.spec, keys, certificates.as_deref())
 }
 
@@ -280,6 +304,7 @@ async fn list(
     end: &CancellationToken,
 ) -> Result<Option<CompletedListing>, ListingError> {
     let bucket = open(ctx, store).await?;
+
     let now = ctx.clock.now();
     let generation = store.metadata.generation;
     let resumed = interrupted.take().filter(|interrupted| {
@@ -299,11 +324,13 @@ async fn list(
             })
         }
     };
+
     let mut last_report = Instant::now();
     loop {
-        if end.is_cancelled() || !is_ready(ctx) {
+        if end.is_cancelled() || !ctx.may_write() {
             return Ok(None);
         }
+
         match listing.read_page(&bucket).await {
             Ok(PageOutcome::End) => return Ok(Some(listing.finish(ctx.clock.now()))),
             Ok(PageOutcome::More) => {}
@@ -312,6 +339,7 @@ async fn list(
                 return Err(failure);
             }
         }
+
         if last_report.elapsed() >= PROGRESS_INTERVAL {
             last_report = Instant::now();
             let reported = status::update(ctx, name, |status, _| {
@@ -342,6 +370,7 @@ async fn apply_listing(ctx: &QuotaContext, complete: &CompletedListing) -> Resul
             done => return done,
         }
     }
+
     Err(Error::Conflict)
 }
 
@@ -351,11 +380,13 @@ async fn write_all(ctx: &QuotaContext, writes: Vec<crate::ledger::cache::LedgerW
     let mut done = futures::stream::iter(writes)
         .map(|write| persist(ctx, vec![write]))
         .buffer_unordered(WRITE_CONCURRENCY);
+
     let mut outcome = Ok(());
     while let Some(result) = done.next().await {
         if result.is_err() && matches!(outcome, Ok(()) | Err(Error::Conflict)) {
             outcome = result;
         }
     }
+
     outcome
 }

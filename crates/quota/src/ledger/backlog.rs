@@ -13,10 +13,15 @@ use std::time::{Duration, Instant};
 /// How long an item may be pending before usage counts as stale.
 pub const STALE_AFTER: Duration = Duration::from_secs(60);
 
+/// Stands for the namespace of an item that has none, and therefore affects all of them.
+const ALL_NAMESPACES: &str = "";
+
 #[derive(Debug, Clone)]
 struct Pending {
     namespace: String,
+    /// When the oldest unwritten change was observed.
     since: Instant,
+    /// When the newest change was observed.
     last: Instant,
 }
 
@@ -26,9 +31,10 @@ struct Inner {
     /// Wall-clock time at which the initial resync started.
     since: Option<Timestamp>,
     pending: HashMap<Item, Pending>,
+    /// The pending items of each namespace, oldest first.
     oldest: HashMap<String, BTreeSet<(Instant, Item)>>,
     /// Pending items from the initial resync, by namespace.
-    first: HashMap<String, HashSet<Item>>,
+    initial: HashMap<String, HashSet<Item>>,
 }
 
 /// The items that await a ledger write.
@@ -65,7 +71,9 @@ impl Backlog {
     #[must_use]
     pub fn is_new(&self, created_at: Option<Timestamp>) -> bool {
         let since = self.lock().since;
-        matches!((since, created_at), (Some(since), Some(created)) if created >= since)
+        since
+            .zip(created_at)
+            .is_some_and(|(since, created)| created >= since)
     }
 
     /// Marks the initial resync as finished.
@@ -81,15 +89,16 @@ impl Backlog {
 
     /// Adds a pending item. An item without a namespace affects all namespaces.
     pub fn track(&self, item: &Item, namespace: Option<String>) {
-        self.lock().track(item, namespace.unwrap_or_default());
+        self.lock()
+            .track(item, namespace.unwrap_or_else(|| ALL_NAMESPACES.to_owned()));
     }
 
     /// Adds a pending item found by the initial resync.
     pub fn track_initial(&self, item: &Item, namespace: Option<String>) {
-        let namespace = namespace.unwrap_or_default();
+        let namespace = namespace.unwrap_or_else(|| ALL_NAMESPACES.to_owned());
         let mut inner = self.lock();
         inner.track(item, namespace.clone());
-        inner.first.entry(namespace).or_default().insert(item.clone());
+        inner.initial.entry(namespace).or_default().insert(item.clone());
     }
 
     /// Completes an item unless it changed after its reconcile `started`. Returns the namespace if this was
@@ -99,22 +108,25 @@ impl Backlog {
         let entry = inner.pending.get(item)?.clone();
         let of_namespace = inner.oldest.entry(entry.namespace.clone()).or_default();
         of_namespace.remove(&(entry.since, item.clone()));
+
         if entry.last > started {
             of_namespace.insert((entry.last, item.clone()));
             let since = entry.last;
             inner.pending.insert(item.clone(), Pending { since, ..entry });
             return None;
         }
+
         if of_namespace.is_empty() {
             inner.oldest.remove(&entry.namespace);
         }
         inner.pending.remove(item);
-        let first = inner.first.get_mut(&entry.namespace)?;
-        first.remove(item);
-        if !first.is_empty() {
+
+        let initial = inner.initial.get_mut(&entry.namespace)?;
+        initial.remove(item);
+        if !initial.is_empty() {
             return None;
         }
-        inner.first.remove(&entry.namespace);
+        inner.initial.remove(&entry.namespace);
         Some(entry.namespace)
     }
 
@@ -122,18 +134,16 @@ impl Backlog {
     #[must_use]
     pub fn is_synced(&self, namespace: &str) -> bool {
         let inner = self.lock();
-        inner.resynced && !inner.first.contains_key(namespace) && !inner.first.contains_key("")
+        inner.resynced
+            && !inner.initial.contains_key(namespace)
+            && !inner.initial.contains_key(ALL_NAMESPACES)
     }
 
     /// Whether an item of the namespace has been pending for too long.
     #[must_use]
     pub fn is_stale(&self, namespace: &str) -> bool {
         let inner = self.lock();
-        let old = |namespace: &str| {
-            let oldest = inner.oldest.get(namespace).and_then(BTreeSet::first);
-            oldest.is_some_and(|(since, _)| since.elapsed() >= STALE_AFTER)
-        };
-        old(namespace) || old("")
+        inner.has_stale_item(namespace) || inner.has_stale_item(ALL_NAMESPACES)
     }
 
     /// Whether the item is pending.
@@ -156,12 +166,18 @@ impl Backlog {
 }
 
 impl Inner {
+    fn has_stale_item(&self, namespace: &str) -> bool {
+        let oldest = self.oldest.get(namespace).and_then(BTreeSet::first);
+        oldest.is_some_and(|(since, _)| since.elapsed() >= STALE_AFTER)
+    }
+
     fn track(&mut self, item: &Item, namespace: String) {
         let now = Instant::now();
         if let Some(entry) = self.pending.get_mut(item) {
             entry.last = now;
             return;
         }
+
         self.oldest
             .entry(namespace.clone())
             .or_default()

@@ -69,6 +69,15 @@ pub struct LedgerCache {
     inner: Mutex<Inner>,
 }
 
+/// What happens to a record when another client deletes its Artifact.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnLoss {
+    /// Keep the charge and recreate the Artifact, as the leader does.
+    Recreate,
+    /// Drop the record, as a standby replica does.
+    Forget,
+}
+
 /// The effect of an Artifact watch event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Affected {
@@ -113,6 +122,7 @@ impl LedgerCache {
         if !changes.iter().all(is_new) {
             return false;
         }
+
         for change in changes {
             inner.unwritten.insert(change.name().to_owned());
             inner.ledger.apply(&change);
@@ -133,7 +143,7 @@ impl LedgerCache {
             .range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
         let records = names.filter_map(|name| inner.ledger.get(name)).take(limit);
         records
-            .map(|record| inner.prepare(Change::Write(Box::new(record.clone()))))
+            .map(|record| inner.prepare(Change::write(record.clone())))
             .collect()
     }
 
@@ -142,8 +152,8 @@ impl LedgerCache {
         self.lock().listing = Some(HashSet::new());
     }
 
-    /// Ends a relist and treats unlisted Artifacts as deleted. The leader sets `keep` to recreate them.
-    pub fn list_ends(&self, keep: bool) -> Affected {
+    /// Ends a relist and treats unlisted Artifacts as deleted.
+    pub fn list_ends(&self, on_loss: OnLoss) -> Affected {
         let mut inner = self.lock();
         let listed = inner.listing.take().unwrap_or_default();
         let gone: Vec<String> = inner
@@ -152,10 +162,12 @@ impl LedgerCache {
             .filter(|name| !listed.contains(*name))
             .cloned()
             .collect();
+
         let mut affected = Affected::default();
         for name in gone {
-            inner.gone(&name, keep, &mut affected);
+            inner.gone(&name, on_loss, &mut affected);
         }
+
         // Delete events from before the relist will never arrive.
         let Inner {
             versions, removing, ..
@@ -164,6 +176,7 @@ impl LedgerCache {
             .values()
             .filter_map(|version| removing.take(&version.uid))
             .collect();
+
         affected
     }
 
@@ -175,11 +188,13 @@ impl LedgerCache {
         if let Some(listing) = &mut inner.listing {
             listing.insert(name.clone());
         }
+
         let version = Version::of(artifact);
         if !version.has_status && inner.lost.contains(&name) {
             // The Artifact is being recreated. Until its status is written, only the cached record has the size.
             return affected;
         }
+
         let known = inner.versions.get(&name);
         let stale = known.is_some_and(|known| {
             known.resource_version == version.resource_version
@@ -188,11 +203,13 @@ impl LedgerCache {
         if stale || inner.removing.contains(&version.uid) {
             return affected;
         }
+
         if !version.has_status && inner.unwritten.contains(&name) {
             // Until the status is written, only the record in memory has the size.
             inner.versions.insert(name, version);
             return affected;
         }
+
         let record = convert::record(artifact);
         // The plugin writes a write-off, so no write of the operator logs it.
         let was_charged = inner
@@ -208,21 +225,24 @@ impl LedgerCache {
                 "quota written off"
             );
         }
+
         inner.set(record, version, &mut affected);
         affected
     }
 
-    /// Handles a deleted Artifact. The leader sets `keep` to recreate it.
-    pub fn deleted(&self, artifact: &Artifact, keep: bool) -> Affected {
+    /// Handles a deleted Artifact.
+    pub fn deleted(&self, artifact: &Artifact, on_loss: OnLoss) -> Affected {
         let mut inner = self.lock();
         let mut affected = Affected::default();
         let name = artifact.metadata.name.clone().unwrap_or_default();
         let uid = artifact.metadata.uid.as_deref().unwrap_or_default();
+
         // Ignore the deletion of an earlier object with the same name.
         if inner.versions.get(&name).is_some_and(|known| known.uid == uid) {
-            inner.gone(&name, keep, &mut affected);
+            inner.gone(&name, on_loss, &mut affected);
         }
         inner.removing.remove(uid);
+
         affected
     }
 
@@ -240,6 +260,7 @@ impl LedgerCache {
     pub fn wrote(&self, change: &Change, version: Option<Version>) -> BTreeSet<String> {
         let mut inner = self.lock();
         let mut affected = Affected::default();
+
         match (change, version) {
             (Change::Write(record), Some(version)) => {
                 let superseded = inner.versions.get(&record.name).is_some_and(|known| {
@@ -259,17 +280,15 @@ impl LedgerCache {
                 inner.drop_record(name, &mut affected);
             }
         }
+
         affected.namespaces
     }
 
     /// The record to recreate, if another client deleted its Artifact.
     pub fn lost(&self, name: &str) -> Option<Record> {
         let inner = self.lock();
-        inner
-            .lost
-            .contains(name)
-            .then(|| inner.ledger.get(name).cloned())
-            .flatten()
+        let name = inner.lost.get(name)?;
+        inner.ledger.get(name).cloned()
     }
 }
 
@@ -294,8 +313,9 @@ impl Inner {
         if self.ledger.get(&record.name) == Some(&record) {
             return;
         }
+
         affected.namespaces.insert(record.namespace().to_owned());
-        self.ledger.apply(&Change::Write(Box::new(record)));
+        self.ledger.apply(&Change::write(record));
     }
 
     fn drop_record(&mut self, name: &str, affected: &mut Affected) {
@@ -307,16 +327,18 @@ impl Inner {
                 reason: holdfast_quota_core::RemoveReason::Expired,
             });
         }
+
         self.lost.remove(name);
         self.unwritten.remove(name);
     }
 
-    fn gone(&mut self, name: &str, keep: bool, affected: &mut Affected) {
-        let ours = self
+    fn gone(&mut self, name: &str, on_loss: OnLoss, affected: &mut Affected) {
+        let removed_by_operator = self
             .versions
             .remove(name)
             .is_some_and(|known| self.removing.contains(&known.uid));
-        if ours || !keep {
+
+        if removed_by_operator || on_loss == OnLoss::Forget {
             self.drop_record(name, affected);
         } else if self.ledger.get(name).is_some() {
             self.lost.insert(name.to_owned());

@@ -21,18 +21,21 @@ const MAX_POSTPONEMENTS: u32 = 10;
 pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
     let mut postponed = 0;
     while end.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
-        if !may_write(&ctx) || ctx.ledger.unwritten() == 0 {
+        if !ctx.may_write() || ctx.ledger.unwritten() == 0 {
             continue;
         }
+
         let is_idle = ctx.items.is_empty() && ctx.namespaces.is_empty();
         if !is_idle && postponed < MAX_POSTPONEMENTS {
             postponed += 1;
             continue;
         }
+
         // The marker lets the next leader resume. Without it, that leader writes every Artifact before publishing.
         if let Err(error) = marker::store_counts(&ctx, marker::RecordCounts::of(&ctx)).await {
             tracing::warn!(%error, "cannot update the holdfast-ledger ConfigMap; retrying");
         }
+
         write_all(&ctx, &end).await;
         if ctx.ledger.unwritten() == 0 {
             tracing::info!("created the Artifacts of all existing Backups");
@@ -40,17 +43,14 @@ pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
     }
 }
 
-fn may_write(ctx: &QuotaContext) -> bool {
-    ctx.leadership.is_leader() && ctx.cache.is_complete() && ctx.backlog.has_resynced()
-}
-
 /// Tries each record once, so that a rejected Artifact does not block the others.
 async fn write_all(ctx: &QuotaContext, end: &CancellationToken) {
     let mut after = String::new();
-    while may_write(ctx) && !end.is_cancelled() {
+    while ctx.may_write() && !end.is_cancelled() {
         let writes = ctx.ledger.unwritten_batch(&after, ctx.settings.concurrency);
         let Some(last) = writes.last() else { return };
         after = last.change.name().to_owned();
+
         let results = join_all(writes.into_iter().map(|write| persist(ctx, vec![write]))).await;
         let failure = results
             .into_iter()

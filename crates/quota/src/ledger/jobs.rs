@@ -9,7 +9,7 @@ use crate::QuotaContext;
 use crate::cache::Kind;
 use crate::cache::views::JobView;
 use holdfast_api::{Backup, names};
-use holdfast_quota_core::capability::{self, JOBS, VELERO_BACKUPS};
+use holdfast_quota_core::capability::{self, JOBS, Resource, VELERO_BACKUPS};
 use holdfast_quota_core::driver::RunState;
 use holdfast_quota_core::runs::{self, JobStart, Phase, ResultLookup, RunEnd, RunFact};
 use holdfast_quota_core::{Change, JobEntry, Record, State};
@@ -33,6 +33,7 @@ pub(super) fn run_fact(ctx: &QuotaContext, view: &JobView, result: ResultLookup)
         RunState::Completed | RunState::Failed if view.phase != Phase::Failed => RunState::Running,
         state @ (RunState::Unobserved | RunState::Running | RunState::Completed | RunState::Failed) => state,
     };
+
     RunFact {
         job: JobEntry {
             uid: view.uid.to_string(),
@@ -65,6 +66,7 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         }
         return deleted_job(ctx, uid, now).await;
     };
+
     let fact = run_fact(ctx, &view, ResultLookup::NotChecked);
     let writes = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
     let awaits_backup = is_in_flight(ctx, uid) || is_untracked(ctx, &view, now);
@@ -72,11 +74,13 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         persist_run(ctx, writes).await?;
         return Ok(Next::AwaitChange);
     }
+
     // The job succeeded but its Backup is not recorded; the watch may be lagging.
     let name = view.backup.as_deref().unwrap_or(&view.name);
     if result_exists(ctx, &view.namespace, name, view.created_at).await? {
         return Ok(Next::After(BACKUP_REQUEUE));
     }
+
     let lookup = if ctx.backlog.is_new(view.created_at) {
         ResultLookup::AbsentForNewJob
     } else {
@@ -98,6 +102,7 @@ pub(super) async fn persist_run(ctx: &QuotaContext, mut writes: Vec<LedgerWrite>
     {
         writes.remove(0);
     }
+
     write::persist(ctx, writes).await
 }
 
@@ -110,10 +115,18 @@ fn is_job_deleted_with_owner(ctx: &QuotaContext, run: &Record) -> bool {
 
 /// Checks with an uncached read. `false` also means unknown.
 pub(super) async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, Error> {
-    let (Some(job), Some(driver)) = (&run.job, run.subject.strategy().and_then(capability::known)) else {
+    let Some(job) = &run.job else {
         return Ok(false);
     };
-    let (group, version, plural) = driver.resource;
+    let Some(driver) = run.subject.strategy().and_then(capability::known) else {
+        return Ok(false);
+    };
+
+    let Resource {
+        group,
+        version,
+        plural,
+    } = driver.resource;
     let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, ""), plural);
     let mut selector = format!("{}={}", names::OWNED_BY_JOB, job.name);
     let api: Api<DynamicObject> = if driver.resource == VELERO_BACKUPS {
@@ -122,6 +135,7 @@ pub(super) async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Re
     } else {
         Api::namespaced_with(ctx.client.clone(), run.namespace(), &resource)
     };
+
     match api.list_metadata(&ListParams::default().labels(&selector)).await {
         Ok(list) => Ok(list.items.is_empty()),
         // A missing CRD or permission proves nothing.
@@ -143,19 +157,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
         JobStart::Never if state == RunState::Running => JobStart::Unknown,
         start @ (JobStart::Unknown | JobStart::Never | JobStart::At(_)) => start,
     };
-    let finish = |end: RunEnd| {
-        let at = run
-            .as_ref()
-            .and_then(|(namespace, job)| ctx.cache.run_location(namespace, &job.name));
-        let uploaded = at.as_ref().and_then(|at| ctx.cache.uploaded_bytes(at));
-        ctx.ledger.decide(|ledger| {
-            let changes = runs::run_finished(ledger, uid, end, now);
-            match &at {
-                Some(at) => runs::locate(ledger, changes, at, uploaded),
-                None => changes,
-            }
-        })
-    };
+
     let writes = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
             // The Backup watch may lag behind the watches of BackupJobs and driver objects.
@@ -164,17 +166,41 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
             {
                 return Ok(Next::After(BACKUP_REQUEUE));
             }
-            finish(RunEnd::Completed)
+            finish_run(ctx, namespace, &job.name, uid, RunEnd::Completed, now)
         }
-        (RunState::Failed, _) => finish(RunEnd::Failed),
-        (RunState::Completed | RunState::Unobserved | RunState::Running, _) => ctx.ledger.decide(|ledger| {
+        (RunState::Failed, Some((namespace, job))) => {
+            finish_run(ctx, namespace, &job.name, uid, RunEnd::Failed, now)
+        }
+        (RunState::Unobserved | RunState::Running, _) | (_, None) => ctx.ledger.decide(|ledger| {
             let change = runs::job_deleted(ledger, uid, job_start, now);
             change.into_iter().collect()
         }),
     };
+
     write::persist(ctx, writes).await?;
     ctx.cache.forget_start_time(uid);
     Ok(Next::AwaitChange)
+}
+
+/// The writes that end the run of a deleted BackupJob. Its data is charged at the driver object's location, if known.
+fn finish_run(
+    ctx: &QuotaContext,
+    namespace: &str,
+    name: &str,
+    uid: &str,
+    end: RunEnd,
+    now: Timestamp,
+) -> Vec<LedgerWrite> {
+    let at = ctx.cache.run_location(namespace, name);
+    let uploaded = at.as_ref().and_then(|at| ctx.cache.uploaded_bytes(at));
+
+    ctx.ledger.decide(|ledger| {
+        let changes = runs::run_finished(ledger, uid, end, now);
+        match &at {
+            Some(at) => runs::locate(ledger, changes, at, uploaded),
+            None => changes,
+        }
+    })
 }
 
 fn is_unrecorded(ctx: &QuotaContext, namespace: &str, job: &JobEntry) -> bool {
@@ -188,6 +214,7 @@ pub(super) fn is_untracked(ctx: &QuotaContext, view: &JobView, now: Timestamp) -
     let is_recent = view
         .created_at
         .is_none_or(|created| now.duration_since(created) < RECENT);
+
     is_recent
         && ctx.ledger.read(|ledger| {
             ledger.get(&view.uid).is_none()
@@ -214,6 +241,7 @@ async fn result_exists(
         Err(kube::Error::Api(status)) if status.code == 404 => None,
         Err(error) => return Err(error.into()),
     };
+
     Ok(found.is_some_and(|backup| {
         let created = backup.metadata.creation_timestamp.map(|time| time.0);
         job_created_at.is_none_or(|job| created.is_none_or(|backup| backup >= job))

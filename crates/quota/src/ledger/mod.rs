@@ -18,12 +18,12 @@ use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::transitions::{self, BackupFact};
 use holdfast_quota_core::{Change, Ledger, Location, Record, RemoveReason, State};
-use holdfast_quota_core::{driver, identity, runs};
+use holdfast_quota_core::{capability, driver, identity, runs};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::EventType;
-pub use resync::{missing_backups, resync};
+pub use resync::{Startup, missing_backups, resync};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,12 +66,14 @@ impl fmt::Display for Item {
 /// Idempotent. A charge is written before the record that it replaces is removed, so an interruption frees no quota.
 ///
 /// # Errors
+///
 /// [`Error::Conflict`] if an Artifact changed after the decision, or the error of a failed API request. The item then
 /// stays in the backlog, which eventually makes its namespace's usage unknown to admission.
 pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
     if !ctx.cache.is_complete() || !ctx.backlog.has_resynced() {
         return Ok(Next::After(SYNC_REQUEUE));
     }
+
     let started = std::time::Instant::now();
     let next = match item {
         Item::Backup(uid) => backup(ctx, uid).await?,
@@ -84,6 +86,7 @@ pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
             Next::AwaitChange
         }
     };
+
     if next == Next::AwaitChange
         && let Some(synced) = ctx.backlog.complete(item, started)
     {
@@ -97,6 +100,7 @@ fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
     let driver_metadata = view.driver_metadata();
     let uploaded =
         identity::locate(view.uri.as_deref(), &driver_metadata).and_then(|at| ctx.cache.uploaded_bytes(&at));
+
     BackupFact {
         uid: view.uid.to_string(),
         name: view.name.to_string(),
@@ -107,7 +111,7 @@ fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
             .map(|namespace| namespace.uid),
         created_at: view.created_at,
         strategy: view.strategy.kind.clone(),
-        capabilities: ctx.cache.effective(&view.strategy).0,
+        capabilities: ctx.cache.effective(&view.strategy).capabilities,
         application: (*view.application).clone(),
         uri: view.uri.as_deref().map(str::to_owned),
         driver_metadata,
@@ -115,6 +119,7 @@ fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
     }
 }
 
+/// Charges a Backup, or records its deletion.
 async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let writes = match ctx.cache.backup(uid) {
@@ -122,7 +127,7 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             let fact = backup_fact(ctx, &view);
             if fact.has_negative_size() {
                 let note = "status.artifact.sizeBytes is negative, so the backup quota treats the size as \
-                 unknown; check the backup driver";
+                            unknown; check the backup driver";
                 warn_backup(ctx, &view, Reason::InvalidBackupSize, note).await;
             }
             ctx.ledger
@@ -135,27 +140,32 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             .ledger
             .decide(|ledger| transitions::backup_deleted(ledger, uid, now)),
     };
+
     let changed: Vec<String> = writes
         .iter()
         .map(|write| write.change.name().to_owned())
         .collect();
     write::persist(ctx, writes).await?;
+
     // The driver may have reported a deletion result before the Backup's delete event arrived.
-    changed
-        .into_iter()
-        .for_each(|name| ctx.items.add(Item::Record(name.into())));
+    for name in changed {
+        ctx.items.add(Item::Record(name.into()));
+    }
     Ok(Next::AwaitChange)
 }
 
+/// Recreates a lost Artifact, or applies the timeouts and the driver's reports to its record.
 async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     if let Some(lost) = ctx.ledger.lost(name) {
         write::restore(ctx, lost).await?;
         return Ok(Next::AwaitChange);
     }
+
     let now = ctx.clock.now();
     let Some(record) = ctx.ledger.read(|ledger| ledger.get(name).cloned()) else {
         return Ok(Next::AwaitChange);
     };
+
     // The DataUpload watch may lag behind the Backup watch.
     let uploaded = record.location().and_then(|at| ctx.cache.uploaded_bytes(at));
     for (uid, backup) in record.backups.iter() {
@@ -163,12 +173,14 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
             ctx.items.add(Item::Backup(uid.as_str().into()));
         }
     }
+
     let work_is_gone = runs::is_abandoned(&record, now) && jobs::has_no_driver_object(ctx, &record).await?;
     let writes = ctx.ledger.decide(|ledger| match ledger.get(name) {
         Some(run) if work_is_gone => runs::end_unobserved(ledger, run, RemoveReason::RunFailed, now),
         Some(record) => due_changes(ctx, ledger, record, now),
         None => Vec::new(),
     });
+
     if record.state == State::InFlight {
         jobs::persist_run(ctx, writes).await?;
     } else {
@@ -203,7 +215,7 @@ fn due_changes(ctx: &QuotaContext, ledger: &Ledger, record: &Record, now: jiff::
 pub fn at_location(ledger: &Ledger, at: &Location) -> Vec<Arc<str>> {
     let velero = holdfast_quota_core::StrategyKind {
         group: names::STRATEGY_GROUP.to_owned(),
-        kind: "Velero".to_owned(),
+        kind: capability::VELERO.to_owned(),
     };
     ledger
         .at(&velero, at)
@@ -211,10 +223,12 @@ pub fn at_location(ledger: &Ledger, at: &Location) -> Vec<Arc<str>> {
         .collect()
 }
 
+/// Stores a namespace's UID in its records.
 async fn namespace(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     let Some(view) = ctx.cache.namespace(name) else {
         return Ok(Next::AwaitChange);
     };
+
     let writes = ctx
         .ledger
         .decide(|ledger| transitions::namespace_seen(ledger, name, &view.uid));
@@ -224,10 +238,13 @@ async fn namespace(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
 
 /// Emits a Warning event if a strategy's capabilities annotation is invalid.
 async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
-    let (_, error) = ctx.cache.effective(strategy);
-    let (Some(view), Some(error)) = (ctx.cache.strategy(strategy), error) else {
+    let Some(error) = ctx.cache.effective(strategy).error else {
         return;
     };
+    let Some(view) = ctx.cache.strategy(strategy) else {
+        return;
+    };
+
     let regarding = ObjectReference {
         api_version: Some(view.api_version),
         kind: Some(strategy.kind.kind.clone()),
@@ -239,6 +256,7 @@ async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
         "Ignoring invalid annotation {}: {error}. The driver's default capabilities apply.",
         names::CAPABILITIES
     );
+
     let _ = ctx
         .events
         .publish(
@@ -260,18 +278,9 @@ async fn warn_backup(ctx: &QuotaContext, view: &BackupView, reason: Reason, note
         uid: Some(view.uid.to_string()),
         ..ObjectReference::default()
     };
+
     let _ = ctx
         .events
         .publish(&regarding, EventType::Warning, reason, note, "Account")
         .await;
-}
-
-/// Whether a change alters a record's state or reason.
-fn is_transition(before: Option<&Record>, change: &Change) -> bool {
-    match change {
-        Change::Write(record) => {
-            before.is_none_or(|before| (before.state, before.reason) != (record.state, record.reason))
-        }
-        Change::Remove { .. } => false,
-    }
 }

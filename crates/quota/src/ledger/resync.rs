@@ -16,11 +16,21 @@ use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// Whether the Backups that predate quota accounting have been recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Startup {
+    /// They still have to be recorded.
+    First,
+    /// An earlier leader recorded them.
+    Subsequent,
+}
+
 /// UIDs of recorded Backups that no longer exist. Empty until Backups have synced.
 pub fn missing_backups(ctx: &QuotaContext) -> BTreeSet<Arc<str>> {
     if !ctx.cache.is_synced(&Kind::Backup) {
         return BTreeSet::new();
     }
+
     let exists = |uid: &str| ctx.cache.has_backup(uid);
     let gone = ctx
         .ledger
@@ -28,11 +38,12 @@ pub fn missing_backups(ctx: &QuotaContext) -> BTreeSet<Arc<str>> {
     gone.into_iter().map(Arc::from).collect()
 }
 
-/// Queues every item whose record is out of date and returns their number. On a `first_start` with many Backups,
+/// Queues every item whose record is out of date and returns their number. On a first start with many Backups,
 /// new records are charged immediately and their Artifacts are created in the background.
-pub fn resync(ctx: &QuotaContext, first_start: bool) -> usize {
+pub fn resync(ctx: &QuotaContext, startup: Startup) -> usize {
     let now = ctx.clock.now();
     ctx.backlog.start_resync(now);
+
     let mut pending = 0;
     let mut track = |item: Item| {
         let namespace = ctx.namespace_of(&item);
@@ -40,9 +51,12 @@ pub fn resync(ctx: &QuotaContext, first_start: bool) -> usize {
         ctx.items.add(item);
         pending += 1;
     };
+
     let backups = ctx.cache.backups();
     // A second import could change a record while its Artifact is being created.
-    let import = first_start && backups.len() >= ctx.settings.import_threshold && ctx.ledger.unwritten() == 0;
+    let import = startup == Startup::First
+        && backups.len() >= ctx.settings.import_threshold
+        && ctx.ledger.unwritten() == 0;
     for view in backups {
         let fact = backup_fact(ctx, &view);
         let changes = |ledger: &Ledger| transitions::backup_seen(ledger, &fact, now);
@@ -56,56 +70,77 @@ pub fn resync(ctx: &QuotaContext, first_start: bool) -> usize {
             track(Item::Backup(Arc::clone(&view.uid)));
         }
     }
+
     for view in ctx.cache.jobs() {
         if is_out_of_date(ctx, &view, now) {
             track(Item::Job(Arc::clone(&view.uid)));
         }
     }
+
     for uid in missing_backups(ctx) {
         track(Item::Backup(uid));
     }
-    if ctx.cache.is_synced(&Kind::Job) {
-        for uid in ctx.ledger.read(|ledger| {
-            let mut gone = runs::missing_jobs(ledger, |uid| ctx.cache.has_job(uid));
-            gone.retain(|uid| runs::job_deleted(ledger, uid, JobStart::Unknown, now).is_some());
-            gone
-        }) {
-            track(Item::Job(uid.into()));
-        }
+    for uid in missing_jobs(ctx, now) {
+        track(Item::Job(uid.into()));
     }
+
     let with_records: BTreeSet<String> = ctx
         .ledger
         .read(|ledger| ledger.namespaces().map(str::to_owned).collect());
     for name in &with_records {
-        let Some(view) = ctx.cache.namespace(name) else {
-            continue;
-        };
-        if ctx
-            .ledger
-            .read(|ledger| !transitions::namespace_seen(ledger, name, &view.uid).is_empty())
-        {
+        if has_outdated_uid(ctx, name) {
             track(Item::Namespace(name.clone()));
         }
     }
+
     for namespace in crate::snapshots::namespaces(ctx) {
         track(Item::Snapshots(namespace));
     }
-    due(ctx).into_iter().for_each(|name| track(Item::Record(name)));
+    for name in due(ctx) {
+        track(Item::Record(name));
+    }
+
     ctx.backlog.resynced();
     publish_all(ctx, with_records);
     pending
 }
 
+/// UIDs of deleted BackupJobs whose runs do not record the deletion yet. Empty until BackupJobs have synced.
+fn missing_jobs(ctx: &QuotaContext, now: Timestamp) -> Vec<String> {
+    if !ctx.cache.is_synced(&Kind::Job) {
+        return Vec::new();
+    }
+
+    ctx.ledger.read(|ledger| {
+        let mut gone = runs::missing_jobs(ledger, |uid| ctx.cache.has_job(uid));
+        gone.retain(|uid| runs::job_deleted(ledger, uid, JobStart::Unknown, now).is_some());
+        gone
+    })
+}
+
+/// Whether a record of an existing namespace lacks the namespace's current UID.
+fn has_outdated_uid(ctx: &QuotaContext, namespace: &str) -> bool {
+    let Some(view) = ctx.cache.namespace(namespace) else {
+        return false;
+    };
+
+    ctx.ledger
+        .read(|ledger| !transitions::namespace_seen(ledger, namespace, &view.uid).is_empty())
+}
+
+/// Whether a BackupJob's record must change, or the job has succeeded and its Backup is not recorded.
 fn is_out_of_date(ctx: &QuotaContext, view: &JobView, now: Timestamp) -> bool {
     let fact = run_fact(ctx, view, ResultLookup::NotChecked);
-    let (changes, in_flight) = ctx.ledger.read(|ledger| {
-        let recorded = ledger
+    let succeeded = fact.phase == Phase::Succeeded;
+
+    let record_is_outdated = ctx.ledger.read(|ledger| {
+        let in_flight = ledger
             .get(&view.uid)
             .is_some_and(|run| run.state == State::InFlight);
-        (!runs::run_seen(ledger, &fact, now).is_empty(), recorded)
+        (succeeded && in_flight) || !runs::run_seen(ledger, &fact, now).is_empty()
     });
-    let unexplained = fact.phase == Phase::Succeeded && is_untracked(ctx, view, now);
-    changes || (in_flight && fact.phase == Phase::Succeeded) || unexplained
+
+    record_is_outdated || (succeeded && is_untracked(ctx, view, now))
 }
 
 fn publish_all(ctx: &QuotaContext, with_records: BTreeSet<String>) {

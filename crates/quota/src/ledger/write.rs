@@ -4,7 +4,6 @@
 //! that the decision used; on [`Error::Conflict`] the caller must decide again. Successful writes update the
 //! cache immediately.
 
-use super::is_transition;
 use crate::QuotaContext;
 use crate::ledger::cache::{LedgerWrite, Version};
 use holdfast_api::diff;
@@ -28,8 +27,9 @@ pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(),
                 None
             }
         };
+
         if let Change::Write(record) = &write.change
-            && is_transition(write.before.as_ref(), &write.change)
+            && is_transition(write.before.as_ref(), record)
         {
             ctx.metrics.quota.transition(record);
         }
@@ -37,13 +37,20 @@ pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(),
             ctx.queue_publish(namespace);
         }
     }
+
     Ok(())
+}
+
+/// Whether a record is new, or has another state or reason than before.
+fn is_transition(before: Option<&Record>, after: &Record) -> bool {
+    before.is_none_or(|before| before.state != after.state || before.reason != after.reason)
 }
 
 /// Reports a removed record. A job that never started gets a Warning event, because its controller may be
 /// missing.
 async fn report_removal(ctx: &QuotaContext, write: &LedgerWrite, reason: RemoveReason) {
     ctx.metrics.quota.removed(reason);
+
     let before = write.before.as_ref();
     let namespace = before.map(Record::namespace).unwrap_or_default();
     let job = before.and_then(|run| run.job.as_ref());
@@ -52,12 +59,14 @@ async fn report_removal(ctx: &QuotaContext, write: &LedgerWrite, reason: RemoveR
         tracing::debug!(namespace, job = name, ?reason, "the Artifact is no longer needed");
         return;
     }
+
     tracing::warn!(
         namespace,
         job = name,
         ?reason,
         "no controller started the BackupJob within a day; it no longer counts against the quota"
     );
+
     let Some(job) = job else { return };
     let regarding = ObjectReference {
         api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
@@ -67,8 +76,10 @@ async fn report_removal(ctx: &QuotaContext, write: &LedgerWrite, reason: RemoveR
         uid: Some(job.uid.clone()),
         ..ObjectReference::default()
     };
-    let note = "No controller started this BackupJob within a day, so it does not count against the backup quota \
-     until it starts. Check that the controller for its strategy is running, or delete the BackupJob";
+    let note = "No controller started this BackupJob within a day, so it does not count against the backup \
+                quota until it starts. Check that the controller for its strategy is running, or delete \
+                the BackupJob";
+
     // The job and its record are reconciled concurrently; a fixed name deduplicates the event.
     let event = format!("{}.not-started", job.uid);
     let _ = ctx
@@ -94,9 +105,9 @@ async fn write_record(
             // status.
             let before = match &write.before {
                 Some(before) if version.has_status => convert::status(before),
-                _ => Default::default(),
+                Some(_) | None => ArtifactStatus::default(),
             };
-            change(ctx, &record.name, version, &before, &convert::status(record)).await
+            patch_status(ctx, &record.name, version, &before, &convert::status(record)).await
         }
     }
 }
@@ -108,20 +119,24 @@ async fn create(ctx: &QuotaContext, record: &Record) -> Result<Version, Error> {
     };
     // AlreadyExists is a conflict: the watch will deliver the existing object.
     let created = ctx.writer.create(&api(ctx), &object).await?;
-    let name = &record.name;
-    let version = Version::of(&created);
-    let written = change(
-        ctx,
-        name,
-        &version,
-        &ArtifactStatus::default(),
-        &convert::status(record),
-    )
-    .await?;
+
+    write_first_status(ctx, &created, record).await
+}
+
+/// Completes an Artifact that has no status yet.
+async fn write_first_status(
+    ctx: &QuotaContext,
+    artifact: &Artifact,
+    record: &Record,
+) -> Result<Version, Error> {
+    let version = Version::of(artifact);
+    let status = convert::status(record);
+
+    let written = patch_status(ctx, &record.name, &version, &ArtifactStatus::default(), &status).await?;
     Ok(written.unwrap_or(version))
 }
 
-async fn change(
+async fn patch_status(
     ctx: &QuotaContext,
     name: &str,
     version: &Version,
@@ -131,6 +146,7 @@ async fn change(
     let Some(patch) = diff::merge_patch(before, after) else {
         return Ok(None);
     };
+
     let written = ctx
         .writer
         .patch_status(&api(ctx), name, &version.resource_version, patch)
@@ -142,6 +158,7 @@ async fn remove(ctx: &QuotaContext, name: &str, version: Option<&Version>) -> Re
     let Some(version) = version else {
         return Ok(());
     };
+
     // Mark first, because the watch event may arrive before the response.
     ctx.ledger.removing(&version.uid);
     let removed = ctx
@@ -158,6 +175,7 @@ async fn remove(ctx: &QuotaContext, name: &str, version: Option<&Version>) -> Re
         ctx.ledger.not_removed(&version.uid);
         return Err(error.into());
     }
+
     Ok(())
 }
 
@@ -166,20 +184,16 @@ pub async fn restore(ctx: &QuotaContext, record: Record) -> Result<(), Error> {
     let version = match api(ctx).get_opt(&record.name).await? {
         None => create(ctx, &record).await?,
         // An earlier attempt failed between its two requests.
-        Some(existing) if existing.status.is_none() => {
-            let version = Version::of(&existing);
-            let status = convert::status(&record);
-            let written = change(ctx, &record.name, &version, &ArtifactStatus::default(), &status).await?;
-            written.unwrap_or(version)
-        }
+        Some(existing) if existing.status.is_none() => write_first_status(ctx, &existing, &record).await?,
         // The list that omitted the Artifact was stale.
         Some(existing) => {
             ctx.record_seen(&existing);
             return Ok(());
         }
     };
+
     ctx.metrics.quota.restored();
-    let change = Change::Write(Box::new(record));
+    let change = Change::write(record);
     for namespace in ctx.ledger.wrote(&change, Some(version)) {
         ctx.queue_publish(namespace);
     }

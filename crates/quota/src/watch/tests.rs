@@ -1,7 +1,7 @@
 //! Tests that quota usage is reported as stale while a watch is denied, failing or hung.
 
 use super::*;
-use crate::ledger::resync;
+use crate::ledger::{Startup, resync};
 use crate::testing;
 use axum::body::Body as ResponseBody;
 use axum::http::{Request, StatusCode};
@@ -77,7 +77,7 @@ async fn setup() -> (Fault, Arc<QuotaContext>) {
     while !ctx.cache.is_complete() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    resync(&ctx, false);
+    resync(&ctx, Startup::Subsequent);
     (fault, ctx)
 }
 

@@ -6,7 +6,7 @@ use super::webhook::SlowServerLookup;
 use axum::http::Request;
 use holdfast_api::backups::Plan;
 use holdfast_api::names;
-use holdfast_quota::admission::{self, AdmissionWebhook, KubeJobLookup, PlanNotifier};
+use holdfast_quota::admission::{self, AdmissionWebhook, KubeJobLookup, PlanNotifier, PlanRetry};
 use holdfast_runtime::leader::Leadership;
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{ListParams, PostParams};
@@ -32,7 +32,7 @@ impl Drop for HttpWebhook {
 }
 
 impl HttpWebhook {
-    async fn open(tenant: &Tenant, touch: bool) -> Self {
+    async fn open(tenant: &Tenant, retry: PlanRetry) -> Self {
         let ctx = tenant.operator.ctx();
         let client = ctx.client.clone();
         let events = ctx.events.clone();
@@ -55,7 +55,7 @@ impl HttpWebhook {
             rejections,
             client,
             events,
-            touch,
+            retry,
             end.clone(),
         ));
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0))
@@ -179,7 +179,7 @@ async fn plan_events(tenant: &Tenant) -> Vec<Event> {
 #[ignore = "needs control-plane"]
 async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
     let tenant = full("plan-touched").await;
-    let server = HttpWebhook::open(&tenant, true).await;
+    let server = HttpWebhook::open(&tenant, PlanRetry::WhenQuotaIsFreed).await;
     let run = run_of(0);
     server.until(&tenant, &run, false).await;
     let (allowed, message) = server.submit(&tenant, "shop", &run, true).await;
@@ -259,9 +259,9 @@ async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
 #[ignore = "needs control-plane"]
 async fn plan_is_not_annotated_if_disabled_or_past_retry_window() {
     let tenant = full("plan-untouched").await;
-    for (touch, minutes_ago) in [(false, 0), (true, 10)] {
+    for (retry, minutes_ago) in [(PlanRetry::OnSchedule, 0), (PlanRetry::WhenQuotaIsFreed, 10)] {
         tenant.fixture.merge_hard("cap", json!({ COUNT: "1" })).await;
-        let server = HttpWebhook::open(&tenant, touch).await;
+        let server = HttpWebhook::open(&tenant, retry).await;
         let run = run_of(minutes_ago);
         server.until(&tenant, &run, false).await;
         let before = event_count(&tenant).await;
@@ -276,7 +276,7 @@ async fn plan_is_not_annotated_if_disabled_or_past_retry_window() {
         assert_eq!(
             retry_annotation(&tenant).await,
             None,
-            "touch {touch}, {minutes_ago} minutes after its tick"
+            "{retry:?}, {minutes_ago} minutes after its tick"
         );
     }
     tenant.end().await;

@@ -148,7 +148,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     tenant
         .fixture
         .until("the annotation to take effect", async || {
-            ctx.cache.effective(&known).0.deletes_data
+            ctx.cache.effective(&known).capabilities.deletes_data
         })
         .await;
     let (name, spec, status) = of_strategy("after");
@@ -167,10 +167,10 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     tenant
         .fixture
         .until("the annotation to be rejected", async || {
-            ctx.cache.effective(&known).1.is_some()
+            ctx.cache.effective(&known).error.is_some()
         })
         .await;
-    assert!(!ctx.cache.effective(&known).0.deletes_data);
+    assert!(!ctx.cache.effective(&known).capabilities.deletes_data);
     strategies
         .delete(&strategy, &DeleteParams::default())
         .await

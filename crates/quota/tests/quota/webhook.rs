@@ -136,7 +136,7 @@ impl Webhook {
             notices,
             ctx.client.clone(),
             ctx.events.clone(),
-            true,
+            admission::PlanRetry::WhenQuotaIsFreed,
             end.clone(),
         ));
         let certs = Certs::default();

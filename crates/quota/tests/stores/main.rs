@@ -4,7 +4,7 @@
 mod scripted;
 
 use holdfast_api::ledger::{BackupStore, BackupStoreSpec};
-use holdfast_quota::inventory::bucket::{Bucket, Credentials, Page, Pages};
+use holdfast_quota::inventory::bucket::{Bucket, Credentials, Object, Page, Pages, RequestError};
 use holdfast_quota::inventory::listing::{Listing, PageOutcome};
 use holdfast_quota::inventory::reason::ListingError;
 use holdfast_quota_core::References;
@@ -13,6 +13,7 @@ use holdfast_quota_core::record::{Application, BackupEntry, Reason, Record, Size
 use holdfast_quota_core::scope::{base_uri, scope};
 use holdfast_quota_core::{ArtifactId, Change, Identity, Ledger, Location, State, StrategyKind};
 use jiff::Timestamp;
+use object_store::client::{HttpError, HttpErrorKind};
 use scripted::{PAGE, Scripted};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -212,13 +213,17 @@ struct FailingBucket<'a> {
 }
 
 impl Pages for FailingBucket<'_> {
-    async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, String> {
+    async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, RequestError> {
         let before = self
             .good
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |good| good.checked_sub(1));
         match before {
             Ok(_) => self.bucket.page(prefix, token).await,
-            Err(_) => Err("connection reset".to_owned()),
+            Err(_) => Err(HttpError::new(
+                HttpErrorKind::Interrupted,
+                std::io::Error::other("connection reset"),
+            )
+            .into()),
         }
     }
 }
@@ -274,7 +279,7 @@ async fn keys_with_control_characters_are_listed_under_an_escaped_prefix() {
         server.put(key, 10);
     }
     let page = server.bucket().page("a b+&/", None).await.expect("a page");
-    assert_eq!(page.objects.iter().map(|(_, bytes, _)| bytes).sum::<i64>(), 20);
+    assert_eq!(page.objects.iter().map(|object| object.bytes).sum::<i64>(), 20);
 }
 
 #[tokio::test]
@@ -296,7 +301,11 @@ async fn transport_errors_name_their_cause() {
     );
     let task = tokio::spawn(served);
     let bucket = bucket_with_secret(&store, "secret");
-    let error = bucket.page("", None).await.expect_err("an untrusted certificate");
+    let error = bucket
+        .page("", None)
+        .await
+        .expect_err("an untrusted certificate")
+        .to_string();
     assert!(
         error.contains("UnknownIssuer") && error.contains("spec.caBundle"),
         "{error}"
@@ -304,7 +313,11 @@ async fn transport_errors_name_their_cause() {
     task.abort();
 
     let closed = bucket_with_secret(&store_at("https://127.0.0.1:1"), "secret");
-    let error = closed.page("", None).await.expect_err("a closed port");
+    let error = closed
+        .page("", None)
+        .await
+        .expect_err("a closed port")
+        .to_string();
     assert!(
         error.contains("refused") && !error.contains("caBundle"),
         "{error}"
@@ -355,7 +368,7 @@ struct Counting<'a> {
 }
 
 impl Pages for Counting<'_> {
-    async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, String> {
+    async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, RequestError> {
         let page = self.bucket.page(prefix, token).await?;
         self.largest.fetch_max(page.objects.len(), Ordering::Relaxed);
         Ok(page)
@@ -419,7 +432,7 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
 struct FixedPage(Page);
 
 impl Pages for FixedPage {
-    async fn page(&self, _: &str, _: Option<String>) -> Result<Page, String> {
+    async fn page(&self, _: &str, _: Option<String>) -> Result<Page, RequestError> {
         Ok(self.0.clone())
     }
 }
@@ -432,7 +445,11 @@ async fn invalid_responses_fail_the_listing() {
     let walk = || Listing::begin(&Ledger::default(), scope(&store).expect("a scope"), at(1));
     let page = |key: &str, next: Option<&str>| {
         FixedPage(Page {
-            objects: vec![(key.to_owned(), 1, at(0))],
+            objects: vec![Object {
+                key: key.to_owned(),
+                bytes: 1,
+                modified: at(0),
+            }],
             next: next.map(str::to_owned),
         })
     };

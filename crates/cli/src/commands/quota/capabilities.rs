@@ -4,7 +4,7 @@ use anyhow::Result;
 use comfy_table::{Table, presets};
 use holdfast_api::names;
 use holdfast_quota_core::StrategyKind;
-use holdfast_quota_core::capability::{Capabilities, effective, known};
+use holdfast_quota_core::capability::{Capabilities, Effective, effective, known};
 use kube::api::Api;
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};
@@ -62,7 +62,7 @@ impl Strategy {
             group: group.to_owned(),
             kind: kind.to_owned(),
         };
-        let (capabilities, error) = effective(&strategy, annotation);
+        let Effective { capabilities, error } = effective(&strategy, annotation);
         let source = if annotation.is_some() && error.is_none() {
             "annotation"
         } else {
@@ -74,7 +74,7 @@ impl Strategy {
             name: name.map(str::to_owned),
             capabilities,
             source,
-            error,
+            error: error.map(|error| error.to_string()),
         }
     }
 }

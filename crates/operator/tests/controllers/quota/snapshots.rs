@@ -108,7 +108,7 @@ impl Cluster {
 
     /// Bytes and count once the quota controllers are idle. The tokio clock is paused, so this takes no time.
     async fn used(&self) -> (i64, i64) {
-        self.quota.changed(None);
+        self.quota.relisted();
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert!(
             self.quota.backlog.is_synced("backup"),

@@ -24,9 +24,9 @@ fn scheduled_time_is_parsed_from_job_name() {
 
 #[test]
 fn event_mentions_early_retry_only_if_enabled() {
-    let now = note("shop-1", "exceeded quota: cap", true);
+    let now = note("shop-1", "exceeded quota: cap", PlanRetry::WhenQuotaIsFreed);
     assert!(now.contains("sooner if quota is freed"), "{now}");
-    let never = note("shop-1", "exceeded quota: cap", false);
+    let never = note("shop-1", "exceeded quota: cap", PlanRetry::OnSchedule);
     assert!(
         never.contains("next scheduled time") && !never.contains("sooner"),
         "{never}"
@@ -82,7 +82,7 @@ fn tracker(server: &Server) -> TickTracker {
         events: Events::new(client.clone(), "test"),
         writer: Writer::new(client.clone(), holdfast_runtime::leader::Leadership::always()),
         client,
-        touch: true,
+        retry: PlanRetry::WhenQuotaIsFreed,
     }
 }
 

@@ -93,11 +93,12 @@ fn stale_event_does_not_revert_own_write() {
 
 #[test]
 fn externally_deleted_record_is_kept_only_by_leader() {
-    for is_leader in [true, false] {
+    for on_loss in [OnLoss::Recreate, OnLoss::Forget] {
+        let is_leader = on_loss == OnLoss::Recreate;
         let ledger = LedgerCache::default();
         let name = written(&ledger, "b", 10);
         let stored = ledger.read(|ledger| ledger.get(&name).cloned()).unwrap();
-        let affected = ledger.deleted(&object(&stored, "object", 11), is_leader);
+        let affected = ledger.deleted(&object(&stored, "object", 11), on_loss);
         assert_eq!(
             affected.lost,
             if is_leader { vec![name.clone()] } else { Vec::new() }
@@ -119,7 +120,7 @@ fn externally_deleted_record_is_kept_only_by_leader() {
             assert_eq!((ledger.lost(&name), used(&ledger)), (None, 7));
             // The delete event of the original arrives late.
             assert_eq!(
-                ledger.deleted(&object(&stored, "object", 11), true),
+                ledger.deleted(&object(&stored, "object", 11), OnLoss::Recreate),
                 Affected::default()
             );
         }
@@ -139,11 +140,11 @@ fn own_deletion_is_not_recreated_in_either_event_order() {
         };
         ledger.removing("object");
         if event_first {
-            assert_eq!(ledger.deleted(&gone, true).lost, Vec::<String>::new());
+            assert_eq!(ledger.deleted(&gone, OnLoss::Recreate).lost, Vec::<String>::new());
             ledger.wrote(&change, None);
         } else {
             ledger.wrote(&change, None);
-            assert_eq!(ledger.deleted(&gone, true), Affected::default());
+            assert_eq!(ledger.deleted(&gone, OnLoss::Recreate), Affected::default());
         }
         assert_eq!((used(&ledger), ledger.lost(&name)), (0, None));
     }
@@ -157,7 +158,7 @@ fn relist_marks_unlisted_records_as_lost() {
     let stored = ledger.read(|ledger| ledger.get(&kept).cloned()).unwrap();
     ledger.list_begins();
     ledger.seen(&object(&stored, "object", 10));
-    let affected = ledger.list_ends(true);
+    let affected = ledger.list_ends(OnLoss::Recreate);
     assert_eq!(affected.lost, vec![lost]);
     assert_eq!(used(&ledger), 14, "a missing object must not lower usage");
 }

@@ -5,7 +5,7 @@ use crate::admission::{JobSeen, QuotaSource as _};
 use crate::cache::views::{BackupView, StrategyRef};
 use crate::cache::{Change, Observed};
 use crate::crds::Installed;
-use crate::ledger::{Item, backup_fact, reconcile, resync};
+use crate::ledger::{Item, Startup, backup_fact, reconcile, resync};
 use crate::testing;
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
@@ -24,7 +24,12 @@ const UID: &str = "job-uid";
 fn with_driver_objects(count: Option<usize>) -> kube::Client {
     let server = testing::api_server();
     let etcd_snapshots = capability::known(&etcd().kind).expect("a driver").resource;
-    for (group, version, plural) in [etcd_snapshots, JOBS] {
+    for Resource {
+        group,
+        version,
+        plural,
+    } in [etcd_snapshots, JOBS]
+    {
         for index in 0..count.unwrap_or(0) {
             let name = format!("db-{index}");
             server.put(
@@ -56,7 +61,7 @@ fn fixture(client: kube::Client) -> Arc<QuotaContext> {
         ctx.watch_health.list_ends(&kind);
         ctx.observe(Change::ListEnds(kind));
     }
-    resync(&ctx, false);
+    resync(&ctx, Startup::Subsequent);
     ctx
 }
 

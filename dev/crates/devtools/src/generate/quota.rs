@@ -23,9 +23,9 @@ The [quota](quota-accounting.md) knows these kinds in `strategy.backups.cozystac
         let limit = row
             .deadline_minutes
             .map_or_else(|| "24 h".to_owned(), |minutes| format!("{minutes} min"));
-        let (group, _, plural) = row.resource;
+        let resource = row.resource;
         text.push_str(&format!(
-            "| {} | {} | {} | {limit} | `{plural}.{group}` |\n",
+            "| {} | {} | {} | {limit} | `{resource}` |\n",
             row.kind,
             word(row.capabilities.deletes_data),
             word(row.capabilities.prunes_after_backup),
