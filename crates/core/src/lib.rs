@@ -4,6 +4,14 @@
 //! Every decision has a CamelCase reason that is used in conditions, events, metrics and docs.
 //!
 //! Callers pass an explicit unknown value for anything they cannot read, never a default.
+//!
+//! Each of these entry points has an example:
+//!
+//! - [`schedule::Timetable`] computes when a schedule runs.
+//! - [`retention::retain`] selects the backups to prune.
+//! - [`deletion::wave()`] decides what happens to the data of deleted Snapshots.
+//! - [`recycle_bin::assess`] decides which deleted backups cannot expire without approval.
+//! - [`history::History`] decides which backup has a PVC's data.
 
 pub mod backoff;
 pub mod catalog;

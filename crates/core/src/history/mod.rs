@@ -107,6 +107,30 @@ pub enum Choice<'a> {
 }
 
 /// The backups of one PVC, and its open losses.
+///
+/// # Examples
+///
+/// After a volume was emptied, its newest backup is not the last good one:
+///
+/// ```
+/// use holdfast_core::history::{Backup, History, LossKind};
+///
+/// let backup = |name: &str, time, bytes| Backup {
+///     name: name.into(),
+///     id: name.into(),
+///     started_at: time,
+///     ended_at: time,
+///     bytes: Some(bytes),
+///     ..Backup::default()
+/// };
+/// let full = backup("full", "2026-01-01T03:00:00Z".parse()?, 10 << 30);
+/// let emptied = backup("emptied", "2026-01-02T03:00:00Z".parse()?, 4096);
+///
+/// let history = History::of_listing(vec![full.clone(), emptied]);
+/// assert_eq!(history.losses()[0].kind, LossKind::Shrunk);
+/// assert_eq!(history.last_good(), Some(&full));
+/// # Ok::<(), jiff::Error>(())
+/// ```
 #[derive(Debug, Clone)]
 pub struct History {
     volume: Option<Volume>,

@@ -122,6 +122,32 @@ pub struct Retained {
 }
 
 /// Applies a policy. `None` is a policy without `spec.retention`.
+///
+/// # Examples
+///
+/// ```
+/// use holdfast_core::retention::{Completed, Keep, retain};
+///
+/// let backup = |name: &str, ended_at| Completed {
+///     uid: name.into(),
+///     id: name.into(),
+///     group: "db".into(),
+///     ended_at,
+///     pinned: false,
+///     supplementary: false,
+///     vanished: false,
+/// };
+/// let backups = [
+///     backup("monday-morning", "2026-01-05T06:00:00Z".parse()?),
+///     backup("monday-evening", "2026-01-05T18:00:00Z".parse()?),
+///     backup("friday", "2026-01-09T06:00:00Z".parse()?),
+/// ];
+///
+/// let retained = retain(&backups, Some(&Keep { daily: Some(2), ..Keep::default() }));
+/// assert_eq!(retained.keep, ["friday", "monday-evening"]);
+/// assert_eq!(retained.prune, ["monday-morning"]);
+/// # Ok::<(), jiff::Error>(())
+/// ```
 #[must_use]
 pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
     let mut present: Vec<&Completed> = snapshots.iter().filter(|snapshot| !snapshot.vanished).collect();

@@ -11,6 +11,19 @@ use jiff::{SignedDuration, Timestamp, tz::TimeZone, tz::TimeZoneDatabase};
 pub const MAX_JITTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// A parsed schedule.
+///
+/// # Examples
+///
+/// ```
+/// use holdfast_core::schedule::Timetable;
+/// use jiff::SignedDuration;
+///
+/// let nightly = Timetable::new("0 3 * * *", Some("Europe/Berlin"), SignedDuration::ZERO, "schedule-uid")?;
+///
+/// let next = nightly.next_after("2026-01-01T12:00:00Z".parse()?)?;
+/// assert_eq!(next.to_string(), "2026-01-02T02:00:00Z");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone)]
 pub struct Timetable {
     cron: Cron,
