@@ -112,6 +112,7 @@ pub fn expiry(class: Class, deleted_at: Timestamp, window: SignedDuration) -> Ti
 pub struct Rules {
     /// The breaker's threshold, here in days. 0 disables [`Hold::Threshold`].
     pub threshold: u32,
+    /// The recovery window.
     pub window: SignedDuration,
 }
 
@@ -121,6 +122,24 @@ impl Rules {
     pub fn is_reached_by(self, days: usize) -> bool {
         self.threshold != 0 && days >= self.threshold as usize
     }
+
+    /// Compares [`Loss::unusual_days`], summed over the repository, with the threshold.
+    #[must_use]
+    pub fn compare(self, unusual_days: usize) -> Threshold {
+        if self.is_reached_by(unusual_days) {
+            Threshold::Reached
+        } else {
+            Threshold::NotReached
+        }
+    }
+}
+
+/// Whether the unusual deletions of a whole repository need approval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Threshold {
+    Reached,
+    #[default]
+    NotReached,
 }
 
 /// What one source would lose if its entries expired. Approved entries and routine prunes are no loss.
@@ -150,39 +169,61 @@ impl Loss {
 
 /// Updates the class, expiry and hold of one source's `entries`, and returns what the source would lose.
 ///
-/// `kept` are the source's other snapshots. `tripped` means that [`Loss::unusual_days`], summed over the repository,
-/// reaches the threshold; the returned loss does not depend on it. `is_backed_up` tells whether a policy still backs up
-/// the source, and is called only if the answer matters. Repeating a call changes nothing.
+/// `kept` are the source's other snapshots. `threshold` is the result of [`Rules::compare`]; the returned loss does not
+/// depend on it. `is_backed_up` tells whether a policy still backs up the source, and is called only if the answer
+/// matters. Repeating a call changes nothing.
+///
+/// # Examples
+///
+/// The only backup of a source does not expire without approval:
+///
+/// ```
+/// use holdfast_core::recycle_bin::{Backup, Class, DEFAULT_WINDOW, Entry, Hold, Rules, Threshold, assess, expiry};
+///
+/// let now = "2026-01-01T00:00:00Z".parse()?;
+/// let rules = Rules { threshold: 10, window: DEFAULT_WINDOW };
+/// let mut entries = [Entry {
+///     backup: Backup { ended_at: now, partial: false, bytes: None },
+///     class: Class::Unusual,
+///     deleted_at: now,
+///     expires_at: expiry(Class::Unusual, now, rules.window),
+///     hold: None,
+///     approved: false,
+/// }];
+///
+/// let loss = assess(&mut entries, &[], rules, Threshold::NotReached, || true);
+/// assert_eq!(loss.days(), 1);
+/// assert_eq!(entries[0].hold, Some(Hold::LastSnapshot));
+/// # Ok::<(), jiff::Error>(())
+/// ```
 pub fn assess(
     entries: &mut [Entry],
     kept: &[Backup],
     rules: Rules,
-    tripped: bool,
+    threshold: Threshold,
     is_backed_up: impl FnOnce() -> bool,
 ) -> Loss {
     let remaining: BTreeSet<i64> = kept.iter().map(|backup| backup.day()).collect();
     mark_floods(entries, &remaining, rules);
-    let lost = |class| -> BTreeSet<i64> {
-        let unapproved = entries.iter().filter(|e| e.class == class && !e.approved);
-        let days = unapproved.map(|entry| entry.backup.day());
-        days.filter(|day| !remaining.contains(day)).collect()
-    };
-    let unusual = lost(Class::Unusual);
-    let flooded = lost(Class::Flood);
+    let unusual = lost_days(entries, Class::Unusual, &remaining);
+    let flooded = lost_days(entries, Class::Flood, &remaining);
+
     let mut last = unreplaced_holds(entries, kept);
     last.extend(last_snapshots(entries, kept));
     // A policy is needed only for the hold to begin. Otherwise, deleting the policy would replace the approval.
     let was_held = entries.iter().any(|entry| entry.hold == Some(Hold::LastSnapshot));
     let holds_last = !last.is_empty() && (was_held || is_backed_up());
+
     for (index, entry) in entries.iter_mut().enumerate() {
         let day = entry.backup.day();
         let exceeded = match entry.class {
             Class::Routine => false,
             Class::Flood => rules.is_reached_by(flooded.len()) && flooded.contains(&day),
-            Class::Unusual => tripped && unusual.contains(&day),
+            Class::Unusual => threshold == Threshold::Reached && unusual.contains(&day),
         };
         // Undeleting some of the held entries must not let the others expire.
         let latched = entry.hold == Some(Hold::Threshold) && rules.threshold != 0;
+
         entry.hold = if entry.approved {
             None
         } else if exceeded || latched {
@@ -191,11 +232,22 @@ pub fn assess(
             (holds_last && last.contains(&index)).then_some(Hold::LastSnapshot)
         };
     }
+
     Loss {
         unusual_days: unusual.len(),
         flood_days: flooded.difference(&unusual).count(),
         remaining_days: remaining.len(),
     }
+}
+
+/// The days of the unapproved entries of a class, except the `remaining` days, which keep a snapshot.
+fn lost_days(entries: &[Entry], class: Class, remaining: &BTreeSet<i64>) -> BTreeSet<i64> {
+    entries
+        .iter()
+        .filter(|entry| entry.class == class && !entry.approved)
+        .map(|entry| entry.backup.day())
+        .filter(|day| !remaining.contains(day))
+        .collect()
 }
 
 /// If no kept snapshot can replace the newest entry: its index, and that of the newest entry from before the source
@@ -208,6 +260,7 @@ fn last_snapshots(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
     if kept.iter().any(|other| !other.partial || newest.partial) {
         return Vec::new();
     }
+
     let larger = all.filter(|(_, backup)| !newest.replaces(*backup));
     let last_good = larger
         .max_by_key(|(_, backup)| backup.rank())
@@ -217,22 +270,40 @@ fn last_snapshots(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
 
 /// The indexes of the entries that are held as a last snapshot, and that no kept snapshot or better entry replaces.
 fn unreplaced_holds(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
-    let is_replaced = |held: Backup| {
-        let better = entries
-            .iter()
-            .map(|entry| &entry.backup)
-            .filter(|other| other.rank() > held.rank());
-        kept.iter().chain(better).any(|other| other.replaces(held))
-    };
-    let all = entries.iter().enumerate();
-    all.filter(|(_, entry)| entry.hold == Some(Hold::LastSnapshot) && !is_replaced(entry.backup))
+    entries
+        .iter()
+        .enumerate()
+        .filter(|(_, entry)| entry.hold == Some(Hold::LastSnapshot))
+        .filter(|(_, entry)| !is_replaced(entry.backup, entries, kept))
         .map(|(index, _)| index)
         .collect()
+}
+
+fn is_replaced(held: Backup, entries: &[Entry], kept: &[Backup]) -> bool {
+    let better = entries
+        .iter()
+        .map(|entry| &entry.backup)
+        .filter(|other| other.rank() > held.rank());
+    kept.iter().chain(better).any(|other| other.replaces(held))
 }
 
 /// Gives the whole window to the prunes of any 24 hours in which the source lost much of its history. Routine prunes
 /// stay in the bin for that long, so the first prunes of a flood are still there when the last ones reveal it.
 fn mark_floods(entries: &mut [Entry], remaining: &BTreeSet<i64>, rules: Rules) {
+    let ends = flood_ends(entries, remaining, rules);
+
+    for entry in entries.iter_mut().filter(|entry| entry.class == Class::Routine) {
+        let next = ends.get(ends.partition_point(|end| *end < entry.deleted_at));
+        if next.is_some_and(|end| end.duration_since(entry.deleted_at) < DAY) {
+            entry.class = Class::Flood;
+            entry.expires_at = expiry(Class::Flood, entry.deleted_at, rules.window).max(entry.expires_at);
+        }
+    }
+}
+
+/// The times, in order, of the losses that end a flood: the 24 hours up to each took several days of history, and these
+/// are more than half of the source's days or reach the threshold.
+fn flood_ends(entries: &[Entry], remaining: &BTreeSet<i64>, rules: Rules) -> Vec<Timestamp> {
     // For each day without a kept snapshot, when retention took its last one.
     let mut lost: BTreeMap<i64, Timestamp> = BTreeMap::new();
     for entry in entries.iter().filter(|entry| entry.class != Class::Unusual) {
@@ -241,29 +312,22 @@ fn mark_floods(entries: &mut [Entry], remaining: &BTreeSet<i64>, rules: Rules) {
             *at = entry.deleted_at.max(*at);
         }
     }
+
     let mut history = remaining.clone();
     history.extend(entries.iter().map(|entry| entry.backup.day()));
     let mut times: Vec<Timestamp> = lost.into_values().collect();
     times.sort_unstable();
-    // A loss ends a flood if the 24 hours up to it took several days of history, and these are more than half of the
-    // source's days or reach the threshold.
-    let ends_flood = |(index, end): &(usize, &Timestamp)| {
-        let days = index + 1 - times.partition_point(|at| end.duration_since(*at) >= DAY);
-        days >= MIN_FLOOD_DAYS && (2 * days > history.len() || rules.is_reached_by(days))
-    };
-    let ends: Vec<&Timestamp> = times
-        .iter()
-        .enumerate()
-        .filter(ends_flood)
-        .map(|(_, end)| end)
-        .collect();
-    for entry in entries.iter_mut().filter(|entry| entry.class == Class::Routine) {
-        let next = ends.get(ends.partition_point(|end| **end < entry.deleted_at));
-        if next.is_some_and(|end| end.duration_since(entry.deleted_at) < DAY) {
-            entry.class = Class::Flood;
-            entry.expires_at = expiry(Class::Flood, entry.deleted_at, rules.window).max(entry.expires_at);
+
+    let mut ends = Vec::new();
+    for (index, end) in times.iter().enumerate() {
+        let first_within_day = times.partition_point(|at| end.duration_since(*at) >= DAY);
+        let days = index + 1 - first_within_day;
+        if days >= MIN_FLOOD_DAYS && (2 * days > history.len() || rules.is_reached_by(days)) {
+            ends.push(*end);
         }
     }
+
+    ends
 }
 
 /// Whether `acknowledgement` approves an entry that has been held since `since`. A value that the operator saw before
@@ -300,6 +364,10 @@ impl Clock {
         wanted.min(after(self.checked_at, CHECK_INTERVAL))
     }
 
+    fn is_recent(self, now: Timestamp) -> bool {
+        (-MAX_SKEW..=MAX_GAP).contains(&now.duration_since(self.checked_at))
+    }
+
     /// The clock to store at `now`. Without a recent check, expiry pauses for a day or the window, whichever is shorter.
     #[must_use]
     pub fn advance(
@@ -308,12 +376,12 @@ impl Clock {
         window: SignedDuration,
         now: Timestamp,
     ) -> Self {
-        let recent = |clock: &Self| (-MAX_SKEW..=MAX_GAP).contains(&now.duration_since(clock.checked_at));
-        let paused_until = match stored.filter(recent) {
+        let paused_until = match stored.filter(|clock| clock.is_recent(now)) {
             Some(clock) if now < clock.next_check(next_expiry, window) => return clock,
             Some(clock) => clock.paused_until,
             None => Some(after(now, window.min(DAY))),
         };
+
         Self {
             checked_at: now,
             paused_until: paused_until.filter(|until| *until > now),

@@ -32,43 +32,56 @@ pub fn read(
     now: Timestamp,
 ) -> Acknowledgement {
     let recorded = repository.recorded_acknowledgement.as_ref();
-    let without = |invalid| Acknowledgement {
+    let absent = Acknowledgement {
         in_force: None,
         change: if recorded.is_some() {
             AcknowledgementChange::Forget
         } else {
             AcknowledgementChange::Keep
         },
-        invalid,
+        invalid: false,
     };
+    let invalid = Acknowledgement {
+        invalid: true,
+        ..absent.clone()
+    };
+
     let Some(value) = repository.acknowledgement.as_deref() else {
-        return without(false);
+        return absent;
     };
     // Parse recorded values too: the operator never records a malformed value, so such a record is not
     // trusted.
     let Some(parsed) = parse(value) else {
-        return without(true);
+        return invalid;
     };
-    match recorded {
-        Some(record) if record.value == value => Acknowledgement {
+
+    if let Some(record) = recorded
+        && record.value == value
+    {
+        return Acknowledgement {
             in_force: Some(record.effective.min(parsed)),
             change: AcknowledgementChange::Keep,
             invalid: false,
-        },
-        Some(_) | None if repository.rejected_acknowledgement.as_deref() == Some(value) => without(true),
-        // Whether a future value was used before is known only once the physical repository is.
-        Some(_) | None if !repository.connected && clamp(parsed, newest_pending, now) < parsed => {
-            without(false)
-        }
-        Some(_) | None => Acknowledgement {
-            in_force: None,
-            change: AcknowledgementChange::Record(RecordedAcknowledgement {
-                value: value.to_owned(),
-                effective: clamp(parsed, newest_pending, now),
-                seen_at: now,
-            }),
-            invalid: false,
-        },
+        };
+    }
+    if repository.rejected_acknowledgement.as_deref() == Some(value) {
+        return invalid;
+    }
+
+    // Whether a future value was used before is known only once the physical repository is.
+    let effective = clamp(parsed, newest_pending, now);
+    if !repository.connected && effective < parsed {
+        return absent;
+    }
+
+    Acknowledgement {
+        in_force: None,
+        change: AcknowledgementChange::Record(RecordedAcknowledgement {
+            value: value.to_owned(),
+            effective,
+            seen_at: now,
+        }),
+        invalid: false,
     }
 }
 
@@ -89,23 +102,25 @@ pub fn used_values(repository: &RepositoryFacts) -> impl Iterator<Item = Timesta
 
 /// Parses exactly `YYYY-MM-DDTHH:MM:SS[.fraction](Z|±HH:MM)` (RFC 3339). A missing offset, a space or a
 /// bracketed zone is rejected, because a guess could approve too much.
+///
+/// # Examples
+///
+/// ```
+/// use holdfast_core::deletion::ack::parse;
+///
+/// assert!(parse("2026-01-02T03:04:05Z").is_some());
+/// assert!(parse("2026-01-02T03:04:05").is_none());
+/// assert!(parse("true").is_none());
+/// ```
 #[must_use]
 pub fn parse(value: &str) -> Option<Timestamp> {
-    let bytes = value.as_bytes();
-    let head = bytes.get(..19)?;
-    let rest = bytes.get(19..)?;
-    let pattern = b"dddd-dd-ddTdd:dd:dd";
-    let matches = |text: &[u8], pattern: &[u8]| {
-        text.len() == pattern.len()
-            && text.iter().zip(pattern).all(|(byte, want)| match want {
-                b'd' => byte.is_ascii_digit(),
-                b'T' => matches!(byte, b'T' | b't'),
-                other => byte == other,
-            })
-    };
-    if !matches(head, pattern) {
+    const DATE_AND_TIME: &[u8] = b"dddd-dd-ddTdd:dd:dd";
+
+    let (head, rest) = value.as_bytes().split_at_checked(DATE_AND_TIME.len())?;
+    if !has_shape(head, DATE_AND_TIME) {
         return None;
     }
+
     let offset = match rest.strip_prefix(b".") {
         None => rest,
         Some(fraction) => {
@@ -117,10 +132,23 @@ pub fn parse(value: &str) -> Option<Timestamp> {
         }
     };
     let zulu = matches!(offset, b"Z" | b"z");
-    let signed = matches!(offset.first(), Some(b'+' | b'-')) && matches(offset.get(1..)?, b"dd:dd");
+    let signed = matches!(offset.first(), Some(b'+' | b'-')) && has_shape(offset.get(1..)?, b"dd:dd");
+    if !zulu && !signed {
+        return None;
+    }
+
     // The conventional "end of time" is one day beyond the range of `Timestamp`.
-    let value = value.replacen("9999-12-31", "9999-12-28", 1);
-    if zulu || signed { value.parse().ok() } else { None }
+    value.replacen("9999-12-31", "9999-12-28", 1).parse().ok()
+}
+
+/// Whether `text` matches `pattern`, in which `d` stands for a digit and `T` matches either case.
+fn has_shape(text: &[u8], pattern: &[u8]) -> bool {
+    text.len() == pattern.len()
+        && text.iter().zip(pattern).all(|(byte, expected)| match expected {
+            b'd' => byte.is_ascii_digit(),
+            b'T' => matches!(byte, b'T' | b't'),
+            other => byte == other,
+        })
 }
 
 /// Formats a timestamp for the annotation: UTC, whole seconds, `Z` suffix.

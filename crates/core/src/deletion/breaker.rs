@@ -37,25 +37,37 @@ pub fn strictest_threshold(repositories: &[RepositoryFacts], settings: &Settings
 #[must_use]
 pub fn strictest(thresholds: impl IntoIterator<Item = Option<u32>>, default: u32) -> u32 {
     let mut strictest = None;
-    for threshold in thresholds.into_iter().map(|t| t.unwrap_or(default)) {
+    for threshold in thresholds {
+        let threshold = threshold.unwrap_or(default);
         strictest = match strictest {
             None | Some(0) => Some(threshold),
             Some(least) if threshold != 0 => Some(threshold.min(least)),
             Some(least) => Some(least),
         };
     }
+
     strictest.unwrap_or(default)
 }
 
-/// Applies rule 9. `covered` means that an acknowledgement approves the deletion.
+/// What the breaker needs to know about one deletion.
+#[derive(Debug, Clone, Copy)]
+pub struct Deletion {
+    /// An acknowledgement approves the deletion.
+    pub acknowledged: bool,
+    /// See [`is_latched`].
+    pub latched: bool,
+}
+
+/// Applies rule 9.
 #[must_use]
-pub fn evaluate(breaker: Breaker, covered: bool, latched: bool) -> DeletionVerdict {
-    if covered {
+pub fn evaluate(breaker: Breaker, deletion: Deletion) -> DeletionVerdict {
+    if deletion.acknowledged {
         return DeletionVerdict::Delete(DeleteReason::Acknowledged);
     }
-    if latched && breaker.latch_threshold != 0 {
+    if deletion.latched && breaker.latch_threshold != 0 {
         return DeletionVerdict::Held(HeldReason::MassDeletionBreaker);
     }
+
     if breaker.threshold == 0 {
         return DeletionVerdict::Delete(DeleteReason::BreakerDisabled);
     }
@@ -87,15 +99,15 @@ pub fn is_latched(member: &SnapshotFacts, latest_held_deletion_at: Option<Timest
         HeldCondition::NotHeld => false,
         HeldCondition::Held { .. } | HeldCondition::Unreadable => true,
     };
-    by_condition
-        || (latest_held_deletion_at.is_some_and(|through| member.deleted_at <= through)
-            && !annotated_before_deletion(member))
+
+    let by_time = latest_held_deletion_at.is_some_and(|latest| member.deleted_at <= latest);
+    by_condition || (by_time && !annotated_before_deletion(member))
 }
 
 /// `deletionTimestamp` has second precision. An annotation from the same second came first, because only
 /// non-terminating objects are annotated (except during an upgrade).
 fn annotated_before_deletion(member: &SnapshotFacts) -> bool {
-    is_own_prune(member, false)
+    is_own_prune(member)
         && !member.reannotated
         && member
             .pruned_at

@@ -94,6 +94,7 @@ impl RepositoryKey {
         }
     }
 
+    /// The object's name.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -215,6 +216,20 @@ pub struct SnapshotFacts {
     pub isolated: bool,
     /// Bytes that this Snapshot adds to the job spec.
     pub document_bytes: usize,
+}
+
+impl SnapshotFacts {
+    /// Whether the Snapshot resolves to the repository object that it records. True if it records none.
+    pub(super) fn matches_recorded_repository(&self) -> bool {
+        let Some(recorded) = &self.recorded_repository else {
+            return true;
+        };
+
+        match &self.repository {
+            Resolution::Resolved(key) => recorded == key,
+            Resolution::Gone | Resolution::Unreadable => false,
+        }
+    }
 }
 
 /// The `…/pruned-by` annotation, with which the operator marks deletions that it requested.

@@ -43,56 +43,42 @@ pub enum Guarded {
 /// Applies rules 1 to 8 in order.
 #[must_use]
 pub fn evaluate(member: &SnapshotFacts, context: &Context) -> Guarded {
-    if let Some((verdict, rule)) = skip(member)
+    skip(member)
         .or_else(|| crd_terminating(context))
         .or_else(|| nothing_recorded(member))
         .or_else(|| namespace(member, context))
-    {
-        return Guarded::Decided(verdict, rule);
-    }
-    match operator_requested(member, context) {
-        AnnotationEffect::Decided(verdict, rule) => Guarded::Decided(verdict, rule),
-        AnnotationEffect::Prune => match shared_or_unknown(member, context) {
-            Some((verdict, rule)) => Guarded::Decided(verdict, rule),
-            None => Guarded::Prune,
-        },
-        AnnotationEffect::External => {
-            match schedule_guard(member, context)
-                .or_else(|| policy(member))
-                .or_else(|| shared_or_unknown(member, context))
-            {
-                Some((verdict, rule)) => Guarded::Decided(verdict, rule),
-                None => Guarded::External,
-            }
-        }
-    }
+        .or_else(|| operator_requested(member, context))
+        .or_else(|| schedule_guard(member, context))
+        .or_else(|| policy(member))
+        .or_else(|| shared_or_unknown(member, context))
+        .unwrap_or(Guarded::External)
 }
 
 /// Rule 1: the skip annotation overrides everything else.
-fn skip(member: &SnapshotFacts) -> Option<(DeletionVerdict, Rule)> {
-    member
-        .skip
-        .then_some((DeletionVerdict::Orphan(OrphanReason::Skip), Rule::Skip))
+fn skip(member: &SnapshotFacts) -> Option<Guarded> {
+    let verdict = DeletionVerdict::Orphan(OrphanReason::Skip);
+    member.skip.then_some(Guarded::Decided(verdict, Rule::Skip))
 }
 
 /// Rule 2: uninstalling Holdfast must not delete backups.
-fn crd_terminating(context: &Context) -> Option<(DeletionVerdict, Rule)> {
-    context.crd_terminating.then_some((
-        DeletionVerdict::Orphan(OrphanReason::ApiGoingAway),
-        Rule::ApiGoingAway,
-    ))
+fn crd_terminating(context: &Context) -> Option<Guarded> {
+    let verdict = DeletionVerdict::Orphan(OrphanReason::ApiGoingAway);
+    context
+        .crd_terminating
+        .then_some(Guarded::Decided(verdict, Rule::ApiGoingAway))
 }
 
 /// Rule 3: without a recorded id there is nothing to delete, unless a mover could still record one.
-fn nothing_recorded(member: &SnapshotFacts) -> Option<(DeletionVerdict, Rule)> {
+fn nothing_recorded(member: &SnapshotFacts) -> Option<Guarded> {
     if member.snapshot.is_some() {
         return None;
     }
+
     let verdict = match own_mover(member) {
         None => DeletionVerdict::NoData(NoDataReason::NothingRecorded),
         Some(wait) => DeletionVerdict::Wait(wait),
     };
-    Some((verdict, Rule::NothingRecorded))
+    Some(Guarded::Decided(verdict, Rule::NothingRecorded))
 }
 
 /// Returns the reason, if any, to wait for the Snapshot's backup Job.
@@ -106,31 +92,28 @@ pub(crate) fn own_mover(member: &SnapshotFacts) -> Option<Wait> {
 }
 
 /// Rule 4: the Snapshot's namespace or the delete Job's namespace is terminating.
-fn namespace(member: &SnapshotFacts, context: &Context) -> Option<(DeletionVerdict, Rule)> {
+fn namespace(member: &SnapshotFacts, context: &Context) -> Option<Guarded> {
     match (member.namespace_state, context.on_namespace_delete) {
         (NamespaceState::Terminating, OnNamespaceDelete::Orphan | OnNamespaceDelete::Unknown) => {
-            return Some((
-                DeletionVerdict::Orphan(OrphanReason::NamespaceTerminating),
-                Rule::Namespace,
-            ));
+            let verdict = DeletionVerdict::Orphan(OrphanReason::NamespaceTerminating);
+            return Some(Guarded::Decided(verdict, Rule::Namespace));
         }
         (NamespaceState::Terminating, OnNamespaceDelete::Delete)
         | (NamespaceState::Live | NamespaceState::Unreadable, _) => {}
     }
-    match &member.repository {
+
+    let verdict = match &member.repository {
         // Without a repository there is no Job namespace; rule 8 handles this.
-        Resolution::Gone | Resolution::Unreadable => None,
+        Resolution::Gone | Resolution::Unreadable => return None,
         Resolution::Resolved(_) => match member.job_namespace {
-            JobNamespace::Active => None,
-            JobNamespace::Terminating | JobNamespace::NotSet => Some((
-                DeletionVerdict::Orphan(OrphanReason::JobNamespaceUnavailable),
-                Rule::Namespace,
-            )),
-            JobNamespace::Unknown => {
-                Some((DeletionVerdict::Wait(Wait::JobNamespaceUnknown), Rule::Namespace))
+            JobNamespace::Active => return None,
+            JobNamespace::Terminating | JobNamespace::NotSet => {
+                DeletionVerdict::Orphan(OrphanReason::JobNamespaceUnavailable)
             }
+            JobNamespace::Unknown => DeletionVerdict::Wait(Wait::JobNamespaceUnknown),
         },
-    }
+    };
+    Some(Guarded::Decided(verdict, Rule::Namespace))
 }
 
 /// The Snapshot's namespace is terminating and the repository sets `onNamespaceDelete: Delete`.
@@ -139,52 +122,37 @@ fn opted_in_teardown(member: &SnapshotFacts, context: &Context) -> bool {
         && context.on_namespace_delete == OnNamespaceDelete::Delete
 }
 
-enum AnnotationEffect {
-    Decided(DeletionVerdict, Rule),
-    Prune,
-    External,
-}
-
 /// Rule 5: deletions requested by the operator. A latched deletion stays external even if it is annotated.
-fn operator_requested(member: &SnapshotFacts, context: &Context) -> AnnotationEffect {
+fn operator_requested(member: &SnapshotFacts, context: &Context) -> Option<Guarded> {
     if !prune_annotation_is_fresh(member) {
-        return AnnotationEffect::External;
+        return None;
     }
-    let by_policy = match member.policy {
-        Policy::Delete => None,
-        Policy::Retain => Some(DeletionVerdict::Retain(RetainReason::Policy)),
-        Policy::Orphan => Some(DeletionVerdict::Orphan(OrphanReason::Policy)),
-        Policy::Unknown => Some(DeletionVerdict::Wait(Wait::UnknownDeletionPolicy)),
-    };
-    match member.pruned_by {
-        PrunedBy::None | PrunedBy::Unknown => AnnotationEffect::External,
+
+    let by_policy = policy_verdict(member.policy);
+    let verdict = match member.pruned_by {
+        PrunedBy::None | PrunedBy::Unknown => return None,
         PrunedBy::Retention | PrunedBy::FailedHistory => match by_policy {
-            Some(verdict) => AnnotationEffect::Decided(verdict, Rule::PruneAnnotation),
-            None if context.latched => AnnotationEffect::External,
-            None => AnnotationEffect::Prune,
+            Some(verdict) => verdict,
+            None if context.latched => return None,
+            // Of the later rules, only rule 8 applies to a prune.
+            None => return Some(shared_or_unknown(member, context).unwrap_or(Guarded::Prune)),
         },
         // A cancelled prune keeps the data, whether or not it was held.
-        PrunedBy::Unjustified => AnnotationEffect::Decided(
-            by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::PruneCancelled)),
-            Rule::PruneAnnotation,
-        ),
-        PrunedBy::PolicyCascade if opted_in_teardown(member, context) => AnnotationEffect::External,
-        PrunedBy::PolicyCascade => AnnotationEffect::Decided(
-            by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::PolicyDelete)),
-            Rule::PruneAnnotation,
-        ),
-        PrunedBy::ReplacedRun => AnnotationEffect::Decided(
-            by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::ReplacedRun)),
-            Rule::PruneAnnotation,
-        ),
-    }
+        PrunedBy::Unjustified => by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::PruneCancelled)),
+        PrunedBy::PolicyCascade if opted_in_teardown(member, context) => return None,
+        PrunedBy::PolicyCascade => by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::PolicyDelete)),
+        PrunedBy::ReplacedRun => by_policy.unwrap_or(DeletionVerdict::Retain(RetainReason::ReplacedRun)),
+    };
+
+    Some(Guarded::Decided(verdict, Rule::PruneAnnotation))
 }
 
 /// Rule 6: deleting a schedule keeps the data unless `onScheduleDelete` is Delete.
-fn schedule_guard(member: &SnapshotFacts, context: &Context) -> Option<(DeletionVerdict, Rule)> {
+fn schedule_guard(member: &SnapshotFacts, context: &Context) -> Option<Guarded> {
     if member.policy != Policy::Delete || opted_in_teardown(member, context) {
         return None;
     }
+
     let verdict = match (member.owner, member.cascade) {
         (Owner::None | Owner::Alive, Cascade::Retain | Cascade::Delete | Cascade::Unknown)
         | (Owner::Gone | Owner::Replaced | Owner::Terminating | Owner::Unknown, Cascade::Delete) => {
@@ -198,69 +166,59 @@ fn schedule_guard(member: &SnapshotFacts, context: &Context) -> Option<(Deletion
         }
         (Owner::Unknown, Cascade::Retain | Cascade::Unknown) => DeletionVerdict::Wait(Wait::OwnerUnknown),
     };
-    Some((verdict, Rule::ScheduleGuard))
+
+    Some(Guarded::Decided(verdict, Rule::ScheduleGuard))
 }
 
 /// Rule 7: the policy keeps the data.
-fn policy(member: &SnapshotFacts) -> Option<(DeletionVerdict, Rule)> {
-    let verdict = match member.policy {
-        Policy::Delete => return None,
-        Policy::Retain => DeletionVerdict::Retain(RetainReason::Policy),
-        Policy::Orphan => DeletionVerdict::Orphan(OrphanReason::Policy),
-        Policy::Unknown => DeletionVerdict::Wait(Wait::UnknownDeletionPolicy),
-    };
-    Some((verdict, Rule::Policy))
+fn policy(member: &SnapshotFacts) -> Option<Guarded> {
+    policy_verdict(member.policy).map(|verdict| Guarded::Decided(verdict, Rule::Policy))
+}
+
+/// The verdict of a deletion policy, unless the policy allows deleting the data.
+fn policy_verdict(policy: Policy) -> Option<DeletionVerdict> {
+    match policy {
+        Policy::Delete => None,
+        Policy::Retain => Some(DeletionVerdict::Retain(RetainReason::Policy)),
+        Policy::Orphan => Some(DeletionVerdict::Orphan(OrphanReason::Policy)),
+        Policy::Unknown => Some(DeletionVerdict::Wait(Wait::UnknownDeletionPolicy)),
+    }
 }
 
 /// Rule 8: another Snapshot still refers to the data, or the repository is unknown.
-fn shared_or_unknown(member: &SnapshotFacts, context: &Context) -> Option<(DeletionVerdict, Rule)> {
+fn shared_or_unknown(member: &SnapshotFacts, context: &Context) -> Option<Guarded> {
     let verdict = match &member.sharing {
         Sharing::WithLive(_) => DeletionVerdict::Retain(RetainReason::SharedSnapshot),
         Sharing::Unknown => DeletionVerdict::Wait(Wait::SharingUnknown),
         Sharing::Alone => match &member.repository {
             Resolution::Gone => DeletionVerdict::Orphan(OrphanReason::RepositoryUnknown),
             Resolution::Unreadable => DeletionVerdict::Wait(Wait::RepositoryUnreadable),
-            Resolution::Resolved(key)
-                if !context.in_queue
-                    || member
-                        .recorded_repository
-                        .as_ref()
-                        .is_some_and(|recorded| recorded != key) =>
-            {
-                DeletionVerdict::Wait(Wait::RepositoryMismatch)
+            Resolution::Resolved(_) if context.in_queue && member.matches_recorded_repository() => {
+                return None;
             }
-            Resolution::Resolved(_) => return None,
+            Resolution::Resolved(_) => DeletionVerdict::Wait(Wait::RepositoryMismatch),
         },
     };
-    Some((verdict, Rule::SharedOrUnknown))
+
+    Some(Guarded::Decided(verdict, Rule::SharedOrUnknown))
 }
 
 /// Whether the deletion is external and destructive for some value of its unknown inputs, and therefore
 /// counts toward the threshold (`docs/design/deletion.md#count`).
 #[must_use]
 pub fn could_be_destructive(member: &SnapshotFacts, context: &Context) -> bool {
-    // In these cases the data stays, whatever the unknown inputs turn out to be.
-    let keeps_data = member.skip
-        || context.crd_terminating
-        || (member.snapshot.is_none() && member.mover == OwnMover::None)
-        || matches!(member.policy, Policy::Retain | Policy::Orphan)
-        || matches!(member.sharing, Sharing::WithLive(_))
-        || member.repository == Resolution::Gone
-        || (matches!(member.repository, Resolution::Resolved(_))
-            && matches!(
-                member.job_namespace,
-                JobNamespace::Terminating | JobNamespace::NotSet
-            ));
-    if keeps_data {
+    if always_keeps_data(member, context) {
         return false;
     }
+
     // Whether the data would be deleted if the namespace is terminating, and if it is live. Both answers count while
     // the namespace cannot be read.
     let if_terminating = context.on_namespace_delete == OnNamespaceDelete::Delete
-        && !exempt_by_annotation(member, context, true);
+        && !exempt_by_annotation(member, context, NamespaceState::Terminating);
     let kept_by_schedule = matches!(member.owner, Owner::Gone | Owner::Replaced | Owner::Terminating)
         && member.cascade == Cascade::Retain;
-    let if_live = !kept_by_schedule && !exempt_by_annotation(member, context, false);
+    let if_live = !kept_by_schedule && !exempt_by_annotation(member, context, NamespaceState::Live);
+
     match member.namespace_state {
         NamespaceState::Live => if_live,
         NamespaceState::Terminating => if_terminating,
@@ -268,22 +226,41 @@ pub fn could_be_destructive(member: &SnapshotFacts, context: &Context) -> bool {
     }
 }
 
-/// Whether the prune annotation exempts the deletion from the breaker.
-fn exempt_by_annotation(member: &SnapshotFacts, context: &Context, torn_down: bool) -> bool {
+/// Whether the data stays, whatever the unknown inputs turn out to be.
+fn always_keeps_data(member: &SnapshotFacts, context: &Context) -> bool {
+    let has_no_data = member.snapshot.is_none() && member.mover == OwnMover::None;
+    let no_job_can_run = match member.repository {
+        Resolution::Gone => true,
+        Resolution::Resolved(_) => matches!(
+            member.job_namespace,
+            JobNamespace::Terminating | JobNamespace::NotSet
+        ),
+        Resolution::Unreadable => false,
+    };
+
+    member.skip
+        || context.crd_terminating
+        || has_no_data
+        || no_job_can_run
+        || matches!(member.policy, Policy::Retain | Policy::Orphan)
+        || matches!(member.sharing, Sharing::WithLive(_))
+}
+
+/// Whether the prune annotation exempts the deletion from the breaker, if its namespace is in the `assumed` state.
+fn exempt_by_annotation(member: &SnapshotFacts, context: &Context, assumed: NamespaceState) -> bool {
     prune_annotation_is_fresh(member)
         && match member.pruned_by {
             PrunedBy::None | PrunedBy::Unknown => false,
             PrunedBy::Retention | PrunedBy::FailedHistory => !context.latched,
-            PrunedBy::PolicyCascade => !torn_down,
+            PrunedBy::PolicyCascade => assumed == NamespaceState::Live,
             PrunedBy::Unjustified | PrunedBy::ReplacedRun => true,
         }
 }
 
-/// Whether retention or the history limit just requested this deletion and it was never held.
+/// Whether retention or the history limit just requested this deletion.
 #[must_use]
-pub fn is_own_prune(member: &SnapshotFacts, latched: bool) -> bool {
-    !latched
-        && prune_annotation_is_fresh(member)
+pub fn is_own_prune(member: &SnapshotFacts) -> bool {
+    prune_annotation_is_fresh(member)
         && matches!(member.pruned_by, PrunedBy::Retention | PrunedBy::FailedHistory)
 }
 
@@ -295,6 +272,7 @@ pub fn prune_annotation_is_fresh(member: &SnapshotFacts) -> bool {
     let Some(pruned_at) = member.pruned_at else {
         return false;
     };
+
     match member.pruned_by {
         PrunedBy::None | PrunedBy::Unknown => false,
         PrunedBy::Retention
@@ -349,21 +327,23 @@ impl Origin {
             _ => Self::Unreadable,
         })
     }
+
+    fn forces_retain(self) -> bool {
+        match self {
+            Self::Discovered | Self::Unreadable => true,
+            Self::Scheduled | Self::Manual | Self::Adopted | Self::Replicated => false,
+        }
+    }
 }
 
 /// Returns the effective deletion policy (`docs/design/deletion.md#decision-inputs`). A discovered,
 /// conflicting or unrecognized origin forces Retain; otherwise `spec` applies and defaults to Delete.
 #[must_use]
 pub fn effective_policy(spec: Option<Policy>, label: Option<Origin>, status: Option<Origin>) -> Policy {
-    let forced = |origin: Option<Origin>| match origin {
-        Some(Origin::Discovered | Origin::Unreadable) => true,
-        Some(Origin::Scheduled | Origin::Manual | Origin::Adopted | Origin::Replicated) | None => false,
-    };
-    let differ = match (label, status) {
-        (Some(label), Some(status)) => label != status,
-        (None, _) | (_, None) => false,
-    };
-    if forced(label) || forced(status) || differ {
+    let forced = label.is_some_and(Origin::forces_retain) || status.is_some_and(Origin::forces_retain);
+    let conflicting = label.zip(status).is_some_and(|(label, status)| label != status);
+
+    if forced || conflicting {
         Policy::Retain
     } else {
         spec.unwrap_or(Policy::Delete)
@@ -386,5 +366,6 @@ pub fn uncertainty(member: &SnapshotFacts) -> Option<Wait> {
         Some(snapshot) if snapshot.source.is_some() => None,
         Some(_) | None => Some(Wait::SourceNotRecorded),
     };
+
     namespace.or(owner).or_else(|| own_mover(member)).or(source)
 }

@@ -5,7 +5,7 @@
 
 use super::ack::{parse, render};
 use super::facts::{Owner, RepositoryKey, Sharing, SnapshotFacts};
-use super::plan::{Decision, RepositoryPlan};
+use super::plan::{Decision, Hold, RepositoryPlan};
 use super::verdict::{DeletionVerdict, NoDataReason, OrphanReason, RetainReason, Wait, Withdraw};
 use crate::command::Command;
 use jiff::Timestamp;
@@ -39,6 +39,7 @@ pub fn acknowledge_command(
         }
         RepositoryKey::ClusterRepository { name } => (String::new(), format!("clusterrepository/{name}")),
     };
+
     format!(
         "kubectl {scope}annotate {object} {}=\"{}\" --overwrite --field-manager={CLI_FIELD_MANAGER}",
         keys.allow_mass_deletion,
@@ -86,27 +87,14 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
             ),
         });
     };
-    let mut namespaces: Vec<(&str, usize)> = hold
-        .namespaces
-        .iter()
-        .map(|(namespace, count)| (namespace.as_str(), *count))
-        .collect();
-    namespaces.sort_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(b.0)));
-    let mut list: Vec<String> = namespaces
-        .iter()
-        .take(LISTED_NAMESPACES)
-        .map(|(namespace, count)| format!("{namespace} ({count})"))
-        .collect();
-    if namespaces.len() > LISTED_NAMESPACES {
-        list.push(format!("{} more", namespaces.len() - LISTED_NAMESPACES));
-    }
+
     Some(format!(
         "{}. {} held for approval since {}, in namespaces: {}. To delete all of them: {}. To get them \
          back: {}. To remove a Snapshot but keep its data, annotate it with {}.",
         hold_cause(repository),
         hold.held,
         render(hold.since),
-        list.join(", "),
+        held_namespaces(hold),
         acknowledge_command(keys, &repository.key, hold.newest),
         Command::new("undelete")
             .arg(format!(
@@ -119,12 +107,30 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
     ))
 }
 
+/// Lists the namespaces with the most held deletions, as `a (12), b (3), 2 more`.
+fn held_namespaces(hold: &Hold) -> String {
+    let mut namespaces: Vec<_> = hold.namespaces.iter().collect();
+    namespaces.sort_by_key(|&(namespace, count)| (std::cmp::Reverse(count), namespace));
+
+    let mut list: Vec<String> = namespaces
+        .iter()
+        .take(LISTED_NAMESPACES)
+        .map(|(namespace, count)| format!("{namespace} ({count})"))
+        .collect();
+    if namespaces.len() > LISTED_NAMESPACES {
+        list.push(format!("{} more", namespaces.len() - LISTED_NAMESPACES));
+    }
+
+    list.join(", ")
+}
+
 fn hold_cause(repository: &RepositoryPlan) -> String {
     let threshold = repository.threshold.unwrap_or_default();
     let pending = match repository.count {
         1 => format!("1 deletion is pending on {}", repository.key),
         count => format!("{count} deletions are pending on {}", repository.key),
     };
+
     if repository.is_at_threshold() {
         format!("{pending}, the threshold is {threshold}")
     } else {
@@ -147,6 +153,7 @@ pub fn invalid_acknowledgement(keys: AnnotationKeys<'_>, value: &str) -> String 
             keys.allow_mass_deletion
         );
     }
+
     format!(
         "the annotation {} has the value {shown:?}, which is not an RFC 3339 time such as \
          2026-01-02T03:04:05Z; the value is ignored and mass-deletion protection stays active",
@@ -165,6 +172,7 @@ pub fn describe(
     if let Some(wait) = decision.waits_for() {
         return waiting(wait);
     }
+
     match decision.verdict {
         DeletionVerdict::InFlight if member.skip => format!(
             "The annotation {} was set too late: a delete Job that includes this Snapshot may already \
@@ -223,7 +231,8 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
             "the Snapshot CRD is being deleted, and uninstalling Holdfast never deletes backups"
         }
         OrphanReason::NamespaceTerminating => {
-            "its namespace is being deleted and the repository's onNamespaceDelete is not Delete; set onNamespaceDelete: Delete to delete data with the namespace"
+            "its namespace is being deleted and the repository's onNamespaceDelete is not Delete; set \
+             onNamespaceDelete: Delete to delete data with the namespace"
         }
         OrphanReason::JobNamespaceUnavailable => {
             "cannot create a delete Job because the repository's namespace is terminating or the \
@@ -236,6 +245,7 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
              never recorded; recreate that object or allow the namespace to rediscover the backup"
         }
     };
+
     format!("The Snapshot is removed and its data is kept: {cause}.")
 }
 
@@ -243,6 +253,7 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
 #[must_use]
 pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
     let next_step = "The next repository scan lists it as a Snapshot with origin: discovered";
+
     match reason {
         RetainReason::ScheduleDelete => {
             let schedule = match member.owner {
@@ -251,11 +262,15 @@ pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
                 Owner::None | Owner::Alive | Owner::Gone | Owner::Unknown => "is gone",
             };
             format!(
-                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: the backup was kept in the repository. {next_step}, and its policy then adopts it again. To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
+                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: \
+                 the backup was kept in the repository. {next_step}, and its policy then adopts it again. \
+                 To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
             )
         }
         RetainReason::PolicyDelete => format!(
-            "The SnapshotPolicy of this Snapshot was deleted, and onPolicyDelete is Retain: the backup was kept in the repository. {next_step}. To delete data with a policy, set spec.deletion.onPolicyDelete: Delete on it first."
+            "The SnapshotPolicy of this Snapshot was deleted, and onPolicyDelete is Retain: the backup was \
+             kept in the repository. {next_step}. To delete data with a policy, set \
+             spec.deletion.onPolicyDelete: Delete on it first."
         ),
         RetainReason::Policy => {
             format!(
@@ -268,7 +283,8 @@ pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
              {next_step}."
         ),
         RetainReason::ReplacedRun => format!(
-            "The run was cancelled by concurrencyPolicy Replace but had completed its backup, which was kept in the repository. {next_step}."
+            "The run was cancelled by concurrencyPolicy Replace but had completed its backup, which was \
+             kept in the repository. {next_step}."
         ),
         RetainReason::MovedToBin => {
             format!(
@@ -416,5 +432,6 @@ pub fn waiting(wait: Wait) -> String {
              delete Job that included it exited without a result"
         }
     };
+
     text.to_owned()
 }

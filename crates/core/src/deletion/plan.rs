@@ -16,7 +16,7 @@ use super::verdict::{DeleteReason, DeletionVerdict, Rule, Wait, Withdraw};
 use crate::purge::names::job_name;
 use crate::reasons::Reason;
 use jiff::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The actions for one deletion queue at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,28 +43,15 @@ impl DeletionPlan {
     /// Snapshots.
     #[must_use]
     pub fn confirm(&self, batch: &Batch) -> Option<Batch> {
-        let decisions: BTreeMap<&str, _> = self.decisions.iter().map(|d| (d.uid.as_str(), d)).collect();
-        let alone = batch.members.len() == 1;
-        let members: Vec<String> = batch
-            .members
+        let confirmed: BTreeSet<&String> = self
+            .decisions
             .iter()
-            .filter(|uid| {
-                decisions.get(uid.as_str()).is_some_and(|decision| {
-                    // Deferral does not make a deletion unsafe: the second plan may split batches
-                    // differently.
-                    let eligible = match decision.deferred_by {
-                        None => alone || decision.has_recorded_repository,
-                        Some(Wait::NextBatch) => true,
-                        Some(Wait::BatchIsolated) => alone,
-                        Some(_) => false,
-                    };
-                    decision.verdict.deletes()
-                        && eligible
-                        && decision.repository.as_ref() == Some(&batch.repository)
-                })
-            })
-            .cloned()
+            .filter(|decision| decision.may_join(batch))
+            .map(|decision| &decision.uid)
             .collect();
+        let mut members = batch.members.clone();
+        members.retain(|uid| confirmed.contains(uid));
+
         let job_name = job_name(&batch.repository, &members).ok()?;
         Some(Batch {
             repository: batch.repository.clone(),
@@ -83,13 +70,12 @@ impl DeletionPlan {
     /// began.
     #[must_use]
     pub fn waits_for_writers(&self) -> bool {
-        let waits = |wait| {
+        self.decisions.iter().any(|decision| {
             matches!(
-                wait,
+                decision.deferred_by,
                 Some(Wait::BackupsRunning(_) | Wait::BackupsHavePriority(_) | Wait::MaintenanceRunning)
             )
-        };
-        self.decisions.iter().any(|d| waits(d.deferred_by))
+        })
     }
 
     /// Whether the plan requires no writes.
@@ -102,7 +88,7 @@ impl DeletionPlan {
             && self
                 .decisions
                 .iter()
-                .all(|d| !d.finalizes() && d.held_change == HeldChange::Keep)
+                .all(|decision| !decision.finalizes() && decision.held_change == HeldChange::Keep)
     }
 }
 
@@ -125,6 +111,20 @@ pub struct Decision {
 }
 
 impl Decision {
+    /// Whether the data may be deleted as part of a batch that an earlier plan selected.
+    fn may_join(&self, batch: &Batch) -> bool {
+        let alone = batch.members.len() == 1;
+        // Deferral does not make a deletion unsafe: the second plan may split batches differently.
+        let eligible = match self.deferred_by {
+            None => alone || self.has_recorded_repository,
+            Some(Wait::NextBatch) => true,
+            Some(Wait::BatchIsolated) => alone,
+            Some(_) => false,
+        };
+
+        self.verdict.deletes() && eligible && self.repository.as_ref() == Some(&batch.repository)
+    }
+
     /// Whether to remove the finalizer now without deleting data.
     #[must_use]
     pub fn finalizes(&self) -> bool {
@@ -200,15 +200,27 @@ impl RepositoryPlan {
             .is_some_and(|threshold| is_at(self.count, threshold))
     }
 
-    /// Status and reason of the `MassDeletionHeld` condition; `None` leaves it unchanged.
+    /// The `MassDeletionHeld` condition; `None` leaves it unchanged.
     #[must_use]
-    pub fn condition(&self) -> Option<(bool, Reason)> {
-        self.threshold?;
-        Some(match self.hold {
-            Some(_) => (true, Reason::ThresholdExceeded),
-            None => (false, Reason::BelowThreshold),
-        })
+    pub fn condition(&self) -> Option<MassDeletionCondition> {
+        let held = self.hold.is_some();
+        let reason = if held {
+            Reason::ThresholdExceeded
+        } else {
+            Reason::BelowThreshold
+        };
+
+        self.threshold
+            .is_some()
+            .then_some(MassDeletionCondition { held, reason })
     }
+}
+
+/// Status and reason of the `MassDeletionHeld` condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MassDeletionCondition {
+    pub held: bool,
+    pub reason: Reason,
 }
 
 /// Update to the recorded acknowledgement, which takes effect only once stored.

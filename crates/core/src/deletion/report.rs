@@ -40,6 +40,7 @@ pub(super) fn undecided(
         count: 0,
         hold: None,
     };
+
     DeletionPlan {
         decisions: members.iter().map(decide).collect(),
         repositories: repositories.iter().map(plan).collect(),
@@ -50,6 +51,13 @@ pub(super) fn undecided(
     }
 }
 
+/// Whether a previously held deletion that could destroy data is still pending.
+fn needs_latch(evaluations: &[Evaluation<'_>]) -> bool {
+    evaluations
+        .iter()
+        .any(|member| member.latched && member.could_be_destructive)
+}
+
 impl QueueFacts<'_> {
     /// One plan for each repository object.
     pub(super) fn repository_plans(
@@ -57,40 +65,29 @@ impl QueueFacts<'_> {
         evaluations: &[Evaluation<'_>],
         acknowledgements: Vec<Acknowledgement>,
         breaker: Breaker,
-        latch_needed: bool,
         now: Timestamp,
     ) -> Vec<RepositoryPlan> {
-        let mut holds: Vec<Option<Hold>> = vec![None; self.repositories.len()];
-        for member in evaluations.iter().filter(|member| member.verdict.is_held()) {
-            let Some(slot) = member.repository.and_then(|index| holds.get_mut(index)) else {
-                continue;
-            };
-            let since = match member.member.held {
-                HeldCondition::Held { since } => since,
-                HeldCondition::NotHeld | HeldCondition::Unreadable => now,
-            };
-            let deleted_at = member.member.deleted_at;
-            let hold = slot.get_or_insert_with(|| Hold {
-                held: 0,
-                newest: deleted_at,
-                namespaces: BTreeMap::new(),
-                since,
-            });
-            hold.held += 1;
-            hold.newest = hold.newest.max(deleted_at);
-            hold.since = hold.since.min(since);
-            match hold.namespaces.get_mut(&member.member.namespace) {
-                Some(count) => *count += 1,
-                None => {
-                    hold.namespaces.insert(member.member.namespace.clone(), 1);
+        let latch_needed = needs_latch(evaluations);
+        let holds = self.holds(evaluations, now);
+
+        let mut plans = Vec::new();
+        for ((facts, acknowledgement), hold) in self.repositories.iter().zip(acknowledgements).zip(holds) {
+            let stored = facts.latest_held_deletion_at;
+            let latest_held_deletion_at = match &hold {
+                Some(hold) if stored.is_none_or(|stored| stored < hold.newest) => {
+                    LatchChange::Raise(hold.newest)
                 }
-            }
-        }
-        self.repositories
-            .iter()
-            .zip(acknowledgements)
-            .zip(holds)
-            .map(|((facts, acknowledgement), hold)| RepositoryPlan {
+                None if stored.is_some() && !latch_needed => LatchChange::Clear,
+                Some(_) | None => LatchChange::Keep,
+            };
+            let threshold = if hold.is_some() && breaker.threshold == 0 {
+                // Held under the threshold of a deleted repository object.
+                breaker.latch_threshold
+            } else {
+                breaker.threshold
+            };
+
+            plans.push(RepositoryPlan {
                 key: facts.key.clone(),
                 acknowledgement: acknowledgement.change,
                 invalid_acknowledgement: if acknowledgement.invalid {
@@ -98,41 +95,64 @@ impl QueueFacts<'_> {
                 } else {
                     None
                 },
-                latest_held_deletion_at: match &hold {
-                    Some(hold)
-                        if facts
-                            .latest_held_deletion_at
-                            .is_none_or(|through| through < hold.newest) =>
-                    {
-                        LatchChange::Raise(hold.newest)
-                    }
-                    None if facts.latest_held_deletion_at.is_some() && !latch_needed => LatchChange::Clear,
-                    Some(_) | None => LatchChange::Keep,
-                },
-                threshold: Some(match (&hold, breaker.threshold) {
-                    // Held under the threshold of a deleted repository object.
-                    (Some(_), 0) => breaker.latch_threshold,
-                    (_, threshold) => threshold,
-                }),
+                latest_held_deletion_at,
+                threshold: Some(threshold),
                 count: breaker.count,
                 hold,
-            })
-            .collect()
+            });
+        }
+
+        plans
+    }
+
+    /// Summarizes the held deletions of each repository object.
+    fn holds(&self, evaluations: &[Evaluation<'_>], now: Timestamp) -> Vec<Option<Hold>> {
+        let mut holds: Vec<Option<Hold>> = vec![None; self.repositories.len()];
+        for member in evaluations.iter().filter(|member| member.verdict.is_held()) {
+            let Some(slot) = member.repository.and_then(|index| holds.get_mut(index)) else {
+                continue;
+            };
+
+            let since = match member.facts.held {
+                HeldCondition::Held { since } => since,
+                HeldCondition::NotHeld | HeldCondition::Unreadable => now,
+            };
+            let deleted_at = member.facts.deleted_at;
+            let hold = slot.get_or_insert_with(|| Hold {
+                held: 0,
+                newest: deleted_at,
+                namespaces: BTreeMap::new(),
+                since,
+            });
+
+            hold.held += 1;
+            hold.newest = hold.newest.max(deleted_at);
+            hold.since = hold.since.min(since);
+            match hold.namespaces.get_mut(&member.facts.namespace) {
+                Some(count) => *count += 1,
+                None => {
+                    hold.namespaces.insert(member.facts.namespace.clone(), 1);
+                }
+            }
+        }
+
+        holds
     }
 
     /// Computes the hold state that must survive the deletion of repository objects.
     pub(super) fn queue_latch(
         &self,
         plans: &[RepositoryPlan],
-        latch_needed: bool,
+        evaluations: &[Evaluation<'_>],
         stored: Option<&QueueLatch>,
     ) -> QueueLatchChange {
-        if !latch_needed && plans.iter().all(|plan| plan.hold.is_none()) {
+        if !needs_latch(evaluations) && plans.iter().all(|plan| plan.hold.is_none()) {
             return match stored {
                 Some(_) => QueueLatchChange::Forget,
                 None => QueueLatchChange::Keep,
             };
         }
+
         let raised = plans
             .iter()
             .filter_map(|plan| match plan.latest_held_deletion_at {
@@ -143,6 +163,7 @@ impl QueueFacts<'_> {
             latest_held_deletion_at: raised.chain(self.latest_held_deletion_at).max(),
             thresholds: self.thresholds.clone(),
         };
+
         if stored == Some(&desired) {
             QueueLatchChange::Keep
         } else {
@@ -153,7 +174,7 @@ impl QueueFacts<'_> {
 
 impl Evaluation<'_> {
     pub(super) fn decide(self, repositories: &[&RepositoryFacts]) -> Decision {
-        let marked = match self.member.held {
+        let marked = match self.facts.held {
             HeldCondition::Held { .. } => true,
             HeldCondition::NotHeld | HeldCondition::Unreadable => false,
         };
@@ -170,10 +191,11 @@ impl Evaluation<'_> {
             | DeletionVerdict::Retain(_)
             | DeletionVerdict::Wait(_) => HeldChange::Keep,
         };
+
         Decision {
-            uid: self.member.uid.clone(),
+            uid: self.facts.uid.clone(),
             repository: self.repository.map(|index| repositories[index].key.clone()),
-            has_recorded_repository: self.member.recorded_repository.is_some(),
+            has_recorded_repository: self.facts.recorded_repository.is_some(),
             verdict: self.verdict,
             rule: self.rule,
             deferred_by: self.verdict.wait().or(self.deferred_by),

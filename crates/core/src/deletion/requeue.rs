@@ -9,6 +9,7 @@ use jiff::Timestamp;
 /// Tracks the earliest requeue time.
 pub(crate) struct Requeue {
     now: Timestamp,
+    /// When to repeat a read that no event will replace.
     recheck: Timestamp,
     at: Option<Timestamp>,
 }
@@ -26,12 +27,14 @@ impl Requeue {
         self.at
     }
 
+    /// Requeues at `time`, unless it has passed.
     pub(crate) fn at(&mut self, time: Timestamp) {
         if time > self.now {
             self.at = Some(self.at.map_or(time, |at| at.min(time)));
         }
     }
 
+    /// Requeues for the wait of one deletion, if no event will end it.
     pub(crate) fn waits(&mut self, verdict: DeletionVerdict, deferred_by: Option<Wait>) {
         match verdict.wait().or(deferred_by) {
             Some(Wait::QuietWindow(until) | Wait::BackingOff(until) | Wait::RepositoryBackingOff(until)) => {

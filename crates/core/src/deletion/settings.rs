@@ -30,9 +30,11 @@ impl Settings {
     /// The longest recovery window of the objects that share a repository, or 0 if there are none.
     #[must_use]
     pub fn recovery_window(&self, repositories: &[RepositoryFacts]) -> SignedDuration {
-        let windows = repositories.iter().map(|repository| repository.recovery_window);
-        let windows = windows.map(|window| window.unwrap_or(self.default_recovery_window));
-        windows.max().unwrap_or_default()
+        repositories
+            .iter()
+            .map(|repository| repository.recovery_window.unwrap_or(self.default_recovery_window))
+            .max()
+            .unwrap_or_default()
     }
 }
 

@@ -81,6 +81,7 @@ crate::causes! {
         NothingRecorded => NoSnapshot,
     }
 }
+
 crate::causes! {
     /// Why the repository is not contacted.
     OrphanReason {
@@ -98,6 +99,7 @@ crate::causes! {
         RepositoryUnknown => RepositoryNotFound,
     }
 }
+
 crate::causes! {
     /// Why the data is kept.
     RetainReason {
@@ -118,6 +120,7 @@ crate::causes! {
         MovedToBin => MovedToBin,
     }
 }
+
 crate::causes! {
     /// Why a deletion needs user approval.
     HeldReason {
@@ -125,6 +128,7 @@ crate::causes! {
         MassDeletionBreaker => MassDeletionBreaker,
     }
 }
+
 crate::causes! {
     /// Why deleting is allowed.
     DeleteReason {
@@ -140,6 +144,7 @@ crate::causes! {
         Expired => Pruned,
     }
 }
+
 crate::causes! {
     /// Why the active delete Job is cancelled.
     Withdraw {
@@ -263,14 +268,23 @@ pub enum Rule {
     DeletionQueue,
     /// Before rule 1: a container may have started.
     InFlight,
+    /// Rule 1: the annotation `…/skip-snapshot-cleanup` is set.
     Skip,
+    /// Rule 2: the Snapshot CRD is being deleted.
     ApiGoingAway,
+    /// Rule 3: the Snapshot records no snapshot ID.
     NothingRecorded,
+    /// Rule 4: the namespace of the Snapshot or of its delete Job is terminating.
     Namespace,
+    /// Rule 5: the operator requested the deletion.
     PruneAnnotation,
+    /// Rule 6: the owning schedule was deleted.
     ScheduleGuard,
+    /// Rule 7: the deletion policy keeps the data.
     Policy,
+    /// Rule 8: another Snapshot refers to the data, or the repository is unknown.
     SharedOrUnknown,
+    /// Rule 9: the mass-deletion threshold.
     Breaker,
     /// The rules for an expired bin entry, whose Snapshot has already passed the others.
     Expiry,

@@ -28,27 +28,53 @@ use std::collections::{BTreeMap, HashSet};
 /// 3. Passes the remaining deletions and the expired bin entries to [`purge`], which selects the batch.
 ///
 /// A deletion with an unknown input counts toward the threshold, but is neither binned nor submitted.
+///
+/// # Examples
+///
+/// Ten deletions reach the default threshold, so all of them are held:
+///
+/// ```
+/// use holdfast_core::deletion::*;
+///
+/// let now = "2026-01-01T00:00:00Z".parse()?;
+/// # let key = RepositoryKey::ClusterRepository { name: "nas".into() };
+/// # let repository = RepositoryFacts {
+/// #     key: key.clone(), threshold: None, recovery_window: None, on_namespace_delete: OnNamespaceDelete::Orphan,
+/// #     suspend: false, read_only: false, connected: true, acknowledgement: None, recorded_acknowledgement: None,
+/// #     rejected_acknowledgement: None, latest_held_deletion_at: None, backoff_until: None,
+/// # };
+/// # let deleted_by_user = |n: u32| SnapshotFacts {
+/// #     uid: n.to_string(), namespace: "shop".into(), name: format!("db-{n}"), deleted_at: now, first_seen: now,
+/// #     skip: false, pruned_by: PrunedBy::None, pruned_at: None, reannotated: false, policy: Policy::Delete,
+/// #     cascade: Cascade::Retain, owner: Owner::None, namespace_state: NamespaceState::Live,
+/// #     recorded_repository: Some(key.clone()), repository: Resolution::Resolved(key.clone()),
+/// #     snapshot: Some(RecordedSnapshot { id: n.to_string(), source: Some("db@shop:/data".into()), start: None }),
+/// #     sharing: Sharing::Alone, mover: OwnMover::None, held: HeldCondition::NotHeld,
+/// #     job_namespace: JobNamespace::Active, attempts: 0, next_attempt_at: None, isolated: false, document_bytes: 0,
+/// # };
+/// let queue = DeletionQueue {
+///     repositories: vec![repository],
+///     snapshots: (0..10).map(deleted_by_user).collect(),
+///     cache: CacheSync::Synced,
+///     ..DeletionQueue::default()
+/// };
+///
+/// let plan = wave(&queue, &Settings::default(), now);
+/// assert!(plan.decisions.iter().all(|decision| decision.verdict.is_held()));
+/// assert_eq!(plan.submit, None);
+/// # Ok::<(), jiff::Error>(())
+/// ```
 #[must_use]
 pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let repositories = sorted_repositories(queue);
     let members = sorted_members(&queue.snapshots);
+    let recheck_at = after(now, settings.recheck);
+
     if queue.foreign_manager {
-        return undecided(
-            &members,
-            &repositories,
-            Wait::ConflictingOperator,
-            after(now, settings.recheck),
-        );
+        return undecided(&members, &repositories, Wait::ConflictingOperator, recheck_at);
     }
     match queue.cache {
-        CacheSync::Cold => {
-            return undecided(
-                &members,
-                &repositories,
-                Wait::CacheNotSynced,
-                after(now, settings.recheck),
-            );
-        }
+        CacheSync::Cold => return undecided(&members, &repositories, Wait::CacheNotSynced, recheck_at),
         CacheSync::Synced => {}
     }
 
@@ -60,6 +86,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Delet
     for member in &mut evaluations {
         member.apply_breaker(breaker);
     }
+
     let blocked_ids = block_shared_ids(&mut evaluations, &queue.without_repository);
     facts.divert_to_bin(&mut evaluations, queue, now);
 
@@ -78,7 +105,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Delet
     let purge = purge::plan(queue, candidates, settings, now);
     let purge_wait = |uid: &str| purge.waits.get(uid).copied();
 
-    let mut requeue = Requeue::new(now, after(now, settings.recheck));
+    let mut requeue = Requeue::new(now, recheck_at);
     if let Some(start_by) = purge.start_by {
         requeue.at(start_by);
     }
@@ -87,12 +114,12 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Delet
         requeue.waits(entry.verdict, entry.deferred_by);
     }
     for member in &mut evaluations {
-        member.deferred_by = member.deferred_by.or(purge_wait(&member.member.uid));
+        member.deferred_by = member.deferred_by.or(purge_wait(&member.facts.uid));
         requeue.waits(member.verdict, member.deferred_by);
     }
-    let latch_needed = evaluations.iter().any(|m| m.latched && m.could_be_destructive);
-    let plans = facts.repository_plans(&evaluations, acknowledgements, breaker, latch_needed, now);
-    let latch = facts.queue_latch(&plans, latch_needed, queue.latch.as_ref());
+
+    let plans = facts.repository_plans(&evaluations, acknowledgements, breaker, now);
+    let latch = facts.queue_latch(&plans, &evaluations, queue.latch.as_ref());
     DeletionPlan {
         decisions: evaluations
             .into_iter()
@@ -110,6 +137,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Delet
 fn sorted_members(members: &[SnapshotFacts]) -> Vec<&SnapshotFacts> {
     let mut sorted: Vec<&SnapshotFacts> = members.iter().collect();
     sorted.sort_by(|a, b| (a.deleted_at, &a.uid).cmp(&(b.deleted_at, &b.uid)));
+
     let mut seen = HashSet::with_capacity(sorted.len());
     sorted.retain(|member| seen.insert(member.uid.as_str()));
     sorted
@@ -137,11 +165,12 @@ pub(super) struct QueueFacts<'a> {
 
 /// Intermediate state of one Snapshot while the rules are applied.
 pub(super) struct Evaluation<'a> {
-    pub(super) member: &'a SnapshotFacts,
+    pub(super) facts: &'a SnapshotFacts,
+    /// Position in [`QueueFacts::repositories`].
     pub(super) repository: Option<usize>,
     pub(super) latched: bool,
     pub(super) could_be_destructive: bool,
-    pub(super) covered: bool,
+    pub(super) acknowledged: bool,
     pub(super) guarded: Guarded,
     pub(super) verdict: DeletionVerdict,
     pub(super) rule: Rule,
@@ -159,6 +188,7 @@ impl<'a> QueueFacts<'a> {
             let threshold = repository.threshold.unwrap_or(settings.default_threshold);
             thresholds.insert(repository.key.clone(), threshold);
         }
+
         Self {
             latest_held_deletion_at: repositories
                 .iter()
@@ -201,12 +231,14 @@ impl<'a> QueueFacts<'a> {
             Resolution::Gone | Resolution::Unreadable => None,
         };
         let context = self.context(member, repository);
+
         let in_flight = self.in_flight.contains(member.uid.as_str());
         let guarded = if in_flight {
             Guarded::Decided(DeletionVerdict::InFlight, Rule::InFlight)
         } else {
             guard::evaluate(member, &context)
         };
+
         // External deletions default to Held until the breaker is evaluated.
         let (verdict, rule) = match guarded {
             Guarded::Decided(verdict, rule) => (verdict, rule),
@@ -219,17 +251,18 @@ impl<'a> QueueFacts<'a> {
                 Rule::Breaker,
             ),
         };
+
         Evaluation {
-            member,
+            facts: member,
             repository,
             latched: context.latched,
             could_be_destructive: if in_flight {
                 // The Job may delete the data regardless of the current facts.
-                !guard::is_own_prune(member, context.latched)
+                context.latched || !guard::is_own_prune(member)
             } else {
                 guard::could_be_destructive(member, &context)
             },
-            covered: false,
+            acknowledged: false,
             guarded,
             verdict,
             rule,
@@ -243,9 +276,10 @@ impl<'a> QueueFacts<'a> {
         let mut newest: Vec<Option<Timestamp>> = vec![None; self.repositories.len()];
         for member in evaluations.iter().filter(|member| member.could_be_destructive) {
             if let Some(slot) = member.repository.and_then(|index| newest.get_mut(index)) {
-                *slot = (*slot).max(Some(member.member.deleted_at));
+                *slot = (*slot).max(Some(member.facts.deleted_at));
             }
         }
+
         self.repositories
             .iter()
             .zip(newest)
@@ -262,36 +296,37 @@ impl<'a> QueueFacts<'a> {
     ) -> Breaker {
         let mut count = 0;
         for member in evaluations.iter_mut() {
+            let approved_until = member
+                .repository
+                .and_then(|index| acknowledgements[index].in_force);
             // An acknowledgement does not cover a Snapshot that records another repository object.
-            let recorded_here = match (&member.member.recorded_repository, &member.member.repository) {
-                (Some(recorded), Resolution::Resolved(key)) => recorded == key,
-                (Some(_), Resolution::Gone | Resolution::Unreadable) => false,
-                (None, _) => true,
-            };
-            member.covered = recorded_here
-                && member
-                    .repository
-                    .and_then(|index| acknowledgements[index].in_force)
-                    .is_some_and(|effective| member.member.deleted_at <= effective);
-            count += usize::from(member.could_be_destructive && !member.covered);
+            member.acknowledged = member.facts.matches_recorded_repository()
+                && approved_until.is_some_and(|until| member.facts.deleted_at <= until);
+            if member.could_be_destructive && !member.acknowledged {
+                count += 1;
+            }
         }
+
         // Count unresolved Snapshots under the queue's least protective setting.
         let opted_in = self
             .repositories
             .iter()
-            .any(|r| r.on_namespace_delete == OnNamespaceDelete::Delete);
-        let widest = if opted_in {
+            .any(|repository| repository.on_namespace_delete == OnNamespaceDelete::Delete);
+        let on_namespace_delete = if opted_in {
             OnNamespaceDelete::Delete
         } else {
             OnNamespaceDelete::Unknown
         };
         for member in &queue.without_repository {
             let context = Context {
-                on_namespace_delete: widest,
+                on_namespace_delete,
                 ..self.context(member, None)
             };
-            count += usize::from(guard::could_be_destructive(member, &context));
+            if guard::could_be_destructive(member, &context) {
+                count += 1;
+            }
         }
+
         Breaker {
             threshold: self.threshold,
             count,
@@ -304,10 +339,14 @@ impl<'a> QueueFacts<'a> {
 
     /// `None` unless the rules allow deleting the Snapshot's data now.
     fn candidate(&self, evaluation: &Evaluation<'a>) -> Option<Candidate<'a>> {
-        let (DeletionVerdict::Delete(reason), None) = (evaluation.verdict, evaluation.deferred_by) else {
+        let DeletionVerdict::Delete(reason) = evaluation.verdict else {
             return None;
         };
-        let snapshot = evaluation.member;
+        if evaluation.deferred_by.is_some() {
+            return None;
+        }
+
+        let snapshot = evaluation.facts;
         Some(Candidate {
             uid: &snapshot.uid,
             repository: self.repositories[evaluation.repository?],
@@ -333,6 +372,7 @@ impl<'a> QueueFacts<'a> {
             (entry.verdict(queue), Rule::Expiry)
         };
         let blocked = verdict.deletes() && blocked_ids.contains(entry.snapshot_id.as_str());
+
         Decision {
             uid: entry.uid.clone(),
             repository: entry
@@ -352,16 +392,19 @@ impl<'a> QueueFacts<'a> {
         let enabled = self.settings.recovery_window(&queue.repositories).is_positive();
         let mut waiting = Vec::new();
         let mut candidates = Vec::new();
+
         for evaluation in evaluations {
-            let member = evaluation.member;
+            let member = evaluation.facts;
             let repository_facts = evaluation.repository.map(|index| self.repositories[index]);
             let Some(repository_facts) = repository_facts else {
                 continue;
             };
+
             let verdict = evaluation.verdict;
             // An approver has seen only the deletions that were held.
             let approved =
                 evaluation.latched && verdict == DeletionVerdict::Delete(DeleteReason::Acknowledged);
+
             if queue.undelete.contains(&member.uid) && (verdict.deletes() || verdict.is_held()) {
                 evaluation.verdict = DeletionVerdict::Retain(RetainReason::MovedToBin);
                 let unconnected = (!repository_facts.connected).then_some(Wait::RepositoryNotConnected);
@@ -377,6 +420,7 @@ impl<'a> QueueFacts<'a> {
                 }
             }
         }
+
         let windows = batch::quiet_window(&candidates, self.settings, now);
         for (evaluation, until) in waiting.into_iter().zip(windows) {
             evaluation.deferred_by = until.map(Wait::QuietWindow);
@@ -389,10 +433,29 @@ impl Evaluation<'_> {
     fn apply_breaker(&mut self, breaker: Breaker) {
         match self.guarded {
             Guarded::Decided(..) | Guarded::Prune => {}
-            Guarded::External => self.verdict = breaker::evaluate(breaker, self.covered, self.latched),
+            Guarded::External => {
+                let deletion = breaker::Deletion {
+                    acknowledged: self.acknowledged,
+                    latched: self.latched,
+                };
+                self.verdict = breaker::evaluate(breaker, deletion);
+            }
         }
+
         if self.verdict.deletes() {
-            self.deferred_by = guard::uncertainty(self.member);
+            self.deferred_by = guard::uncertainty(self.facts);
+        }
+    }
+
+    /// Whether the data may still turn out to be needed, so that no other object may delete it.
+    fn is_held_or_waiting(&self) -> bool {
+        match self.verdict {
+            DeletionVerdict::Held(_) | DeletionVerdict::Wait(_) => true,
+            DeletionVerdict::Delete(_) => self.deferred_by.is_some(),
+            DeletionVerdict::InFlight
+            | DeletionVerdict::NoData(_)
+            | DeletionVerdict::Orphan(_)
+            | DeletionVerdict::Retain(_) => false,
         }
     }
 }
@@ -405,17 +468,11 @@ fn block_shared_ids<'a>(
     fn id(member: &SnapshotFacts) -> Option<&str> {
         member.snapshot.as_ref().map(|snapshot| snapshot.id.as_str())
     }
+
     let blocked_ids: HashSet<&str> = evaluations
         .iter()
-        .filter(|member| match member.verdict {
-            DeletionVerdict::Held(_) | DeletionVerdict::Wait(_) => true,
-            DeletionVerdict::Delete(_) => member.deferred_by.is_some(),
-            DeletionVerdict::InFlight
-            | DeletionVerdict::NoData(_)
-            | DeletionVerdict::Orphan(_)
-            | DeletionVerdict::Retain(_) => false,
-        })
-        .filter_map(|member| id(member.member))
+        .filter(|member| member.is_held_or_waiting())
+        .filter_map(|member| id(member.facts))
         .chain(without_repository.iter().filter_map(id))
         .collect();
 
@@ -423,9 +480,10 @@ fn block_shared_ids<'a>(
         .iter_mut()
         .filter(|member| member.verdict.deletes() && member.deferred_by.is_none())
     {
-        if id(member.member).is_some_and(|id| blocked_ids.contains(id)) {
+        if id(member.facts).is_some_and(|id| blocked_ids.contains(id)) {
             member.deferred_by = Some(Wait::SharedWithPending);
         }
     }
+
     blocked_ids
 }

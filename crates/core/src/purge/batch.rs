@@ -8,7 +8,7 @@
 //! lengthens the window.
 
 use super::names::job_name;
-use crate::backoff::{self, Backoff};
+use crate::backoff;
 use crate::deletion::{Batch, DeleteReason, RepositoryFacts, RepositoryKey, Settings, Wait};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
@@ -32,10 +32,13 @@ pub fn stopped(queue: &[RepositoryFacts], target: &RepositoryFacts, settings: &S
 /// Returns the backoff or size limit, if any, that delays this deletion.
 #[must_use]
 pub(crate) fn backing_off(candidate: &Candidate<'_>, settings: &Settings, now: Timestamp) -> Option<Wait> {
-    let until = |backoff: Backoff, time: Option<Timestamp>| time.filter(|t| backoff.waits(*t, now));
-    if let Some(until) = until(backoff::REPOSITORY, candidate.repository.backoff_until) {
+    if let Some(until) = candidate.repository.backoff_until
+        && backoff::REPOSITORY.waits(until, now)
+    {
         Some(Wait::RepositoryBackingOff(until))
-    } else if let Some(until) = until(backoff::MEMBER, candidate.next_attempt_at) {
+    } else if let Some(until) = candidate.next_attempt_at
+        && backoff::MEMBER.waits(until, now)
+    {
         Some(Wait::BackingOff(until))
     } else if candidate.document_bytes > settings.max_bytes {
         Some(Wait::MetadataTooLarge)
@@ -77,6 +80,31 @@ impl Candidate<'_> {
     }
 }
 
+/// When the oldest waiting deletion of each repository object was first seen.
+struct WindowStarts<'a>(BTreeMap<&'a RepositoryKey, Timestamp>);
+
+impl<'a> WindowStarts<'a> {
+    fn of(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Self {
+        let mut starts = BTreeMap::new();
+        for candidate in candidates.filter(|candidate| candidate.waits() && !candidate.isolated) {
+            let start = starts
+                .entry(&candidate.repository.key)
+                .or_insert(candidate.first_seen);
+            *start = candidate.first_seen.min(*start);
+        }
+
+        Self(starts)
+    }
+
+    /// The start of a candidate's window. An isolated deletion has its own.
+    fn get(&self, candidate: &Candidate<'_>) -> Timestamp {
+        match self.0.get(&candidate.repository.key) {
+            Some(start) if !candidate.isolated => *start,
+            Some(_) | None => candidate.first_seen,
+        }
+    }
+}
+
 /// Returns the end of each candidate's quiet window, or `None` if the candidate is ready.
 #[must_use]
 pub(crate) fn quiet_window(
@@ -84,42 +112,17 @@ pub(crate) fn quiet_window(
     settings: &Settings,
     now: Timestamp,
 ) -> Vec<Option<Timestamp>> {
-    // Earliest `first_seen` per repository object, for external deletions and for all. Isolated deletions
-    // have their own window.
-    let mut oldest: BTreeMap<(&RepositoryKey, bool), Timestamp> = BTreeMap::new();
-    for candidate in candidates
-        .iter()
-        .filter(|candidate| candidate.waits() && !candidate.isolated)
-    {
-        // The flag in the key means "external only". A prune may join the window of any older deletion, but an external
-        // deletion only that of another external one, so that a cascade has time to reach the threshold.
-        let classes: &[bool] = if candidate.is_external() {
-            &[true, false]
-        } else {
-            &[false]
-        };
-        for class in classes {
-            let seen = oldest
-                .entry((&candidate.repository.key, *class))
-                .or_insert(candidate.first_seen);
-            *seen = candidate.first_seen.min(*seen);
-        }
-    }
+    // A prune may join the window of any older deletion, but an external deletion only that of another external one,
+    // so that a cascade has time to reach the threshold.
+    let all = WindowStarts::of(candidates.iter());
+    let external = WindowStarts::of(candidates.iter().filter(|candidate| candidate.is_external()));
+
     candidates
         .iter()
         .map(|candidate| {
-            if !candidate.waits() {
-                return None;
-            }
-            let since = if candidate.isolated {
-                candidate.first_seen
-            } else {
-                *oldest
-                    .get(&(&candidate.repository.key, candidate.is_external()))
-                    .unwrap_or(&candidate.first_seen)
-            };
-            let until = after(since, settings.quiet_window);
-            (until > now).then_some(until)
+            let starts = if candidate.is_external() { &external } else { &all };
+            let until = after(starts.get(candidate), settings.quiet_window);
+            (candidate.waits() && until > now).then_some(until)
         })
         .collect()
 }
@@ -129,22 +132,25 @@ pub(crate) fn quiet_window(
 pub(crate) fn cut(ready: &[Candidate<'_>], settings: &Settings, limit: Option<usize>) -> Option<Batch> {
     let limit = limit.unwrap_or(usize::MAX).min(settings.max_members).max(1);
     let first = ready.first()?;
+
     let mut members = Vec::new();
     let mut bytes = 0_usize;
     for candidate in ready {
-        let together = !candidate.isolated && candidate.repository.key == first.repository.key;
+        let shares_job = !candidate.isolated && candidate.repository.key == first.repository.key;
         if first.isolated && members.len() == 1 {
             break;
         }
-        if !first.isolated && !together {
+        if !first.isolated && !shares_job {
             continue;
         }
+
         bytes = bytes.saturating_add(candidate.document_bytes);
         if members.len() >= limit || bytes > settings.max_bytes {
             break;
         }
         members.push(candidate.uid.to_owned());
     }
+
     let job_name = job_name(&first.repository.key, &members).ok()?;
     Some(Batch {
         repository: first.repository.key.clone(),
@@ -155,7 +161,7 @@ pub(crate) fn cut(ready: &[Candidate<'_>], settings: &Settings, limit: Option<us
 
 /// Why a ready candidate is not in the submitted batch.
 #[must_use]
-pub(crate) fn left_behind(candidate: &Candidate<'_>) -> Wait {
+pub(crate) fn reason_to_wait(candidate: &Candidate<'_>) -> Wait {
     if candidate.isolated {
         Wait::BatchIsolated
     } else {

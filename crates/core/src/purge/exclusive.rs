@@ -48,14 +48,19 @@ pub enum Turn {
 /// Decides whether a batch may be submitted at `now`.
 #[must_use]
 pub fn turn(writers: &Writers, now: Timestamp) -> Turn {
-    let ended = writers.batch_ended.map(|at| after(at.min(now), WRITERS_FIRST));
+    let priority_until = writers.batch_ended.map(|at| after(at.min(now), WRITERS_FIRST));
     let deferred = writers.queued + writers.not_started + writers.suspended;
-    if let Some(until) = ended.filter(|until| *until > now && deferred > 0) {
+    if let Some(until) = priority_until
+        && until > now
+        && deferred > 0
+    {
         return Turn::BackupsHavePriority(until);
     }
+
     if writers.running == 0 {
         return Turn::Alone;
     }
+
     let since = writers.waiting_since.map_or(now, |since| since.min(now));
     let until = after(since, MAX_BATCH_WAIT);
     if until <= now {
@@ -63,10 +68,4 @@ pub fn turn(writers: &Writers, now: Timestamp) -> Turn {
     } else {
         Turn::AfterWriters(until)
     }
-}
-
-/// Whether suspended backups may resume: no batch is active or about to be submitted.
-#[must_use]
-pub fn resume_writers(batch_active: bool, batch_ready: bool) -> bool {
-    !batch_active && !batch_ready
 }

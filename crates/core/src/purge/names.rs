@@ -16,15 +16,18 @@ pub struct EmptyBatch;
 /// `snapdel-<repository>-<hash of the sorted UIDs>` (`docs/design/deletion.md#delete-jobs`).
 ///
 /// # Errors
+///
 /// [`EmptyBatch`] when there are no members.
 pub fn job_name<S: AsRef<str>>(repository: &RepositoryKey, members: &[S]) -> Result<String, EmptyBatch> {
     if members.is_empty() {
         return Err(EmptyBatch);
     }
+
     let mut uids: Vec<&str> = members.iter().map(AsRef::as_ref).collect();
     uids.sort_unstable();
     uids.dedup();
     let hash = hex_digest_of(uids.iter().copied(), 8);
+
     let max_len = MAX_NAME - "snapdel-".len() - 1 - hash.len();
     Ok(format!(
         "snapdel-{}-{hash}",
@@ -69,6 +72,7 @@ pub fn label_part(name: &str, max_len: usize) -> String {
         })
         .take(max_len)
         .collect();
+
     let trimmed = clean.trim_matches('-');
     if trimmed.is_empty() {
         "x".to_owned()

@@ -6,6 +6,7 @@ use crate::deletion::{Batch, DeletionQueue, LiveBatch, Settings, Wait, Withdraw}
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The part of a deletion plan that concerns delete Jobs.
 #[derive(Default)]
 pub(crate) struct PurgePlan<'a> {
     pub submit: Option<Batch>,
@@ -25,16 +26,19 @@ pub(crate) fn plan<'a>(
 ) -> PurgePlan<'a> {
     let mut plan = PurgePlan::default();
     candidates.sort_by_key(|candidate| (candidate.deleted_at, candidate.uid));
+
     plan.defer(&mut candidates, |candidate| {
         batch::stopped(&queue.repositories, candidate.repository, settings)
     });
     if let Some(live) = queue.live.as_ref().filter(|live| !live.started) {
         plan.check_unstarted_job(live, &candidates, settings, now);
     }
+
     let running = queue.live.as_ref().map(|_| Wait::BatchRunning);
     plan.defer(&mut candidates, |candidate| {
         batch::backing_off(candidate, settings, now).or(running)
     });
+
     let mut windows = batch::quiet_window(&candidates, settings, now).into_iter();
     let busy = other_jobs(queue, settings, now);
     plan.defer(&mut candidates, |_| {
@@ -43,10 +47,13 @@ pub(crate) fn plan<'a>(
 
     plan.submit = batch::cut(&candidates, settings, queue.max_batch_size);
     // Give every ready candidate a reason to wait, and then remove it from those in the batch.
-    plan.defer(&mut candidates, |candidate| Some(batch::left_behind(candidate)));
+    plan.defer(&mut candidates, |candidate| {
+        Some(batch::reason_to_wait(candidate))
+    });
     for uid in plan.submit.iter().flat_map(|batch| &batch.members) {
         plan.waits.remove(uid.as_str());
     }
+
     plan
 }
 
@@ -64,6 +71,7 @@ impl<'a> PurgePlan<'a> {
         });
     }
 
+    /// Cancels a Job that has not started in time, or that has a member which may no longer be deleted.
     fn check_unstarted_job(
         &mut self,
         live: &'a LiveBatch,
@@ -73,6 +81,7 @@ impl<'a> PurgePlan<'a> {
     ) {
         let start_by = after(live.created_at, settings.start_within);
         let deletable: BTreeSet<&str> = candidates.iter().map(|candidate| candidate.uid).collect();
+
         // A missing Snapshot had its finalizer removed manually, possibly to keep the data.
         self.withdraw = if live.members.iter().all(|uid| deletable.contains(uid.as_str())) {
             (start_by <= now).then_some(Withdraw::NotStarted)
@@ -80,7 +89,11 @@ impl<'a> PurgePlan<'a> {
             Some(Withdraw::MemberNotDeletable)
         };
         self.start_by = Some(start_by);
-        let wait = self.withdraw.map_or(Wait::JobNotStarted, |_| Wait::JobCancelling);
+
+        let wait = match self.withdraw {
+            Some(_) => Wait::JobCancelling,
+            None => Wait::JobNotStarted,
+        };
         self.waits
             .extend(live.members.iter().map(|uid| (uid.as_str(), wait)));
     }
@@ -94,6 +107,7 @@ fn other_jobs(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Opt
     if queue.maintenance {
         return Some(Wait::MaintenanceRunning);
     }
+
     match exclusive::turn(queue.writers.as_ref()?, now) {
         Turn::Alone | Turn::ConcurrentWithWriters => None,
         Turn::AfterWriters(until) => Some(Wait::BackupsRunning(until)),

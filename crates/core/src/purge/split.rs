@@ -40,20 +40,30 @@ impl SplitStep {
     }
 }
 
-/// Handles a Job of `members` Snapshots that exited without a result. `isolated` means that its only Snapshot
-/// was already isolated.
+/// A Job that exited without a result.
+#[derive(Debug, Clone, Copy)]
+pub struct CrashedJob {
+    /// The number of its Snapshots.
+    pub members: usize,
+    /// Its only Snapshot was already isolated.
+    pub isolated: bool,
+}
+
+/// Handles a Job that exited without a result.
 #[must_use]
-pub fn after_no_result(before: SplitState, members: usize, isolated: bool) -> SplitStep {
+pub fn after_no_result(before: SplitState, job: CrashedJob) -> SplitStep {
     let times = before.times.saturating_add(1);
-    let members = u32::try_from(members).unwrap_or(u32::MAX);
+    let members = u32::try_from(job.members).unwrap_or(u32::MAX);
+
     if members <= 1 {
-        return if isolated || times >= CRASHES_BEFORE_SPLIT {
+        return if job.isolated || times >= CRASHES_BEFORE_SPLIT {
             // The cause is found, so other Snapshots can use full batches again.
             SplitStep::Alone(SplitState::default())
         } else {
             SplitStep::Retry(SplitState { times, ..before })
         };
     }
+
     if times < CRASHES_BEFORE_SPLIT {
         return SplitStep::Retry(SplitState { times, ..before });
     }
@@ -64,12 +74,18 @@ pub fn after_no_result(before: SplitState, members: usize, isolated: bool) -> Sp
     })
 }
 
-/// Handles a Job that reported a result. `first` marks the first result since a crash.
+/// How the Job before the current one ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PreviousJob {
+    Failed,
+    ReportedResult,
+}
+
+/// Handles a Job that reported a result. The second result in a row restores the full batch size.
 #[must_use]
-pub fn after_result(before: SplitState, first: bool) -> SplitState {
-    if first {
-        SplitState { times: 0, ..before }
-    } else {
-        SplitState::default()
+pub fn after_result(before: SplitState, previous: PreviousJob) -> SplitState {
+    match previous {
+        PreviousJob::Failed => SplitState { times: 0, ..before },
+        PreviousJob::ReportedResult => SplitState::default(),
     }
 }

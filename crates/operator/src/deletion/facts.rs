@@ -50,26 +50,27 @@ pub fn snapshot(view: &Arc<SnapshotView>, related: Related) -> SnapshotFacts {
     let key = view.key();
     let member = Member::from(view);
     let deletion = member.deletion();
-    let pruned_at: Option<Timestamp> = view.annotation(names::PRUNED_AT).and_then(|t| t.parse().ok());
+
+    let pruned_at: Option<Timestamp> = view
+        .annotation(names::PRUNED_AT)
+        .and_then(|text| text.parse().ok());
     let mut pruned_by = PrunedBy::parse(view.annotation(names::PRUNED_BY));
     if pruned_by == PrunedBy::Retention && member.is_cancelled() {
         pruned_by = PrunedBy::Unjustified;
     }
+
     SnapshotFacts {
         uid: view.uid().to_owned(),
         namespace: key.namespace,
         name: key.name,
-        deleted_at: view
-            .metadata
-            .deletion_timestamp
-            .as_ref()
-            // Unreachable for a terminating Snapshot. No acknowledgement covers the maximum time.
-            .map_or(Timestamp::MAX, |t| t.0),
+        // A terminating Snapshot always has this time. No acknowledgement covers the maximum.
+        deleted_at: member.deleted_at().unwrap_or(Timestamp::MAX),
         first_seen: related.first_seen,
         skip: view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_some(),
         pruned_by,
         pruned_at,
-        reannotated: pruned_at.is_some() && deletion.and_then(|d| d.prune_confirmed_at) == pruned_at,
+        reannotated: pruned_at.is_some()
+            && deletion.and_then(|deletion| deletion.prune_confirmed_at) == pruned_at,
         policy: view.effective_policy(),
         cascade: effective_cascade(
             view.spec.on_schedule_delete.map(cascade),
@@ -84,9 +85,9 @@ pub fn snapshot(view: &Arc<SnapshotView>, related: Related) -> SnapshotFacts {
         mover: related.mover,
         held: held(view),
         job_namespace: related.job_namespace,
-        attempts: deletion.map_or(0, |d| d.attempts),
+        attempts: deletion.map_or(0, |deletion| deletion.attempts),
         next_attempt_at: deletion
-            .and_then(|d| d.next_attempt_at)
+            .and_then(|deletion| deletion.next_attempt_at)
             .max(paused_until(&view.metadata)),
         isolated: member.is_isolated(),
         document_bytes: member.document_bytes(),
@@ -104,27 +105,31 @@ fn cascade(policy: CascadePolicy) -> Cascade {
 fn recorded_snapshot(view: &SnapshotView) -> Option<RecordedSnapshot> {
     let status = view.status.as_ref()?;
     let snapshot = status.snapshot.as_ref()?;
+
     Some(RecordedSnapshot {
         id: snapshot.kopia_snapshot_id.clone(),
-        source: snapshot
-            .identity
-            .as_ref()
-            .map(|i| format!("{}@{}:{}", i.username, i.hostname, i.source_path)),
-        start: status.timing.as_ref().and_then(|t| t.start_time),
+        source: snapshot.identity.as_ref().map(|identity| {
+            format!(
+                "{}@{}:{}",
+                identity.username, identity.hostname, identity.source_path
+            )
+        }),
+        start: status.timing.as_ref().and_then(|timing| timing.start_time),
     })
 }
 
 fn held(view: &SnapshotView) -> HeldCondition {
-    let list = view.status.as_ref().map(|s| s.conditions.as_slice());
-    match conditions::get(list.unwrap_or_default(), conditions::DELETION_HELD) {
-        None => HeldCondition::NotHeld,
-        Some(c) => match c.status.as_str() {
-            "False" => HeldCondition::NotHeld,
-            "True" => HeldCondition::Held {
-                since: c.last_transition_time.0,
-            },
-            _ => HeldCondition::Unreadable,
+    let list = view.status.as_ref().map(|status| status.conditions.as_slice());
+    let Some(condition) = conditions::get(list.unwrap_or_default(), conditions::DELETION_HELD) else {
+        return HeldCondition::NotHeld;
+    };
+
+    match condition.status.as_str() {
+        "False" => HeldCondition::NotHeld,
+        "True" => HeldCondition::Held {
+            since: condition.last_transition_time.0,
         },
+        _ => HeldCondition::Unreadable,
     }
 }
 
@@ -133,6 +138,7 @@ fn held(view: &SnapshotView) -> HeldCondition {
 pub fn repository(view: &RepositoryView) -> RepositoryFacts {
     let protection = view.protection();
     let settings = view.spec.deletion_protection.clone().unwrap_or_default();
+
     RepositoryFacts {
         key: view.key.clone(),
         threshold: settings.threshold,
@@ -147,16 +153,16 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
         // Never delete through a repository object whose spec is invalid.
         connected: view.unique_id().is_some() && view.spec_errors.is_empty(),
         acknowledgement: view.annotation(names::ALLOW_MASS_DELETION).map(str::to_owned),
-        recorded_acknowledgement: protection.acknowledgement.map(|a| RecordedAcknowledgement {
-            value: a.value,
-            effective: a.max_deletion_timestamp,
-            seen_at: a.seen_at,
+        recorded_acknowledgement: protection.acknowledgement.map(|record| RecordedAcknowledgement {
+            value: record.value,
+            effective: record.max_deletion_timestamp,
+            seen_at: record.seen_at,
         }),
         rejected_acknowledgement: initial_future_acknowledgement(view).or(protection.invalid_acknowledgement),
         latest_held_deletion_at: protection.latest_held_deletion_at,
         backoff_until: protection
             .jobs
-            .and_then(|j| j.next_attempt_at)
+            .and_then(|jobs| jobs.next_attempt_at)
             .max(paused_until(&view.metadata)),
     }
 }
@@ -206,36 +212,50 @@ pub fn namespace(known: CachedNamespace) -> NamespaceState {
 /// The namespace in which a delete Job would run.
 #[must_use]
 pub fn job_namespace(name: &str, known: CachedNamespace) -> JobNamespace {
+    if name.is_empty() {
+        return JobNamespace::NotSet;
+    }
+
     match known {
-        _ if name.is_empty() => JobNamespace::NotSet,
         CachedNamespace::Live => JobNamespace::Active,
         CachedNamespace::Terminating => JobNamespace::Terminating,
         CachedNamespace::Absent => JobNamespace::Unknown,
     }
 }
 
-/// The state of a Snapshot's backup Jobs. `missing` means that the status names a Job that is neither in
-/// `jobs` nor confirmed absent. A finished Job's result counts as recorded once the Snapshot has an ID or the
+/// What a Snapshot's status says about its backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupStatus {
+    /// The status has a snapshot ID.
+    Recorded,
+    /// The status has no ID, and names a Job that is neither cached nor confirmed absent.
+    UncachedJob,
+    /// The status has no ID, and names no such Job.
+    Unrecorded,
+}
+
+/// The state of a Snapshot's backup Jobs. A finished Job's result counts as recorded once the Snapshot has an ID or the
 /// Job has a TTL.
 #[must_use]
-pub fn own_mover(jobs: &[Arc<JobView>], has_id: bool, missing: bool) -> OwnMover {
-    let mut unread = false;
-    let mut any = false;
-    for job in jobs
+pub fn own_mover(jobs: &[Arc<JobView>], status: BackupStatus) -> OwnMover {
+    let backups: Vec<_> = jobs
         .iter()
-        .filter(|j| j.label(names::OP_LABEL) == Some(names::OP_BACKUP))
-    {
-        any = true;
+        .filter(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP))
+        .collect();
+
+    let mut unread = false;
+    for job in &backups {
         if job.is_terminal() {
-            unread |= !has_id && job.spec.ttl_seconds_after_finished.is_none();
+            unread |= status != BackupStatus::Recorded && job.spec.ttl_seconds_after_finished.is_none();
         } else if !job.is_stopped() || job.is_suspended_for_batch() {
             // A Job suspended for a delete Job resumes later.
             return OwnMover::Running;
         }
     }
+
     if unread {
         OwnMover::Unread
-    } else if missing && !any && !has_id {
+    } else if status == BackupStatus::UncachedJob && backups.is_empty() {
         OwnMover::Unknown
     } else {
         OwnMover::None
@@ -256,10 +276,12 @@ pub fn recorded(mut protection: DeletionProtectionStatus, plan: &RepositoryPlan)
         }
         AcknowledgementChange::Forget => protection.acknowledgement = None,
     }
+
     match plan.latest_held_deletion_at {
         LatchChange::Raise(through) => protection.latest_held_deletion_at = Some(through),
         LatchChange::Keep | LatchChange::Clear => {}
     }
+
     // The threshold is unset if planning stopped early, for example on an unsynced cache. Such a plan has not read the
     // annotation, so it must not clear an earlier rejection.
     if plan.threshold.is_some() {

@@ -13,8 +13,33 @@ use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, RetainRea
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::{run_all, wait_until};
-use kube::runtime::events::EventType::{self, Normal, Warning};
+use kube::runtime::events::EventType;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The result of removing one finalizer.
+struct Removal<'a> {
+    decision: &'a Decision,
+    written: Written,
+    /// The reason of the event, if the Snapshot's namespace accepts no events.
+    dropped_event: Option<Reason>,
+}
+
+/// An event that explains why data was kept.
+struct Event {
+    kind: EventType,
+    reason: Reason,
+    note: String,
+}
+
+impl Event {
+    fn warning(reason: Reason, note: String) -> Self {
+        Self {
+            kind: EventType::Warning,
+            reason,
+            note,
+        }
+    }
+}
 
 impl Reconciler<'_> {
     /// Removes the finalizers that the plan allows, except for the UIDs in `keep`. A conflict is returned only after all
@@ -36,20 +61,30 @@ impl Reconciler<'_> {
                 removals.push(self.remove_with_event(plan, decision, member));
             }
         }
+
         let mut results = Vec::new();
         let mut without_event = BTreeMap::new();
         for result in run_all(removals).await {
-            let (written, decision, dropped_event) = result?;
-            if let (Written::Yes, Some(key), Some(reason)) = (written, &decision.repository, dropped_event) {
+            let Removal {
+                decision,
+                written,
+                dropped_event,
+            } = result?;
+            if written == Written::Yes
+                && let Some(key) = &decision.repository
+                && let Some(reason) = dropped_event
+            {
                 *without_event.entry((key, reason)).or_insert(0_usize) += 1;
             }
             results.push(written);
         }
+
         for ((repository, reason), count) in without_event {
             let note =
                 format!("{count} Snapshots in terminating namespaces were removed. Their data was kept.");
             self.warn(repository, reason, &note, "KeepSnapshot").await;
         }
+
         if results.contains(&Written::Rejected) {
             self.requeue_after(RETRY_DELAY);
             return Ok(());
@@ -58,46 +93,66 @@ impl Reconciler<'_> {
         results.into_iter().try_for_each(Written::or_retry)
     }
 
-    /// Also returns the event's reason if the namespace accepts no events.
     async fn remove_with_event<'d>(
         &self,
         plan: &DeletionPlan,
         decision: &'d Decision,
         member: &Member,
-    ) -> Result<(Written, &'d Decision, Option<Reason>), Error> {
+    ) -> Result<Removal<'d>, Error> {
         let ctx = self.ctx;
         ctx.leadership.guard()?;
+
         let mut dropped_event = None;
-        if let Some((kind, reason, note)) = event(member, decision.verdict, self.explain(plan, decision)) {
+        if let Some(Event { kind, reason, note }) =
+            event(member, decision.verdict, self.explain(plan, decision))
+        {
             let published = ctx
                 .events
                 .publish(member, kind, reason, &note, "KeepSnapshot")
                 .await;
             dropped_event = (published == Published::NamespaceTerminating).then_some(reason);
         }
+
         let written = remove(ctx, member).await?;
         if written == Written::Yes {
-            tracing::info!(object = %member.key(), reason = %decision.verdict.reason(), "removed the object without deleting data");
+            tracing::info!(
+                object = %member.key(),
+                reason = %decision.verdict.reason(),
+                "removed the object without deleting data"
+            );
             if let Some(outcome) = metric(decision.verdict) {
                 ctx.metrics.deletion(member.tenant(), outcome);
             }
         }
-        Ok((written, decision, dropped_event))
+
+        Ok(Removal {
+            decision,
+            written,
+            dropped_event,
+        })
     }
 }
 
-fn event(member: &Member, verdict: DeletionVerdict, message: String) -> Option<(EventType, Reason, String)> {
-    let error = member.deletion().and_then(|d| d.last_error.as_deref());
-    let error = error.unwrap_or_default();
+fn event(member: &Member, verdict: DeletionVerdict, message: String) -> Option<Event> {
+    let error = member
+        .deletion()
+        .and_then(|deletion| deletion.last_error.as_deref())
+        .unwrap_or_default();
+
     Some(match verdict {
         DeletionVerdict::Orphan(_) if member.is_never_seen() => {
-            (Warning, Reason::SnapshotOrphaned, format!("{error} {message}"))
+            Event::warning(Reason::SnapshotOrphaned, format!("{error} {message}"))
         }
-        DeletionVerdict::Orphan(_) => (Normal, Reason::SnapshotOrphaned, message),
+        DeletionVerdict::Orphan(_) => Event {
+            kind: EventType::Normal,
+            reason: Reason::SnapshotOrphaned,
+            note: message,
+        },
         DeletionVerdict::Retain(reason) => match reason {
-            RetainReason::ScheduleDelete => (Warning, Reason::SnapshotRetainedOnScheduleDelete, message),
-            RetainReason::PolicyDelete => (Warning, Reason::SnapshotRetainedOnPolicyDelete, message),
-            RetainReason::PruneCancelled => (Warning, Reason::PruneCancelled, format!("{message} {error}")),
+            RetainReason::ScheduleDelete | RetainReason::PolicyDelete => {
+                Event::warning(reason.reason(), message)
+            }
+            RetainReason::PruneCancelled => Event::warning(reason.reason(), format!("{message} {error}")),
             RetainReason::Policy
             | RetainReason::ReplacedRun
             | RetainReason::SharedSnapshot
@@ -136,6 +191,7 @@ pub async fn remove(ctx: &Context, member: &Member) -> Result<Written, Error> {
             return Written::classify(&key, recycle_bin::delete_entry(ctx, entry).await);
         }
     };
+
     // An interrupted move to the bin may have left an entry, which would later delete data that must stay.
     if let Some(entry) = binned::entry_of(&ctx.cache, &ctx.settings.namespace, view) {
         match Written::classify(&key, recycle_bin::delete_entry(ctx, &entry).await)? {
@@ -143,16 +199,18 @@ pub async fn remove(ctx: &Context, member: &Member) -> Result<Written, Error> {
             failed @ (Written::Conflict | Written::Rejected) => return Ok(failed),
         }
     }
+
     Written::classify(&key, ctx.writer.remove_finalizer(view, names::FINALIZER).await)
 }
 
 /// Waits briefly for the cache to drop the members, so that the next reconcile does not repeat events and metrics.
 pub async fn wait_until_removed(ctx: &Context, members: &[&Member]) {
-    wait_until(3, || {
-        !members.iter().any(|member| match member {
-            Member::Snapshot(_) => ctx.cache.has_pending_deletion(&member.key(), member.uid()),
-            Member::Entry { .. } => ctx.cache.bin_entry(&member.key()).is_some(),
-        })
-    })
-    .await;
+    wait_until(3, || !members.iter().any(|member| is_cached(ctx, member))).await;
+}
+
+fn is_cached(ctx: &Context, member: &Member) -> bool {
+    match member {
+        Member::Snapshot(_) => ctx.cache.has_pending_deletion(&member.key(), member.uid()),
+        Member::Entry { .. } => ctx.cache.bin_entry(&member.key()).is_some(),
+    }
 }

@@ -26,6 +26,7 @@ pub enum Member {
     /// An expired entry of the recycle bin.
     Entry {
         entry: Arc<DeletedSnapshot>,
+        /// See [`Member::kept_ids`].
         kept_ids: Vec<String>,
     },
 }
@@ -71,6 +72,7 @@ impl Member {
         }
     }
 
+    /// The SnapshotPolicy that the backup belongs to.
     pub fn policy(&self) -> Option<ObjectKey> {
         match self {
             Self::Snapshot(view) => view.policy(),
@@ -146,6 +148,7 @@ impl Member {
         text.map_or(0, |text| text.len() + 1)
     }
 
+    /// `status.deletion`.
     pub fn deletion(&self) -> Option<&DeletionStatus> {
         match self {
             Self::Snapshot(view) => view.status.as_ref()?.deletion.as_ref(),
@@ -153,6 +156,7 @@ impl Member {
         }
     }
 
+    /// The name of the delete Job that the status assigns the member to.
     pub fn assigned_job(&self) -> Option<&str> {
         self.deletion()?.job.as_deref()
     }
@@ -196,8 +200,9 @@ impl Subject for Member {
 /// Whether a delete Job confirmed that the data is gone.
 pub fn is_confirmed(deletion: Option<&DeletionStatus>) -> bool {
     let outcome = deletion
-        .filter(|d| d.job.is_some())
-        .and_then(|d| d.outcome.as_deref());
+        .filter(|deletion| deletion.job.is_some())
+        .and_then(|deletion| deletion.outcome.as_deref());
+
     ResultCode::ALL
         .iter()
         .any(|code| code.confirms() && outcome == Some(code.outcome()))

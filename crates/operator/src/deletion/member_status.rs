@@ -8,7 +8,7 @@ use holdfast_api::conditions::{self, DELETION_BLOCKED, DELETION_HELD};
 use holdfast_api::diff;
 use holdfast_api::snapshot::{DeletionStatus, SnapshotPhase};
 use holdfast_core::backoff;
-use holdfast_core::deletion::DeleteReason;
+use holdfast_core::deletion::{DeleteReason, HeldCondition};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
@@ -27,6 +27,7 @@ pub enum Written {
 }
 
 impl Written {
+    /// Separates the failures that concern only this object from those that end the reconcile.
     pub fn classify<T>(key: &ObjectKey, result: Result<T, impl Into<Error>>) -> Result<Self, Error> {
         match result.map_err(Into::into) {
             Ok(_) => Ok(Self::Yes),
@@ -48,11 +49,24 @@ impl Written {
     }
 }
 
+/// The event that announces a new hold.
+pub struct HoldEvent {
+    pub note: String,
+    /// Gets the event instead of the Snapshot if the namespace is terminating.
+    pub repository: Option<RepositoryKey>,
+}
+
+/// The result of assigning a member to a delete Job.
+pub struct Assignment {
+    pub written: Written,
+    /// The object as the API server returned it, if the write succeeded.
+    pub stored: Option<Member>,
+}
+
 /// A member and its desired status. The status of a bin entry has only `deletion`.
 pub struct StatusUpdate {
     pub member: Member,
-    /// For a new hold: the event message, and the repository that gets the event if the namespace is terminating.
-    pub hold_event: Option<(String, Option<RepositoryKey>)>,
+    pub hold_event: Option<HoldEvent>,
     deletion: Option<DeletionStatus>,
     conditions: Vec<Condition>,
     phase: Option<SnapshotPhase>,
@@ -62,6 +76,7 @@ pub struct StatusUpdate {
 }
 
 impl StatusUpdate {
+    /// An update that changes nothing yet.
     pub fn new(member: &Member, now: Timestamp) -> Self {
         let status = member.snapshot().and_then(|view| view.status.as_ref());
         Self {
@@ -82,19 +97,26 @@ impl StatusUpdate {
         self
     }
 
+    /// Sets `DeletionHeld`, and prepares its event.
     pub fn held(mut self, reason: Reason, message: &str, repository: Option<RepositoryKey>) -> Self {
         self.phase = Some(SnapshotPhase::Deleting);
-        self.hold_event = Some((message.to_owned(), repository));
-        let see = "The deletion needs approval; see the DeletionHeld condition.";
+        self.hold_event = Some(HoldEvent {
+            note: message.to_owned(),
+            repository,
+        });
+
+        let hint = "The deletion needs approval; see the DeletionHeld condition.";
         self.condition(DELETION_HELD, true, reason, message)
-            .unblocked(reason, see)
+            .unblocked(reason, hint)
     }
 
+    /// Sets `DeletionBlocked`.
     pub fn blocked(mut self, reason: Reason, message: &str) -> Self {
         self.phase = Some(SnapshotPhase::Deleting);
         self.condition(DELETION_BLOCKED, true, reason, message)
     }
 
+    /// Sets `DeletionBlocked` to False if it is True.
     pub fn unblocked(self, reason: Reason, message: &str) -> Self {
         if !conditions::is_true(&self.conditions, DELETION_BLOCKED) {
             return self;
@@ -108,17 +130,19 @@ impl StatusUpdate {
         repository: &RepositoryKey,
         job: &str,
         reason: DeleteReason,
-        was_held: bool,
+        held: HeldCondition,
     ) -> Self {
         self.phase = Some(SnapshotPhase::Deleting);
         // Keeps the Snapshot in this queue if its policy changes. The unique ID stays unset, because the snapshot
         // has not been seen in this repository.
         self.repository = Some(repository.clone());
+
         self.deletion().job = Some(job.to_owned());
         // A Snapshot that crashed its Job stays isolated until a Job reports a result for it.
         self.deletion().outcome.take_if(|outcome| outcome != NO_RESULT);
+
         let message = format!("Assigned to delete Job {job} ({}).", reason.reason());
-        if was_held {
+        if held != HeldCondition::NotHeld {
             self = self.condition(DELETION_HELD, false, reason.reason(), &message);
         }
         self.unblocked(reason.reason(), &message)
@@ -126,7 +150,8 @@ impl StatusUpdate {
 
     pub fn unassigned(mut self) -> Self {
         self.deletion().job = None;
-        self.deletion.take_if(|d| *d == DeletionStatus::default());
+        self.deletion
+            .take_if(|deletion| *deletion == DeletionStatus::default());
         self
     }
 
@@ -149,10 +174,18 @@ impl StatusUpdate {
     /// Counts a failed attempt and schedules a retry.
     pub fn failed(mut self, outcome: &str, error: &str) -> Self {
         self = self.not_deleted(outcome, error);
+
         let attempts = self.deletion().attempts.saturating_add(1);
         self.deletion().attempts = attempts;
         self.deletion().next_attempt_at = Some(backoff::MEMBER.next(attempts, self.now));
         self
+    }
+
+    /// Whether the new status has a time for the next attempt.
+    pub fn schedules_retry(&self) -> bool {
+        self.deletion
+            .as_ref()
+            .is_some_and(|deletion| deletion.next_attempt_at.is_some())
     }
 
     fn set_outcome(&mut self, outcome: &str, error: Option<&str>) {
@@ -179,6 +212,7 @@ impl StatusUpdate {
                     let resolved = after.resolved.get_or_insert_default();
                     resolved.repository.get_or_insert(keys::reference_to(repository));
                 }
+
                 diff::merge_patch(&before, &after)
             }
             Member::Entry { entry, .. } => {
@@ -190,6 +224,7 @@ impl StatusUpdate {
         }
     }
 
+    /// Writes the status if it has changed.
     pub async fn write(&self, ctx: &Context) -> Result<Written, Error> {
         match self.patch() {
             Some(patch) => Written::classify(&self.member.key(), self.store(ctx, patch).await),
@@ -198,13 +233,13 @@ impl StatusUpdate {
     }
 
     /// Writes even an unchanged status, because the resourceVersion check proves that the decision still applies.
-    /// Also returns the stored object if the write succeeded.
-    pub async fn write_assignment(&self, ctx: &Context) -> Result<(Written, Option<Member>), Error> {
+    pub async fn write_assignment(&self, ctx: &Context) -> Result<Assignment, Error> {
         let unchanged = json!({ "deletion": { "job": self.member.assigned_job() } });
-        match self.store(ctx, self.patch().unwrap_or(unchanged)).await {
-            Ok(stored) => Ok((Written::Yes, Some(stored))),
-            failed => Ok((Written::classify(&self.member.key(), failed)?, None)),
-        }
+        let result = self.store(ctx, self.patch().unwrap_or(unchanged)).await;
+
+        let stored = result.as_ref().ok().cloned();
+        let written = Written::classify(&self.member.key(), result)?;
+        Ok(Assignment { written, stored })
     }
 
     async fn store(&self, ctx: &Context, patch: Value) -> Result<Member, WriteError> {
@@ -215,6 +250,7 @@ impl StatusUpdate {
                 *entry = Arc::new(ctx.writer.update_status(&**entry, patch).await?)
             }
         }
+
         Ok(stored)
     }
 }
@@ -228,16 +264,20 @@ mod tests {
         StatusUpdate::new(&Member::Snapshot(Arc::new(view)), Timestamp::UNIX_EPOCH)
     }
 
-    fn assign(update: StatusUpdate, was_held: bool) -> StatusUpdate {
+    fn assign(update: StatusUpdate, held: HeldCondition) -> StatusUpdate {
         let repository = RepositoryKey::ClusterRepository { name: "nas".into() };
-        update.assigned(&repository, "job", DeleteReason::Acknowledged, was_held)
+        update.assigned(&repository, "job", DeleteReason::Acknowledged, held)
     }
 
     #[test]
     fn assignment_clears_the_held_and_blocked_conditions() {
         let held = update().held(Reason::MassDeletionBreaker, "held", None);
         assert!(conditions::is_true(&held.conditions, DELETION_HELD));
-        let status = assign(held.blocked(Reason::WaitingForDeleteJob, "waiting"), true);
+        let since = Timestamp::UNIX_EPOCH;
+        let status = assign(
+            held.blocked(Reason::WaitingForDeleteJob, "waiting"),
+            HeldCondition::Held { since },
+        );
         assert!(!conditions::is_true(&status.conditions, DELETION_HELD));
         assert!(!conditions::is_true(&status.conditions, DELETION_BLOCKED));
         assert_eq!(status.deletion.unwrap().job.as_deref(), Some("job"));
@@ -245,9 +285,12 @@ mod tests {
 
     #[test]
     fn failed_attempt_is_counted_and_clears_the_assignment() {
-        let failed = assign(update(), false).failed("StillListed", "still listed");
+        let failed = assign(update(), HeldCondition::NotHeld).failed("StillListed", "still listed");
         let deletion = failed.deletion.unwrap();
         assert_eq!((deletion.job, deletion.attempts), (None, 1));
-        assert_eq!(assign(update(), false).unassigned().deletion, None);
+        assert_eq!(
+            assign(update(), HeldCondition::NotHeld).unassigned().deletion,
+            None
+        );
     }
 }

@@ -41,7 +41,12 @@ pub(crate) const BLOCKED_DELAY: Duration = Duration::from_secs(5);
 pub(crate) const POLL_DELAY: Duration = Duration::from_secs(15);
 /// Requeue delay after the API server rejected a write.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Requeue delay while waiting for something that causes no event.
 pub(crate) const MAX_DELAY: Duration = Duration::from_secs(60);
+/// Added to the delay until a deadline, so that the deadline has passed at the next reconcile.
+pub(crate) const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
+/// The longest delay until a plan's next deadline.
+const MAX_WAKE_DELAY: Duration = Duration::from_secs(24 * 3_600);
 /// Status updates sent before submitting, so that a large held deletion does not delay prunes. The recorded hold
 /// already covers the remaining Snapshots.
 const UPDATES_BEFORE_SUBMIT: usize = 100;
@@ -76,6 +81,7 @@ pub(crate) struct Reconciler<'a> {
 /// A write that the API server rejects for one Snapshot does not stop the others.
 ///
 /// # Errors
+///
 /// [`Error::NotLeader`] if this replica no longer leads, [`Error::Conflict`] if an object changed after it was read,
 /// or the error of a failed API request. Calling again is always safe.
 pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
@@ -86,19 +92,23 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     if let Some(evidence) = ctx.foreign.alive() {
         return pause_for_other_operator(ctx, key, &evidence).await;
     }
+
     let Some(mut reconciler) = Reconciler::observe(ctx, key).await? else {
         return Ok(Next::After(RETRY_DELAY));
     };
     if reconciler.collect_results().await? {
         return Ok(Next::After(CACHE_DELAY));
     }
+
     let plan = reconciler.plan();
     let remaining = reconciler.apply(&plan).await?;
+
     // Boxed because the future is large enough to overflow the stack in debug builds.
     let submitted = Box::pin(reconciler.purge(&plan)).await;
     // Update statuses even if Job creation failed.
     reconciler.write_statuses(remaining).await?;
     submitted?;
+
     reconciler.report(&plan).await?;
     Box::pin(reconciler.report_bin()).await?;
     reconciler.export_metrics(&plan);
@@ -108,28 +118,33 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
 impl Reconciler<'_> {
     fn plan(&mut self) -> DeletionPlan {
         let plan = wave(&self.observed.queue, &settings(self.ctx), self.now);
-        tracing::debug!(reasons = ?count_by_reason(&plan), batch = plan.submit.as_ref().map(|batch| batch.members.len()), withdraw = ?plan.withdraw, "planned the deletions");
+        tracing::debug!(
+            reasons = ?count_by_reason(&plan),
+            batch = plan.submit.as_ref().map(|batch| batch.members.len()),
+            withdraw = ?plan.withdraw,
+            "planned the deletions"
+        );
+
         if let Some(at) = plan.wake_at {
-            // Slightly late, so that the deadline has passed.
-            self.requeue_after(
-                self.time_until(at)
-                    .min(Duration::from_secs(86_400))
-                    .saturating_add(Duration::from_millis(50)),
-            );
+            self.requeue_after(self.time_until(at).min(MAX_WAKE_DELAY) + DEADLINE_MARGIN);
         }
         if !self.observed.jobs.is_empty() {
             self.requeue_after(POLL_DELAY);
         }
+
         plan
     }
 
     /// Applies the part of the plan that deletes no data. Returns the status updates left for after submitting.
     async fn apply(&mut self, plan: &DeletionPlan) -> Result<Vec<StatusUpdate>, Error> {
-        if let (QueueLatchChange::Write(latch), Some(lease)) = (&plan.latch, &mut self.lease) {
+        if let QueueLatchChange::Write(latch) = &plan.latch
+            && let Some(lease) = &mut self.lease
+        {
             lease.set_latch(self.ctx, Some(latch)).await?;
         }
         self.record_holds(plan).await?;
         self.record_wait(plan).await?;
+
         let updated = self.finish_backups(plan).await?;
         let mut updates = self.status_updates(plan, &updated);
         let mut remaining = updates.split_off(updates.len().min(UPDATES_BEFORE_SUBMIT));
@@ -139,14 +154,17 @@ impl Reconciler<'_> {
             self.requeue_after(CACHE_DELAY);
         }
         self.write_statuses(updates).await?;
+
         self.request_scans(plan).await?;
         let unrecorded = self.record_retained(plan).await?;
         self.remove_finalizers(plan, &unrecorded).await?;
+
         Box::pin(self.move_to_bin(plan)).await?;
         Box::pin(self.update_entries()).await?;
         Ok(remaining)
     }
 
+    /// Requests another reconcile. The shortest requested delay applies.
     pub(crate) fn requeue_after(&mut self, delay: Duration) {
         self.requeue = Some(self.requeue.map_or(delay, |earlier| earlier.min(delay)));
     }
@@ -157,10 +175,17 @@ impl Reconciler<'_> {
 
     fn export_metrics(&self, plan: &DeletionPlan) {
         let export = |key: Option<&RepositoryKey>| {
-            let pending = plan.decisions.iter().filter(|d| d.repository.as_ref() == key);
-            let held = pending.clone().filter(|d| d.verdict.is_held()).count();
+            let pending = plan
+                .decisions
+                .iter()
+                .filter(|decision| decision.repository.as_ref() == key);
+            let held = pending
+                .clone()
+                .filter(|decision| decision.verdict.is_held())
+                .count();
             self.ctx.metrics.wave(key, pending.count(), held);
         };
+
         for repository in &plan.repositories {
             export(Some(&repository.key));
             self.ctx.metrics.declare_reappeared(&repository.key);
@@ -189,10 +214,12 @@ async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str)
         done &= backups.try_resume().await?;
         done &= backups.clear_stale_suspensions().await?;
     }
+
     observed.queue.foreign_manager = true;
     let now = ctx.clock.now();
     for decision in wave(&observed.queue, &settings(ctx), now).decisions {
-        if let (Some(view), Some(wait)) = (observed.members.get(&decision.uid), decision.waits_for())
+        if let Some(view) = observed.members.get(&decision.uid)
+            && let Some(wait) = decision.waits_for()
             && ctx.foreign.should_notify(&decision.uid)
         {
             let message = format!("{} ({evidence})", messages::waiting(wait));
@@ -200,6 +227,7 @@ async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str)
             update.write(ctx).await?;
         }
     }
+
     Ok(if done {
         Next::AwaitChange
     } else {
@@ -207,6 +235,7 @@ async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str)
     })
 }
 
+/// The operator's settings as the deletion rules take them.
 pub(crate) fn settings(ctx: &Context) -> Settings {
     Settings {
         max_jobs: ctx.settings.max_concurrent_delete_jobs,

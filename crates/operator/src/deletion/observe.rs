@@ -26,23 +26,15 @@ impl<'a> Reconciler<'a> {
     pub(crate) async fn observe(ctx: &'a Context, key: &'a QueueKey) -> Result<Option<Self>, Error> {
         let now = ctx.clock.now();
         let pending = ctx.cache.pending(key);
-        let repositories = ctx.cache.repositories_of(key);
-        let has_state = repositories.iter().any(|view| needs_lease(view));
-        let mut lease = None;
-        if let QueueKey::Physical(id) = key
-            && (!pending.is_empty()
-                || has_state
-                || ctx.cache.has_bin_entries(id)
-                || !ctx.cache.batch_jobs().is_empty())
-        {
-            // First, so that a former leader cannot submit anything from here on.
-            lease = Some(DeletionLease::acquire(ctx, id).await?);
-        }
+
+        // First, so that a former leader cannot submit anything from here on.
+        let mut lease = acquire_lease(ctx, key, &pending).await?;
         let jobs = purge::delete_jobs(ctx, key, lease.as_ref(), &pending).await?;
         // Without the Lease, a delete Job that the cache lacks would go unnoticed.
         if matches!(key, QueueKey::Physical(id) if lease.is_none() && ctx.cache.has_bin_entries(id)) {
             return Err(Error::Conflict);
         }
+
         let mut bin = recycle_bin::review(ctx, key, &jobs, now);
         let has_deletions = !pending.is_empty() || !bin.expired.is_empty();
         let mut inputs = QueueInputs::default();
@@ -55,12 +47,12 @@ impl<'a> Reconciler<'a> {
             inputs.crd_terminating = crd.metadata.deletion_timestamp.is_some();
         }
         inputs.expired = std::mem::take(&mut bin.expired);
+
         let mut uncached = Uncached::default();
         if let Some(lease) = &mut lease {
             inputs.latch = lease.latch();
-            if lease
-                .job()
-                .is_some_and(|named| !jobs.iter().any(|j| j.job.key() == named))
+            if let Some(named) = lease.job()
+                && !jobs.iter().any(|batch| batch.job.key() == named)
             {
                 // The Job was never created or has been deleted.
                 purge::release_repository(ctx, key, Some(lease), now).await?;
@@ -69,17 +61,17 @@ impl<'a> Reconciler<'a> {
                 uncached.writers = Some(backups.summarize(backups.cached(), lease).await?);
             }
         }
+
         let mut observed = queue(ctx, key, &jobs, &inputs, &uncached);
-        match (&mut lease, key) {
-            (Some(lease), _) => {
-                acknowledgement::reject_reused(ctx, lease, &mut observed.queue.repositories).await?
-            }
+        if let Some(lease) = &mut lease {
+            acknowledgement::reject_reused(ctx, lease, &mut observed.queue.repositories).await?;
+        } else if matches!(key, QueueKey::Physical(_))
+            && observed.repositories.values().any(|view| needs_lease(view))
+        {
             // The annotation reached the cache during this reconcile.
-            (None, QueueKey::Physical(_)) if observed.repositories.values().any(|view| needs_lease(view)) => {
-                return Err(Error::Conflict);
-            }
-            (None, _) => {}
+            return Err(Error::Conflict);
         }
+
         Ok(Some(Self {
             ctx,
             key,
@@ -91,6 +83,32 @@ impl<'a> Reconciler<'a> {
             requeue: None,
         }))
     }
+}
+
+/// Takes over the repository's Lease, unless the queue is idle or the repository's unique ID is unknown.
+async fn acquire_lease(
+    ctx: &Context,
+    key: &QueueKey,
+    pending: &[Pending],
+) -> Result<Option<DeletionLease>, Error> {
+    let QueueKey::Physical(id) = key else {
+        return Ok(None);
+    };
+
+    let has_state = ctx
+        .cache
+        .repositories_of(key)
+        .iter()
+        .any(|view| needs_lease(view));
+    let is_idle = pending.is_empty()
+        && !has_state
+        && !ctx.cache.has_bin_entries(id)
+        && ctx.cache.batch_jobs().is_empty();
+    if is_idle {
+        return Ok(None);
+    }
+
+    Ok(Some(DeletionLease::acquire(ctx, id).await?))
 }
 
 /// Whether the repository has a hold or an acknowledgement, which the Lease also tracks.
@@ -107,41 +125,56 @@ async fn confirm_absent(ctx: &Context, pending: &[Pending]) -> Result<CacheMisse
     let mut repositories = BTreeSet::new();
     let mut policies = BTreeSet::new();
     let mut schedules = BTreeSet::new();
+
     for Pending { snapshot, .. } in pending {
         if ctx.cache.resolve(snapshot) == ResolvedTo::Gone {
-            match snapshot.recorded_repository() {
-                Some(repository) => _ = repositories.insert(repository),
-                None => policies.extend(snapshot.policy().filter(|key| ctx.cache.policy(key).is_none())),
+            if let Some(repository) = snapshot.recorded_repository() {
+                repositories.insert(repository);
+            } else {
+                policies.extend(snapshot.policy().filter(|key| ctx.cache.policy(key).is_none()));
             }
         }
+
         let owner = snapshot.schedule_owner();
         let owner = owner.map(|(_, name)| ObjectKey::new(snapshot.key().namespace, name));
         schedules.extend(owner.filter(|key| ctx.cache.schedule(key).is_none()));
+
         if let Some(key) = missing_job(&ctx.cache, snapshot) {
             let job = lock::get_job(ctx, &key).await?;
-            match job.filter(|j| j.label(names::OWNER_UID_LABEL) == Some(snapshot.uid())) {
-                Some(job) => _ = cache_misses.present_jobs.insert(key, Arc::new(job)),
-                None => _ = cache_misses.absent_jobs.insert(key),
+            if let Some(job) = job
+                && job.label(names::OWNER_UID_LABEL) == Some(snapshot.uid())
+            {
+                cache_misses.present_jobs.insert(key, Arc::new(job));
+            } else {
+                cache_misses.absent_jobs.insert(key);
             }
         }
     }
+
     for key in repositories {
         let found = match key.namespace() {
             Some(namespace) => exists::<Repository>(ctx.api(namespace), key.name()).await?,
             None => exists::<ClusterRepository>(Api::all(ctx.client.clone()), key.name()).await?,
         };
-        cache_misses.repositories.extend(found.then_some(key));
+        if found {
+            cache_misses.repositories.insert(key);
+        }
     }
+
     for key in schedules {
         let schedule = read::find(&ctx.api(&key.namespace), &key.name).await?;
-        cache_misses
-            .schedules
-            .extend(schedule.map(|schedule| (key, schedule)));
+        if let Some(schedule) = schedule {
+            cache_misses.schedules.insert(key, schedule);
+        }
     }
+
     for key in policies {
         let found = exists::<SnapshotPolicy>(ctx.api(&key.namespace), &key.name).await?;
-        cache_misses.policies.extend(found.then_some(key));
+        if found {
+            cache_misses.policies.insert(key);
+        }
     }
+
     Ok(cache_misses)
 }
 

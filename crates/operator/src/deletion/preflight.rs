@@ -6,7 +6,7 @@
 //! Any read error ends the reconcile.
 
 use super::member::Member;
-use super::queue::{ObservedQueue, Uncached, UnseenDeletion, queue};
+use super::queue::{ObservedQueue, References, Uncached, UnseenDeletion, queue};
 use super::{Reconciler, settings};
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::SnapshotView;
@@ -28,6 +28,14 @@ use std::sync::Arc;
 /// How long to wait for the watch to deliver a write before listing all Snapshots instead.
 const BARRIER_SECONDS: u32 = 5;
 
+/// The source of a snapshot and the second in which it started. A delete Job uses these to find a snapshot whose ID has
+/// changed.
+#[derive(PartialEq, Eq, Hash)]
+struct SourceAndStart {
+    source: SourceId,
+    second: i64,
+}
+
 impl Reconciler<'_> {
     /// Reads the objects related to the Snapshots with these UIDs, and plans again.
     pub(crate) async fn replan(
@@ -38,6 +46,7 @@ impl Reconciler<'_> {
     ) -> Result<(ObservedQueue, DeletionPlan), Error> {
         let ctx = self.ctx;
         read_related(ctx, &self.observed, repository, uids, uncached).await?;
+
         let observed = queue(ctx, self.key, &self.observed.jobs, &self.inputs, uncached);
         let plan = wave(&observed.queue, &settings(ctx), self.now);
         Ok((observed, plan))
@@ -70,9 +79,11 @@ async fn read_related(
     let mut namespaces = BTreeSet::from([job_namespace.to_owned()]);
     let mut schedules = BTreeSet::new();
     let mut policies = BTreeSet::new();
+
     for member in members {
         let namespace = member.tenant();
         namespaces.insert(namespace.to_owned());
+
         let Some(view) = member.snapshot() else { continue };
         let owner = view.schedule_owner();
         schedules.extend(owner.map(|(_, name)| ObjectKey::new(namespace, name)));
@@ -80,6 +91,7 @@ async fn read_related(
             policies.extend(view.policy());
         }
     }
+
     for key in schedules {
         let schedule = find(&ctx.api(&key.namespace), &key.name).await?;
         uncached.schedules.insert(key, schedule);
@@ -88,6 +100,7 @@ async fn read_related(
         let policy = find(&ctx.api(&key.namespace), &key.name).await?;
         uncached.policies.insert(key, policy);
     }
+
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
     namespaces.retain(|name| !uncached.namespaces.contains_key(name));
     for name in namespaces {
@@ -96,6 +109,7 @@ async fn read_related(
             .map(|namespace| NamespaceView::of(&namespace.metadata));
         uncached.namespaces.insert(name, view);
     }
+
     Ok(())
 }
 
@@ -117,14 +131,17 @@ pub async fn synchronize_snapshots(
         tracing::info!(queue = %key, "cannot prove that the cache is current; listing all Snapshots");
         return read_snapshots(ctx, key, members, uncached).await;
     }
+
     let starts: HashSet<_> = members.iter().filter_map(source_and_start).collect();
-    for second in starts.iter().map(|(_, second)| *second).collect::<BTreeSet<_>>() {
+    let seconds: BTreeSet<i64> = starts.iter().map(|start| start.second).collect();
+    for second in seconds {
         for view in ctx.cache.snapshots_with([Term::StartSecond(second)]) {
             if ctx.cache.could_belong_to(&view, key) {
                 uncached.others.extend(confusable_id(&starts, &view));
             }
         }
     }
+
     Ok(())
 }
 
@@ -136,6 +153,7 @@ pub async fn synchronize_entries(ctx: &Context, written: &[Member]) -> bool {
             .iter()
             .any(|entry| ctx.cache.has_caught_up_with_entry(entry))
     };
+
     entries.is_empty() || wait_until(BARRIER_SECONDS, caught_up).await
 }
 
@@ -150,12 +168,15 @@ fn protected_id(view: &SnapshotView) -> Option<&str> {
 /// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
 /// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
 /// Does not check which repository the Snapshot uses; callers must skip Snapshots of other repositories.
-fn confusable_id(starts: &HashSet<(SourceId, i64)>, view: &SnapshotView) -> Option<String> {
+fn confusable_id(starts: &HashSet<SourceAndStart>, view: &SnapshotView) -> Option<String> {
     let id = protected_id(view)?;
     let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
-    starts
-        .contains(&(view.source()?, start.as_second()))
-        .then(|| id.to_owned())
+    let key = SourceAndStart {
+        source: view.source()?,
+        second: start.as_second(),
+    };
+
+    starts.contains(&key).then(|| id.to_owned())
 }
 
 /// Lists all Snapshots to find those that share data with the batch, those that the Job could confuse with a snapshot
@@ -171,13 +192,15 @@ pub async fn read_snapshots(
         .filter_map(|member| Some(member.snapshot_id()?.to_owned()))
         .collect();
     let starts: HashSet<_> = members.iter().filter_map(source_and_start).collect();
+
     let mut sharing = Vec::new();
     let mut terminating = Vec::new();
-    for_each(ctx, |item: Decoded<SnapshotView>| {
+    for_each_snapshot(ctx, |item| {
         let in_queue = could_belong_to(ctx, key, &item);
         if in_queue {
             terminating.extend(UnseenDeletion::of(item.meta()));
         }
+
         let Ok(view) = item.0 else { return };
         if protected_id(&view).is_some_and(|id| ids.contains(id)) {
             sharing.push(view);
@@ -186,13 +209,18 @@ pub async fn read_snapshots(
         }
     })
     .await?;
+
     wait_until(2, || {
         terminating.retain(|deletion| !deletion.is_known(&ctx.cache));
         terminating.is_empty()
     })
     .await;
+
     uncached.unseen_deletion = terminating.into_iter().min_by_key(|deletion| deletion.deleted_at);
-    uncached.recorders = Some((ids, sharing));
+    uncached.references = Some(References {
+        ids,
+        snapshots: sharing,
+    });
     Ok(())
 }
 
@@ -204,14 +232,17 @@ fn could_belong_to(ctx: &Context, key: &QueueKey, item: &Decoded<SnapshotView>) 
     }
 }
 
-fn source_and_start(member: &Member) -> Option<(SourceId, i64)> {
-    Some((member.source()?, member.start_time()?.as_second()))
+fn source_and_start(member: &Member) -> Option<SourceAndStart> {
+    Some(SourceAndStart {
+        source: member.source()?,
+        second: member.start_time()?.as_second(),
+    })
 }
 
 /// Whether the cache has every terminating Snapshot of this repository that the API server has.
 pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bool, Error> {
     let mut complete = true;
-    for_each(ctx, |item: Decoded<SnapshotView>| {
+    for_each_snapshot(ctx, |item| {
         if could_belong_to(ctx, key, &item)
             && let Some(deletion) = UnseenDeletion::of(item.meta())
         {
@@ -219,10 +250,11 @@ pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bo
         }
     })
     .await?;
+
     Ok(complete)
 }
 
-async fn for_each(ctx: &Context, visit: impl FnMut(Decoded<SnapshotView>)) -> Result<(), Error> {
+async fn for_each_snapshot(ctx: &Context, visit: impl FnMut(Decoded<SnapshotView>)) -> Result<(), Error> {
     let api = Api::all(ctx.client.clone());
     let params = ListParams::default().limit(500);
     Ok(read::for_each(&api, &params, visit).await?)

@@ -3,7 +3,7 @@
 //!
 //! The cache can lag, so the caller passes in the results of uncached reads, which take precedence.
 
-use super::facts::{self, Related};
+use super::facts::{self, BackupStatus, Related};
 use super::member::{Member, is_confirmed};
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView, ScheduleView, SnapshotView};
@@ -14,8 +14,8 @@ use crate::recycle_bin::Expired;
 use crate::repository_state::binned;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::deletion::{
-    CacheSync, Cascade, DeletionQueue, JobNamespace, LiveBatch, OwnMover, Owner, Policy, QueueLatch,
-    Resolution, Sharing, SnapshotFacts,
+    CacheSync, Cascade, DeletionQueue, JobNamespace, LiveBatch, OwnMover, Policy, QueueLatch, Resolution,
+    Sharing, SnapshotFacts,
 };
 use holdfast_core::purge::ExpiredEntry;
 use holdfast_core::purge::exclusive::Writers;
@@ -63,8 +63,8 @@ pub struct Uncached {
     pub writers: Option<Writers>,
     /// IDs of snapshots to keep that may come from the same backup runs as those being deleted.
     pub others: Vec<String>,
-    /// The snapshot IDs being deleted, and the non-terminating Snapshots that reference them.
-    pub recorders: Option<(HashSet<String>, Vec<SnapshotView>)>,
+    /// Set if all Snapshots were listed.
+    pub references: Option<References>,
     /// Owning schedules. `None` if not found.
     pub schedules: BTreeMap<ObjectKey, Option<ScheduleView>>,
     /// Namespaces by name. `None` if not found.
@@ -73,6 +73,15 @@ pub struct Uncached {
     pub unseen_deletion: Option<UnseenDeletion>,
     /// Policies of Snapshots that record no repository. `None` if not found.
     pub policies: BTreeMap<ObjectKey, Option<SnapshotPolicy>>,
+}
+
+/// The other objects that refer to the data of a batch.
+#[derive(Debug, Clone)]
+pub struct References {
+    /// The snapshot IDs being deleted.
+    pub ids: HashSet<String>,
+    /// The non-terminating Snapshots that record one of them.
+    pub snapshots: Vec<SnapshotView>,
 }
 
 /// A Snapshot that is terminating on the API server but not yet in the cache.
@@ -90,6 +99,7 @@ impl UnseenDeletion {
         if !meta.finalizers.iter().flatten().any(|f| f == names::FINALIZER) {
             return None;
         }
+
         Some(Self {
             snapshot: ObjectKey::new(
                 meta.namespace.as_deref().unwrap_or_default(),
@@ -107,31 +117,18 @@ impl UnseenDeletion {
 }
 
 impl Uncached {
-    /// The state of a Snapshot's owning schedule, and its `onScheduleDelete`.
-    #[must_use]
-    pub fn owner(
-        &self,
-        cache: &Cache,
-        misses: &CacheMisses,
-        view: &SnapshotView,
-    ) -> (Owner, Option<Cascade>) {
-        let Some((uid, name)) = view.schedule_owner() else {
-            return (facts::owner(None, None), None);
-        };
+    /// The schedule that has the name of a Snapshot's owner.
+    fn schedule(&self, cache: &Cache, misses: &CacheMisses, view: &SnapshotView) -> Option<ScheduleView> {
+        let (_, name) = view.schedule_owner()?;
         let key = ObjectKey::new(view.key().namespace, name);
-        let known = match self.schedules.get(&key) {
-            Some(read) => read.clone(),
-            None => {
-                let known = cache.schedule(&key);
-                let known = known.map(|schedule| ScheduleView::from(schedule.as_ref()));
-                known.or_else(|| misses.schedules.get(&key).cloned())
-            }
-        };
-        let meta = known.as_ref().map(|schedule| &schedule.metadata);
-        (
-            facts::owner(Some(uid), meta),
-            facts::schedule_cascade(Some(uid), known.as_ref()),
-        )
+        if let Some(read) = self.schedules.get(&key) {
+            return read.clone();
+        }
+
+        cache
+            .schedule(&key)
+            .map(|schedule| ScheduleView::from(schedule.as_ref()))
+            .or_else(|| misses.schedules.get(&key).cloned())
     }
 
     /// Like [`Cache::resolve`], using the re-read policy.
@@ -140,6 +137,7 @@ impl Uncached {
         if view.has_recorded_repository() {
             return cache.resolve(view);
         }
+
         match view.policy().and_then(|key| self.policies.get(&key)) {
             Some(Some(policy)) => cache.resolve_through(policy),
             // The cache will see the policy's deletion shortly.
@@ -150,15 +148,15 @@ impl Uncached {
 
     /// Another Snapshot that is not terminating and references the same data.
     #[must_use]
-    pub fn sharer(
+    pub fn other_reference(
         &self,
         cache: &Cache,
         queue: &QueueKey,
         id: &str,
         except: Option<&ObjectKey>,
     ) -> Option<ObjectKey> {
-        match &self.recorders {
-            Some((ids, recorders)) if ids.contains(id) => recorders
+        match &self.references {
+            Some(References { ids, snapshots }) if ids.contains(id) => snapshots
                 .iter()
                 .filter(|view| view.snapshot_id() == Some(id) && cache.could_belong_to(view, queue))
                 .map(SnapshotView::key)
@@ -167,6 +165,7 @@ impl Uncached {
         }
     }
 
+    /// Like [`Cache::namespace`], using the re-read namespace.
     #[must_use]
     pub fn namespace(&self, cache: &Cache, name: &str) -> CachedNamespace {
         match self.namespaces.get(name) {
@@ -181,6 +180,7 @@ impl Uncached {
         let Some(allowed) = view.and_then(|view| view.allowed.as_ref()) else {
             return cache.excludes(repository, namespace);
         };
+
         match self.namespaces.get(namespace) {
             Some(read) => is_excluded(allowed, namespace, read.as_ref()),
             None => is_excluded(allowed, namespace, cache.namespace_view(namespace).as_ref()),
@@ -226,7 +226,9 @@ impl ObservedQueue {
 }
 
 fn is_in_batch(jobs: &[BatchJob], uid: &str) -> bool {
-    jobs.iter().any(|j| j.members.iter().any(|m| m == uid))
+    jobs.iter()
+        .flat_map(|job| &job.members)
+        .any(|member| member == uid)
 }
 
 /// Collects the state of a deletion queue.
@@ -239,12 +241,7 @@ pub fn queue(
     uncached: &Uncached,
 ) -> ObservedQueue {
     let cache = &*ctx.cache;
-    let mut repositories: BTreeMap<RepositoryKey, Arc<RepositoryView>> = cache
-        .repositories_of(key)
-        .into_iter()
-        .map(|view| (view.key.clone(), view))
-        .collect();
-    replace(key, &mut repositories, &uncached.repositories);
+    let repositories = repositories(cache, key, uncached);
     let sources = Sources {
         cache,
         operator_namespace: &ctx.settings.namespace,
@@ -252,6 +249,7 @@ pub fn queue(
         misses: &inputs.misses,
         uncached,
     };
+
     let is_done = |member: &Member| is_confirmed(member.deletion()) && !is_in_batch(jobs, member.uid());
     let mut members = HashMap::new();
     let mut done = Vec::new();
@@ -265,6 +263,7 @@ pub fn queue(
             members.insert(member.uid().to_owned(), member);
         }
     }
+
     let mut expired = Vec::new();
     for due in &inputs.expired {
         match still_expired(cache, due, jobs, &repositories) {
@@ -276,22 +275,13 @@ pub fn queue(
             None => {}
         }
     }
+
     let index = snapshots
         .iter()
         .enumerate()
-        .map(|(n, m)| (m.uid.clone(), n))
+        .map(|(position, facts)| (facts.uid.clone(), position))
         .collect();
-    let mut without_repository: Vec<_> = cache
-        .without_repository(key)
-        .iter()
-        .map(|p| sources.snapshot(p))
-        .collect();
-    without_repository.extend(
-        cache
-            .undecodable_deletions(key)
-            .iter()
-            .map(|p| sources.undecodable(p)),
-    );
+
     let undelete = members
         .values()
         .filter_map(Member::snapshot)
@@ -302,7 +292,7 @@ pub fn queue(
             .map(|view| facts::repository(view))
             .collect(),
         snapshots,
-        without_repository,
+        without_repository: sources.without_repository(),
         latch: inputs.latch.clone(),
         undelete: undelete.map(|view| view.uid().to_owned()).collect(),
         expired,
@@ -324,6 +314,7 @@ pub fn queue(
             .jobs_in_cluster
             .unwrap_or_else(|| u32::try_from(cache.live_batches()).unwrap_or(u32::MAX)),
     };
+
     ObservedQueue {
         queue,
         members,
@@ -344,6 +335,7 @@ fn still_expired(
 ) -> Option<Member> {
     let entry = cache.bin_entry(&expired.key)?;
     let uid = entry.metadata.uid.as_ref()?;
+
     let moved = repositories
         .get(&expired.repository)
         .is_some_and(|view| binned::storage_id(view) != entry.spec.snapshot.storage);
@@ -353,49 +345,64 @@ fn still_expired(
     if (entry.is_undelete_requested() || moved) && !started {
         return None;
     }
+
     Some(Member::Entry {
         entry,
         kept_ids: expired.kept.clone(),
     })
 }
 
-/// Drops objects that were deleted or repointed, so that nothing is deleted through them.
-fn replace(
+/// The queue's repository objects. Omits those that an uncached read found deleted or repointed, so that nothing is
+/// deleted through them.
+fn repositories(
+    cache: &Cache,
     key: &QueueKey,
-    repositories: &mut BTreeMap<RepositoryKey, Arc<RepositoryView>>,
-    uncached: &BTreeMap<RepositoryKey, Option<Arc<RepositoryView>>>,
-) {
-    for (repository, found) in uncached {
-        match found.as_ref().filter(|view| is_of(key, view)) {
-            Some(view) => _ = repositories.insert(repository.clone(), Arc::clone(view)),
-            None => _ = repositories.remove(repository),
+    uncached: &Uncached,
+) -> BTreeMap<RepositoryKey, Arc<RepositoryView>> {
+    let mut repositories: BTreeMap<_, _> = cache
+        .repositories_of(key)
+        .into_iter()
+        .map(|view| (view.key.clone(), view))
+        .collect();
+
+    for (repository, found) in &uncached.repositories {
+        if let Some(view) = found
+            && belongs_to(view, key)
+        {
+            repositories.insert(repository.clone(), Arc::clone(view));
+        } else {
+            repositories.remove(repository);
         }
     }
+
+    repositories
 }
 
 /// Whether the cache has an unfinished maintenance or pin Job for the repository.
 fn is_maintained(cache: &Cache, key: &QueueKey) -> bool {
-    match key {
-        QueueKey::Physical(id) => !cache
-            .jobs(|job| {
-                let repository = match job.label(names::OP_LABEL) {
-                    Some(names::OP_MAINTENANCE) => job.annotation(names::MAINTENANCE_REPOSITORY_ID),
-                    Some(names::OP_PIN) => job.annotation(names::PIN_REPOSITORY_ID),
-                    _ => None,
-                };
-                repository == Some(id) && !job.is_terminal()
-            })
-            .is_empty(),
-        QueueKey::Unconnected(_) | QueueKey::Unresolved => false,
+    let QueueKey::Physical(id) = key else {
+        return false;
+    };
+
+    let jobs = cache.jobs(|job| maintained_repository(job) == Some(id) && !job.is_terminal());
+    !jobs.is_empty()
+}
+
+/// The unique ID of the repository that a maintenance or pin Job works on.
+fn maintained_repository(job: &JobView) -> Option<&str> {
+    match job.label(names::OP_LABEL)? {
+        names::OP_MAINTENANCE => job.annotation(names::MAINTENANCE_REPOSITORY_ID),
+        names::OP_PIN => job.annotation(names::PIN_REPOSITORY_ID),
+        _ => None,
     }
 }
 
 fn max_batch_size(view: &RepositoryView) -> Option<usize> {
-    let most = view.protection().jobs?.max_batch_size?;
-    usize::try_from(most).ok()
+    let limit = view.protection().jobs?.max_batch_size?;
+    usize::try_from(limit).ok()
 }
 
-fn is_of(key: &QueueKey, view: &RepositoryView) -> bool {
+fn belongs_to(view: &RepositoryView, key: &QueueKey) -> bool {
     match key {
         QueueKey::Physical(id) => view.unique_id() == Some(id),
         QueueKey::Unconnected(key) => view.key == *key && view.unique_id().is_none(),
@@ -410,12 +417,13 @@ fn live_batch(jobs: &[BatchJob]) -> Option<LiveBatch> {
     Some(LiveBatch {
         job: first.job.key().name,
         repository: first.repository.clone(),
-        members: jobs.iter().flat_map(|j| j.members.iter().cloned()).collect(),
+        members: jobs.iter().flat_map(|job| job.members.iter().cloned()).collect(),
         started: jobs.len() > 1 || first.may_have_started(),
-        created_at: created.map_or(Timestamp::MAX, |t| t.0),
+        created_at: created.map_or(Timestamp::MAX, |time| time.0),
     })
 }
 
+/// Everything from which the facts about a queue's members are derived.
 struct Sources<'a> {
     cache: &'a Cache,
     operator_namespace: &'a str,
@@ -429,23 +437,28 @@ impl Sources<'_> {
         let view = &pending.snapshot;
         let snapshot_key = view.key();
         let cache = self.cache;
+
         let repository = self.resolution(view);
         let job_namespace = match &repository {
             Resolution::Resolved(key) => self.job_namespace(key),
             Resolution::Gone | Resolution::Unreadable => JobNamespace::NotSet,
         };
-        let sharing = match view
-            .snapshot_id()
-            .and_then(|id| self.uncached.sharer(cache, self.key, id, Some(&snapshot_key)))
-        {
+        let other = view.snapshot_id().and_then(|id| {
+            self.uncached
+                .other_reference(cache, self.key, id, Some(&snapshot_key))
+        });
+        let sharing = match other {
             Some(other) => Sharing::WithLive(other.to_string()),
             None => Sharing::Alone,
         };
-        let (owner, schedule_cascade) = self.uncached.owner(cache, self.misses, view);
+
+        let owner_uid = view.schedule_owner().map(|(uid, _)| uid);
+        let schedule = self.uncached.schedule(cache, self.misses, view);
+
         let related = Related {
             first_seen: pending.first_seen,
-            owner,
-            schedule_cascade,
+            owner: facts::owner(owner_uid, schedule.as_ref().map(|schedule| &schedule.metadata)),
+            schedule_cascade: facts::schedule_cascade(owner_uid, schedule.as_ref()),
             namespace: facts::namespace(self.uncached.namespace(cache, &snapshot_key.namespace)),
             sharing,
             mover: self.mover(view),
@@ -455,17 +468,33 @@ impl Sources<'_> {
         facts::snapshot(view, related)
     }
 
+    /// The deletions that count toward this queue's threshold because their repository is unknown.
+    fn without_repository(&self) -> Vec<SnapshotFacts> {
+        let unresolved = self.cache.without_repository(self.key);
+        let undecodable = self.cache.undecodable_deletions(self.key);
+
+        unresolved
+            .iter()
+            .map(|pending| self.snapshot(pending))
+            .chain(undecodable.iter().map(|pending| self.undecodable(pending)))
+            .collect()
+    }
+
     fn entry(&self, member: &Member, repository: &RepositoryKey) -> Option<ExpiredEntry> {
         let id = member.snapshot_id()?;
         let excluded = repository.namespace().is_none()
             && self.uncached.excludes(self.cache, repository, member.tenant());
+
         Some(ExpiredEntry {
             uid: member.uid().to_owned(),
             snapshot_id: id.to_owned(),
             deleted_at: member.deleted_at()?,
             repository: (!excluded && !member.is_never_seen()).then(|| repository.clone()),
             job_namespace: self.job_namespace(repository),
-            shared: self.uncached.sharer(self.cache, self.key, id, None).is_some(),
+            shared: self
+                .uncached
+                .other_reference(self.cache, self.key, id, None)
+                .is_some(),
             refused: member.is_cancelled(),
             attempts: member.deletion().map_or(0, |deletion| deletion.attempts),
             next_attempt_at: member.deletion().and_then(|deletion| deletion.next_attempt_at),
@@ -495,6 +524,7 @@ impl Sources<'_> {
             // The data is not in the policy's repository, and no other repository is recorded.
             return Resolution::Gone;
         }
+
         match self.uncached.resolve(self.cache, view) {
             // A namespace that was removed from `allowedNamespaces` can neither delete data nor cause a hold.
             ResolvedTo::Repository(key @ RepositoryKey::ClusterRepository { .. })
@@ -513,10 +543,11 @@ impl Sources<'_> {
             },
             ResolvedTo::Unknown => Resolution::Unreadable,
             ResolvedTo::Gone => {
-                let exists = match (view.recorded_repository(), view.policy()) {
-                    (Some(recorded), _) => self.misses.repositories.contains(&recorded),
-                    (None, Some(policy)) => self.misses.policies.contains(&policy),
-                    (None, None) => false,
+                let exists = match view.recorded_repository() {
+                    Some(recorded) => self.misses.repositories.contains(&recorded),
+                    None => view
+                        .policy()
+                        .is_some_and(|policy| self.misses.policies.contains(&policy)),
                 };
                 if exists {
                     Resolution::Unreadable
@@ -530,11 +561,18 @@ impl Sources<'_> {
     fn mover(&self, view: &SnapshotView) -> OwnMover {
         let mut jobs = self.cache.jobs_of_snapshot(view);
         let missing = missing_job(self.cache, view);
-        if let Some(found) = missing.as_ref().and_then(|j| self.misses.present_jobs.get(j)) {
+        if let Some(found) = missing.as_ref().and_then(|job| self.misses.present_jobs.get(job)) {
             jobs.push(Arc::clone(found));
         }
-        let unknown = missing.is_some_and(|j| !self.misses.absent_jobs.contains(&j));
-        facts::own_mover(&jobs, view.snapshot_id().is_some(), unknown)
+
+        let status = if view.snapshot_id().is_some() {
+            BackupStatus::Recorded
+        } else if missing.is_some_and(|job| !self.misses.absent_jobs.contains(&job)) {
+            BackupStatus::UncachedJob
+        } else {
+            BackupStatus::Unrecorded
+        };
+        facts::own_mover(&jobs, status)
     }
 }
 
@@ -544,6 +582,7 @@ pub fn missing_job(cache: &Cache, snapshot: &SnapshotView) -> Option<ObjectKey> 
     if snapshot.snapshot_id().is_some() || !cache.jobs_of_snapshot(snapshot).is_empty() {
         return None;
     }
+
     let namespace = named.namespace.clone().unwrap_or(snapshot.key().namespace);
     Some(ObjectKey::new(namespace, &named.name))
 }

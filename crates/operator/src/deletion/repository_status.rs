@@ -11,7 +11,7 @@ use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use crate::repository_state::status;
 use holdfast_api::conditions;
 use holdfast_api::repository::{DeletionProtectionStatus, RepositoryStatus};
-use holdfast_core::deletion::{DeletionPlan, LatchChange, QueueLatchChange, messages};
+use holdfast_core::deletion::{DeletionPlan, LatchChange, MassDeletionCondition, QueueLatchChange, messages};
 use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
@@ -24,6 +24,7 @@ impl Reconciler<'_> {
         self.observed.repositories.values().cloned().collect()
     }
 
+    /// Changes a repository object's status, and keeps the result for later updates in this reconcile.
     pub(crate) async fn update_repository(
         &mut self,
         view: &RepositoryView,
@@ -34,6 +35,7 @@ impl Reconciler<'_> {
         Ok(())
     }
 
+    /// Emits a Warning event on a repository object of the queue.
     pub(crate) async fn warn(&self, key: &RepositoryKey, reason: Reason, note: &str, action: &str) {
         if let Some(view) = self.repository(key) {
             self.ctx.events.warn(&view, reason, note, action).await;
@@ -46,18 +48,21 @@ impl Reconciler<'_> {
             let Some(view) = self.repository(&planned.key) else {
                 continue;
             };
+
             let before = view.protection();
             let after = facts::recorded(view.protection(), planned);
             if after != before {
-                self.update_repository(&view, |s| s.deletion_protection = Some(after.clone()))
+                self.update_repository(&view, |status| status.deletion_protection = Some(after.clone()))
                     .await?;
             }
+
             if after.acknowledgement != before.acknowledgement
                 && let Some(approval) = &after.acknowledgement
             {
                 let up_to = approval.max_deletion_timestamp;
                 tracing::info!(repository = %view.key, %up_to, "deletions approved");
             }
+
             if after.invalid_acknowledgement != before.invalid_acknowledgement
                 && let Some(value) = after.invalid_acknowledgement
             {
@@ -71,6 +76,7 @@ impl Reconciler<'_> {
                 .await;
             }
         }
+
         Ok(())
     }
 
@@ -80,30 +86,39 @@ impl Reconciler<'_> {
         let clear_status = plan
             .repositories
             .iter()
-            .any(|r| r.latest_held_deletion_at == LatchChange::Clear);
+            .any(|planned| planned.latest_held_deletion_at == LatchChange::Clear);
+
         // With a stalled Snapshot watch, a hold would wrongly seem to have nothing left in it.
         if (clear_lease || clear_status) && !preflight::cache_has_all_deletions(self.ctx, self.key).await? {
             // A conflict is retried almost immediately, which would repeat the list of all Snapshots.
             self.requeue_after(BLOCKED_DELAY);
             return Ok(());
         }
-        if let (true, None, Some(lease)) = (clear_lease, &plan.submit, &mut self.lease) {
+
+        if clear_lease
+            && plan.submit.is_none()
+            && let Some(lease) = &mut self.lease
+        {
             lease.set_latch(self.ctx, None).await?;
         }
+
         let kind = conditions::MASS_DELETION_HELD;
         let now = self.now;
         for planned in &plan.repositories {
             let Some(view) = self.repository(&planned.key) else {
                 continue;
             };
+
             self.update_repository(&view, |status| {
                 if planned.latest_held_deletion_at == LatchChange::Clear {
                     let protection = &mut status.deletion_protection;
                     protection.get_or_insert_default().latest_held_deletion_at = None;
-                    protection.take_if(|p| *p == DeletionProtectionStatus::default());
+                    protection.take_if(|protection| *protection == DeletionProtectionStatus::default());
                 }
-                let message = messages::mass_deletion(ANNOTATION_KEYS, planned);
-                if let (Some((held, reason)), Some(message)) = (planned.condition(), message) {
+
+                if let Some(MassDeletionCondition { held, reason }) = planned.condition()
+                    && let Some(message) = messages::mass_deletion(ANNOTATION_KEYS, planned)
+                {
                     let list = &mut status.conditions;
                     let generation = view.metadata.generation;
                     conditions::set(list, kind, held, reason, &message, generation, now);
@@ -111,6 +126,7 @@ impl Reconciler<'_> {
             })
             .await?;
         }
+
         Ok(())
     }
 }

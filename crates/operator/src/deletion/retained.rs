@@ -28,20 +28,26 @@ const BLOCKED: &str = "Cannot remove the finalizer: the deletion policy and pin 
     saved. Retrying. Check for a ResourceQuota or admission webhook that rejects ConfigMaps and Leases in the \
     operator's namespace.";
 
+/// A member whose journal entry could not be written, and will not be retried.
+struct Unrecorded {
+    member: Member,
+    /// Holdfast is being uninstalled, so the finalizer is removed even if the gap cannot be recorded.
+    uninstalling: bool,
+}
+
 impl Reconciler<'_> {
     /// Runs before finalizers are removed, so that a crash costs an extra scan instead of hiding retained data.
     pub(crate) async fn request_scans(&mut self, plan: &DeletionPlan) -> Result<(), Error> {
-        let retained: BTreeSet<_> = plan
-            .decisions
-            .iter()
-            .filter(|d| scan::keeps_data(d.verdict) || self.backup_was_stopped(d))
-            .filter_map(|d| {
-                Some((
-                    d.repository.as_ref()?,
-                    self.observed.members.get(&d.uid)?.tenant().to_owned(),
-                ))
-            })
-            .collect();
+        let mut retained = BTreeSet::new();
+        for decision in &plan.decisions {
+            if (scan::keeps_data(decision.verdict) || self.backup_was_stopped(decision))
+                && let Some(repository) = &decision.repository
+                && let Some(member) = self.observed.members.get(&decision.uid)
+            {
+                retained.insert((repository, member.tenant().to_owned()));
+            }
+        }
+
         let ctx = self.ctx;
         let now = self.now;
         for view in self.repositories() {
@@ -52,58 +58,67 @@ impl Reconciler<'_> {
             })
             .await?;
         }
+
         Ok(())
     }
 
     /// A stopped backup may have committed a snapshot that its object never recorded.
     fn backup_was_stopped(&self, decision: &Decision) -> bool {
-        let jobs = || self.ctx.cache.jobs_of(&decision.uid);
-        decision.verdict == DeletionVerdict::NoData(NoDataReason::NothingRecorded)
-            && jobs().iter().any(|job| job.spec.suspend == Some(true))
+        if decision.verdict != DeletionVerdict::NoData(NoDataReason::NothingRecorded) {
+            return false;
+        }
+
+        let jobs = self.ctx.cache.jobs_of(&decision.uid);
+        jobs.iter().any(|job| job.spec.suspend == Some(true))
     }
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.
     pub(crate) async fn record_retained(&mut self, plan: &DeletionPlan) -> Result<BTreeSet<String>, Error> {
-        let entries = plan.decisions.iter().filter_map(|d| self.entry(d)).collect();
+        let entries = plan
+            .decisions
+            .iter()
+            .filter_map(|decision| self.journal_entry(decision))
+            .collect();
         let report = journal::record(self.ctx, entries).await?;
         self.track_config_maps(&report).await?;
         if report.rejected.is_empty() && report.failed.is_empty() {
             return Ok(BTreeSet::new());
         }
+
         self.requeue_after(RETRY_DELAY);
         let blocked = self.record_gaps(plan, &report).await?;
         let block = |member| StatusUpdate::new(member, self.now).blocked(Reason::ApiRequestRejected, BLOCKED);
         let updates = blocked.iter().map(block).collect();
         self.write_statuses(updates).await?;
+
         Ok(blocked.iter().map(|member| member.uid().to_owned()).collect())
     }
 
-    fn entry(&self, decision: &Decision) -> Option<NewEntry> {
+    fn journal_entry(&self, decision: &Decision) -> Option<NewEntry> {
         let member = self.observed.members.get(&decision.uid)?;
         if !needs_entry(decision.verdict) {
             return None;
         }
+
         let (deletion_policy, pinned) = match member {
             Member::Snapshot(view) if view.is_discovered() => return None,
             Member::Snapshot(view) => (view.effective_policy(), view.spec.pin),
             Member::Entry { entry, .. } => (Policy::Delete, entry.spec.snapshot.pin),
         };
         let start = member.source().zip(member.start_time());
-        let policy = member.policy().and_then(|key| self.ctx.cache.policy(&key));
-        // A policy created after the deletion merely has the same name.
-        let policy =
-            policy.filter(|p| p.metadata.creation_timestamp.as_ref().map(|t| t.0) <= member.deleted_at());
+
         let repository = decision.repository.as_ref().and_then(|key| self.repository(key));
         let unique_id = member
             .recorded_unique_id()
             .or_else(|| repository.as_ref()?.unique_id());
+
         Some(NewEntry {
             unique_id: unique_id.unwrap_or_default().to_owned(),
             snapshot_id: member.snapshot_id()?.to_owned(),
             entry: Entry {
                 policy: recorded_policy(deletion_policy, decision.verdict),
                 pinned,
-                policy_uid: policy.and_then(|policy| policy.metadata.uid.clone()),
+                policy_uid: self.policy_uid(member),
                 cascade: decision.verdict == DeletionVerdict::Retain(RetainReason::ScheduleDelete),
                 snapshot_uid: member.uid().to_owned(),
                 at: Some(self.ctx.clock.now()),
@@ -113,17 +128,34 @@ impl Reconciler<'_> {
         })
     }
 
+    /// The UID of the member's SnapshotPolicy. A policy created after the deletion merely has the same name.
+    fn policy_uid(&self, member: &Member) -> Option<String> {
+        let policy = self.ctx.cache.policy(&member.policy()?)?;
+        let created_at = policy.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        if created_at > member.deleted_at() {
+            return None;
+        }
+
+        policy.metadata.uid.clone()
+    }
+
+    /// Lists the journal's ConfigMaps in the status of the repository objects.
     async fn track_config_maps(&mut self, report: &WriteReport) -> Result<(), Error> {
         for view in self.repositories() {
             if let Some(names) = view.unique_id().and_then(|id| report.config_maps.get(id)) {
-                match self.update_repository(&view, |s| journal::track(s, names)).await {
-                    result @ (Ok(()) | Err(Error::NotLeader | Error::Conflict)) => result?,
+                match self
+                    .update_repository(&view, |status| journal::track(status, names))
+                    .await
+                {
+                    Ok(()) => {}
+                    Err(error @ (Error::NotLeader | Error::Conflict)) => return Err(error),
                     Err(error) => {
                         tracing::warn!(repository = %view.key, %error, "cannot update status.catalog.journalConfigMaps")
                     }
                 }
             }
         }
+
         Ok(())
     }
 
@@ -131,19 +163,26 @@ impl Reconciler<'_> {
     async fn record_gaps(&mut self, plan: &DeletionPlan, report: &WriteReport) -> Result<Vec<Member>, Error> {
         let namespace_gone = self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live;
         let mut blocked = Vec::new();
-        let mut gaps: BTreeMap<String, Vec<(Member, bool)>> = BTreeMap::new();
+        let mut gaps: BTreeMap<String, Vec<Unrecorded>> = BTreeMap::new();
+
         for uid in report.rejected.union(&report.failed) {
-            let (Some(member), Some(decision)) = (self.observed.members.get(uid), plan.decision(uid)) else {
+            let Some(member) = self.observed.members.get(uid) else {
                 continue;
             };
+            let Some(decision) = plan.decision(uid) else {
+                continue;
+            };
+
             let uninstalling =
                 namespace_gone || decision.verdict == DeletionVerdict::Orphan(OrphanReason::ApiGoingAway);
             let deleted = member.deleted_at();
             let timed_out = deleted.is_some_and(|at| self.now.duration_since(at) >= RETRY_PERIOD);
-            if !(report.rejected.contains(uid) || timed_out || uninstalling) {
+            let will_retry = !report.rejected.contains(uid) && !timed_out && !uninstalling;
+            if will_retry {
                 blocked.push(member.clone());
                 continue;
             }
+
             let unique_id = match self.key {
                 QueueKey::Physical(id) => id.as_str(),
                 QueueKey::Unconnected(_) | QueueKey::Unresolved => {
@@ -151,19 +190,24 @@ impl Reconciler<'_> {
                 }
             };
             let members = gaps.entry(unique_id.to_owned()).or_default();
-            members.push((member.clone(), uninstalling));
+            members.push(Unrecorded {
+                member: member.clone(),
+                uninstalling,
+            });
         }
+
         for (unique_id, mut members) in gaps {
             match self.record_gap(&unique_id).await {
                 Ok(()) => self.report_gap(&members).await?,
                 Err(Error::NotLeader) => return Err(Error::NotLeader),
                 Err(error) => {
                     tracing::warn!(unique_id, %error, "cannot note in the Lease that retained backups were not recorded");
-                    members.retain(|(_, uninstalling)| !uninstalling);
-                    blocked.extend(members.into_iter().map(|(member, _)| member));
+                    members.retain(|unrecorded| !unrecorded.uninstalling);
+                    blocked.extend(members.into_iter().map(|unrecorded| unrecorded.member));
                 }
             }
         }
+
         Ok(blocked)
     }
 
@@ -178,12 +222,14 @@ impl Reconciler<'_> {
     }
 
     /// Reports the gap on the repository objects or, if there are none, on the Snapshots. Best effort.
-    async fn report_gap(&mut self, members: &[(Member, bool)]) -> Result<(), Error> {
+    async fn report_gap(&mut self, members: &[Unrecorded]) -> Result<(), Error> {
         let kind = conditions::JOURNAL_INCOMPLETE;
         let action = "RecordRetainedSnapshot";
         let now = self.now;
+
         for view in self.repositories() {
-            let update = self.update_repository(&view, |s| journal::report_write_failure(s, &view, now));
+            let update =
+                self.update_repository(&view, |status| journal::report_write_failure(status, &view, now));
             match update.await {
                 Ok(()) if conditions::is_true(&view.status.conditions, kind) => {}
                 Ok(()) => {
@@ -194,8 +240,9 @@ impl Reconciler<'_> {
                 Err(error) => tracing::warn!(repository = %view.key, %error, "cannot set condition {kind}"),
             }
         }
+
         if self.observed.repositories.is_empty() {
-            for (member, _) in members {
+            for Unrecorded { member, .. } in members {
                 tracing::warn!(snapshot = %member.key(), "{WRITE_FAILED}");
                 self.ctx
                     .events
@@ -203,6 +250,7 @@ impl Reconciler<'_> {
                     .await;
             }
         }
+
         Ok(())
     }
 }
@@ -214,15 +262,16 @@ fn needs_entry(verdict: DeletionVerdict) -> bool {
 
 /// The Snapshot's own policy, or Retain if a user skipped the cleanup or the prune was cancelled.
 fn recorded_policy(policy: Policy, verdict: DeletionVerdict) -> DeletionPolicy {
-    match (verdict, policy) {
-        (
-            DeletionVerdict::Orphan(OrphanReason::Skip)
-            | DeletionVerdict::Retain(RetainReason::PruneCancelled),
-            _,
-        )
-        | (_, Policy::Retain | Policy::Unknown) => DeletionPolicy::Retain,
-        (_, Policy::Delete) => DeletionPolicy::Delete,
-        (_, Policy::Orphan) => DeletionPolicy::Orphan,
+    if verdict == DeletionVerdict::Orphan(OrphanReason::Skip)
+        || verdict == DeletionVerdict::Retain(RetainReason::PruneCancelled)
+    {
+        return DeletionPolicy::Retain;
+    }
+
+    match policy {
+        Policy::Retain | Policy::Unknown => DeletionPolicy::Retain,
+        Policy::Delete => DeletionPolicy::Delete,
+        Policy::Orphan => DeletionPolicy::Orphan,
     }
 }
 

@@ -4,7 +4,7 @@
 //! To limit API traffic during a mass deletion, a wait that normally ends within seconds is reported only if few
 //! Snapshots are affected or it lasts unusually long.
 
-use super::member_status::{StatusUpdate, Written};
+use super::member_status::{HoldEvent, StatusUpdate, Written};
 use super::queue::missing_job;
 use super::{CACHE_DELAY, RETRY_DELAY, Reconciler};
 use crate::cache::keys::RepositoryKey;
@@ -37,16 +37,30 @@ const QUEUED: [Wait; 4] = [
 const HELD_REASON: Reason = Reason::SnapshotDeletionHeld;
 const HELD_ACTION: &str = "AcknowledgeMassDeletion";
 
+/// Whether the waits that normally end within seconds are reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ShortWaits {
+    Report,
+    Omit,
+}
+
+/// The result of writing one status update and its event.
+struct WriteOutcome {
+    written: Written,
+    /// The repository to notify of a new hold, because the Snapshot's namespace accepts no events.
+    notify: Option<RepositoryKey>,
+}
+
 impl Reconciler<'_> {
     /// Explains a decision to the user.
     pub(crate) fn explain(&self, plan: &DeletionPlan, decision: &Decision) -> String {
         let key = decision.repository.as_ref();
-        let repository = plan.repositories.iter().find(|r| Some(&r.key) == key);
-        let member = self.observed.snapshot_facts(&decision.uid);
-        member.map_or_else(
-            || messages::describe_entry(ANNOTATION_KEYS, decision),
-            |m| messages::describe(ANNOTATION_KEYS, m, decision, repository),
-        )
+        let repository = plan.repositories.iter().find(|planned| Some(&planned.key) == key);
+
+        match self.observed.snapshot_facts(&decision.uid) {
+            Some(facts) => messages::describe(ANNOTATION_KEYS, facts, decision, repository),
+            None => messages::describe_entry(ANNOTATION_KEYS, decision),
+        }
     }
 
     /// Returns the status changes of the Snapshots that are neither removed, submitted nor already `updated`.
@@ -56,17 +70,23 @@ impl Reconciler<'_> {
         updated: &BTreeSet<String>,
     ) -> Vec<StatusUpdate> {
         let waits = plan.decisions.iter().filter_map(Decision::waits_for);
-        let report_short = waits.filter(|wait| is_short(*wait)).count() <= FEW || self.job_is_slow();
+        let short_waits = if waits.filter(|wait| is_short(*wait)).count() <= FEW || self.job_is_slow() {
+            ShortWaits::Report
+        } else {
+            ShortWaits::Omit
+        };
+
         let skipped: BTreeSet<_> = plan
             .submit
             .iter()
-            .flat_map(|b| &b.members)
+            .flat_map(|batch| &batch.members)
             .chain(updated)
             .collect();
+
         plan.decisions
             .iter()
             .filter(|decision| !decision.finalizes() && !skipped.contains(&decision.uid))
-            .filter_map(|decision| self.status_update(plan, decision, report_short))
+            .filter_map(|decision| self.status_update(plan, decision, short_waits))
             .filter(|update| update.patch().is_some())
             .collect()
     }
@@ -75,15 +95,17 @@ impl Reconciler<'_> {
         &self,
         plan: &DeletionPlan,
         decision: &Decision,
-        report_short: bool,
+        short_waits: ShortWaits,
     ) -> Option<StatusUpdate> {
         let member = self.observed.members.get(&decision.uid)?;
         let message = || self.explain(plan, decision);
         let mut update = StatusUpdate::new(member, self.now);
+
         // The assigned Job was cancelled or never created.
         if member.assigned_job().is_some() && !self.observed.is_in_batch(&decision.uid) {
             update = update.unassigned();
         }
+
         // The repository reports why expired entries wait.
         let Some(view) = member.snapshot() else {
             return Some(update);
@@ -91,10 +113,9 @@ impl Reconciler<'_> {
         if decision.held_change == HeldChange::Set {
             return Some(update.held(decision.verdict.reason(), &message(), decision.repository.clone()));
         }
+
         Some(match decision.waits_for() {
-            Some(wait)
-                if should_report(wait, view, report_short) || self.startup_obstacle(wait).is_some() =>
-            {
+            Some(wait) if should_report(wait, view, short_waits) || self.startup_obstacle(wait).is_some() => {
                 update.blocked(wait.reason(), &self.wait_message(wait, message()))
             }
             Some(_) => update,
@@ -108,13 +129,14 @@ impl Reconciler<'_> {
         })
     }
 
+    /// Whether the delete Job is older than [`SLOW_JOB`].
     pub(crate) fn job_is_slow(&self) -> bool {
         let created = self
             .observed
             .jobs
             .first()
-            .and_then(|j| j.job.creation_timestamp());
-        created.is_some_and(|t| self.now.duration_since(t.0) > SLOW_JOB)
+            .and_then(|batch| batch.job.creation_timestamp());
+        created.is_some_and(|time| self.now.duration_since(time.0) > SLOW_JOB)
     }
 
     /// Why a slow delete Job has not started.
@@ -122,6 +144,7 @@ impl Reconciler<'_> {
         if wait != Wait::JobNotStarted || !self.job_is_slow() {
             return None;
         }
+
         let batch = self.observed.jobs.first()?;
         let cause = batch.not_started.as_ref()?;
         // A rejection names a different pod on every attempt, which would rewrite every Snapshot of a large batch.
@@ -131,6 +154,7 @@ impl Reconciler<'_> {
                 batch.job.key()
             ));
         }
+
         Some(cause.to_string())
     }
 
@@ -151,17 +175,22 @@ impl Reconciler<'_> {
         let ctx = self.ctx;
         let mut rejected = false;
         let mut without_event: BTreeMap<RepositoryKey, usize> = BTreeMap::new();
-        for result in run_all(updates.into_iter().map(|u| write(ctx, u)).collect()).await {
-            match result? {
-                (Written::Yes, None) => {}
-                (Written::Yes, Some(repository)) => *without_event.entry(repository).or_default() += 1,
-                (Written::Conflict, _) => self.requeue_after(CACHE_DELAY),
-                (Written::Rejected, _) => {
+
+        for result in run_all(updates.into_iter().map(|update| write(ctx, update)).collect()).await {
+            let WriteOutcome { written, notify } = result?;
+            if let Some(repository) = notify {
+                *without_event.entry(repository).or_default() += 1;
+            }
+            match written {
+                Written::Yes => {}
+                Written::Conflict => self.requeue_after(CACHE_DELAY),
+                Written::Rejected => {
                     rejected = true;
                     self.requeue_after(RETRY_DELAY);
                 }
             }
         }
+
         for (repository, count) in without_event {
             let note = format!(
                 "{count} Snapshots in terminating namespaces are held by mass-deletion protection. See the {} \
@@ -170,82 +199,115 @@ impl Reconciler<'_> {
             );
             self.warn(&repository, HELD_REASON, &note, HELD_ACTION).await;
         }
+
         Ok(rejected)
     }
 
     /// Stops the running backup Jobs of terminating Snapshots and records the results of finished ones. Returns the UIDs
     /// of the Snapshots whose status may have been written.
     pub(crate) async fn finish_backups(&self, plan: &DeletionPlan) -> Result<BTreeSet<String>, Error> {
-        let ctx = self.ctx;
         let mut updated = BTreeSet::new();
         for decision in &plan.decisions {
-            let (Some(view), Some(wait @ (Wait::BackupJobRunning | Wait::BackupResultPending))) =
-                (self.observed.snapshot(&decision.uid), decision.waits_for())
-            else {
-                continue;
-            };
-            let mut backups = ctx.cache.jobs_of_snapshot(view);
-            let uncached =
-                missing_job(&ctx.cache, view).and_then(|key| self.inputs.misses.present_jobs.get(&key));
-            backups.extend(uncached.cloned());
-            backups.retain(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP));
-            for mut job in backups {
-                // If only sidecars are left, the Job has a result but never finishes on its own.
-                let mut lingering = false;
-                if !job.is_terminal() && job.spec.suspend != Some(true) {
-                    job = jobs::observe(ctx, job).await?.job;
-                    lingering = job.is_terminal();
-                }
-                if lingering && view.snapshot_id().is_some() {
-                    jobs::set_ttl(ctx, &job).await?;
-                } else if wait == Wait::BackupJobRunning && !lingering {
-                    if !job.is_terminal() && (job.spec.suspend != Some(true) || job.is_suspended_for_batch())
-                    {
-                        jobs::suspend(ctx, &job).await?;
-                    }
-                } else if job.is_terminal() && job.spec.ttl_seconds_after_finished.is_none() {
-                    let output = jobs::driver::output::read(&ctx.client, &job).await?;
-                    match jobs::backup::record(ctx, view, &job, &output, self.now).await {
-                        result @ (Ok(()) | Err(Error::NotLeader)) => result?,
-                        // Only this Snapshot has to wait.
-                        Err(error) => {
-                            tracing::warn!(snapshot = %view.key(), %error, "cannot record the backup result")
-                        }
-                    }
-                    updated.insert(decision.uid.clone());
-                    break;
-                }
+            if let Some(view) = self.observed.snapshot(&decision.uid)
+                && let Some(wait @ (Wait::BackupJobRunning | Wait::BackupResultPending)) =
+                    decision.waits_for()
+                && self.finish_backup(view, wait).await?
+            {
+                updated.insert(decision.uid.clone());
             }
         }
+
         Ok(updated)
     }
-}
 
-/// Writes one update and its event. Also returns the repository to notify if the namespace accepts no events.
-async fn write(ctx: &Context, update: StatusUpdate) -> Result<(Written, Option<RepositoryKey>), Error> {
-    let written = update.write(ctx).await?;
-    let (Written::Yes, Some((note, repository))) = (written, update.hold_event) else {
-        return Ok((written, None));
-    };
-    let event = ctx.events.publish(
-        &update.member,
-        EventType::Warning,
-        HELD_REASON,
-        &note,
-        HELD_ACTION,
-    );
-    if event.await == Published::NamespaceTerminating {
-        return Ok((written, repository));
+    /// Handles the backup Jobs of one Snapshot. Returns whether its status may have been written.
+    async fn finish_backup(&self, view: &SnapshotView, wait: Wait) -> Result<bool, Error> {
+        let ctx = self.ctx;
+        let mut backups = ctx.cache.jobs_of_snapshot(view);
+        let uncached =
+            missing_job(&ctx.cache, view).and_then(|key| self.inputs.misses.present_jobs.get(&key));
+        backups.extend(uncached.cloned());
+        backups.retain(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP));
+
+        for mut job in backups {
+            // If only sidecars are left, the Job has a result but never finishes on its own.
+            let mut lingering = false;
+            if !job.is_terminal() && job.spec.suspend != Some(true) {
+                job = jobs::observe(ctx, job).await?.job;
+                lingering = job.is_terminal();
+            }
+
+            if lingering && view.snapshot_id().is_some() {
+                jobs::set_ttl(ctx, &job).await?;
+            } else if wait == Wait::BackupJobRunning && !lingering {
+                // A Job that is suspended for a delete Job would resume later.
+                let may_run = job.spec.suspend != Some(true) || job.is_suspended_for_batch();
+                if !job.is_terminal() && may_run {
+                    jobs::suspend(ctx, &job).await?;
+                }
+            } else if job.is_terminal() && job.spec.ttl_seconds_after_finished.is_none() {
+                let output = jobs::driver::output::read(&ctx.client, &job).await?;
+                match jobs::backup::record(ctx, view, &job, &output, self.now).await {
+                    Ok(()) => {}
+                    Err(Error::NotLeader) => return Err(Error::NotLeader),
+                    // Only this Snapshot has to wait.
+                    Err(error) => {
+                        tracing::warn!(snapshot = %view.key(), %error, "cannot record the backup result")
+                    }
+                }
+                return Ok(true);
+            }
+        }
+
+        Ok(false)
     }
-    Ok((written, None))
 }
 
-fn should_report(wait: Wait, view: &SnapshotView, report_short: bool) -> bool {
-    let status = view.status.as_ref();
-    let blocked = status.and_then(|s| conditions::get(&s.conditions, DELETION_BLOCKED));
-    let shows = |wait: &Wait| blocked.is_some_and(|c| c.status == "True" && c.reason == wait.reason());
-    let reported = shows(&wait) || (QUEUED.contains(&wait) && QUEUED.iter().any(shows));
-    !is_short(wait) || (!reported && (report_short || wait == Wait::JobLimitReached))
+/// Writes one update and its event.
+async fn write(ctx: &Context, update: StatusUpdate) -> Result<WriteOutcome, Error> {
+    let written = update.write(ctx).await?;
+
+    let mut notify = None;
+    if written == Written::Yes
+        && let Some(HoldEvent { note, repository }) = update.hold_event
+    {
+        let published = ctx
+            .events
+            .publish(
+                &update.member,
+                EventType::Warning,
+                HELD_REASON,
+                &note,
+                HELD_ACTION,
+            )
+            .await;
+        if published == Published::NamespaceTerminating {
+            notify = repository;
+        }
+    }
+
+    Ok(WriteOutcome { written, notify })
+}
+
+fn should_report(wait: Wait, view: &SnapshotView, short_waits: ShortWaits) -> bool {
+    if !is_short(wait) {
+        return true;
+    }
+
+    let already_reported = if QUEUED.contains(&wait) {
+        QUEUED.into_iter().any(|queued| shows(view, queued))
+    } else {
+        shows(view, wait)
+    };
+    !already_reported && (short_waits == ShortWaits::Report || wait == Wait::JobLimitReached)
+}
+
+/// Whether the Snapshot's `DeletionBlocked` condition reports this wait.
+fn shows(view: &SnapshotView, wait: Wait) -> bool {
+    view.status
+        .as_ref()
+        .and_then(|status| conditions::get(&status.conditions, DELETION_BLOCKED))
+        .is_some_and(|condition| condition.status == "True" && condition.reason == wait.reason())
 }
 
 fn is_short(wait: Wait) -> bool {

@@ -8,7 +8,7 @@ use crate::repository_state::scan;
 use holdfast_api::conditions::{self, DELETION_JOBS_FAILING};
 use holdfast_api::repository::DeletionJobsStatus;
 use holdfast_core::backoff;
-use holdfast_core::purge::split::{self, SplitState, SplitStep};
+use holdfast_core::purge::split::{self, PreviousJob, SplitState, SplitStep};
 use holdfast_core::reasons::Reason;
 
 impl Reconciler<'_> {
@@ -37,6 +37,7 @@ impl Reconciler<'_> {
         if job_uid.is_some() && before.last_counted_job_uid.as_deref() == job_uid {
             return Ok(());
         }
+
         // A smaller batch size resets the backoff.
         let halved = matches!(after_crash, Some(SplitStep::Halved(_)));
         let failures = if halved {
@@ -45,8 +46,13 @@ impl Reconciler<'_> {
             before.failures.saturating_add(1)
         };
         // Without a Job, retrying is cheap and should notice a user's fix quickly.
-        let backoff_step = job_uid.map_or(failures.min(2), |_| failures);
+        let backoff_step = if job_uid.is_some() {
+            failures
+        } else {
+            failures.min(2)
+        };
         let crashes = after_crash.map_or_else(|| crash_history(&before), SplitStep::record);
+
         let kind = DELETION_JOBS_FAILING;
         let now = self.now;
         self.update_repository(view, |status| {
@@ -54,14 +60,16 @@ impl Reconciler<'_> {
                 failures,
                 next_attempt_at: Some(backoff::REPOSITORY.next(backoff_step, now)),
                 last_counted_job_uid: job_uid.map(str::to_owned).or(before.last_counted_job_uid),
-                jobs_without_result: Some(crashes.times).filter(|times| *times > 0),
+                jobs_without_result: (crashes.times > 0).then_some(crashes.times),
                 max_batch_size: crashes.max_batch_size,
             });
+
             let list = &mut status.conditions;
             let generation = view.metadata.generation;
             conditions::set(list, kind, true, reason, message, generation, now);
         })
         .await?;
+
         if before.failures == 0 {
             self.warn(&view.key, Reason::DeletionJobsFailing, message, "CheckRepository")
                 .await;
@@ -69,33 +77,41 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Ends the backoff after a Job reported results, and requests a scan if it deleted anything.
+    /// Ends the backoff after a Job reported results, and requests a scan if it `deleted` any snapshots.
     pub(super) async fn record_success(
         &mut self,
         view: &RepositoryView,
         job_uid: &str,
-        deleted_any: bool,
+        deleted: usize,
     ) -> Result<(), Error> {
         let ctx = self.ctx;
         let kind = DELETION_JOBS_FAILING;
         let now = self.now;
         let generation = view.metadata.generation;
+
         self.update_repository(view, |status| {
-            if deleted_any {
+            if deleted > 0 {
                 scan::schedule_later(ctx, status, now);
             }
+
             // Once per Job, because two consecutive results restore the full batch size.
             if let Some(protection) = &mut status.deletion_protection
                 && let Some(jobs) = &protection.jobs
                 && jobs.last_counted_job_uid.as_deref() != Some(job_uid)
             {
-                let crashes = split::after_result(crash_history(jobs), jobs.failures > 0);
+                let previous = if jobs.failures > 0 {
+                    PreviousJob::Failed
+                } else {
+                    PreviousJob::ReportedResult
+                };
+                let crashes = split::after_result(crash_history(jobs), previous);
                 protection.jobs = crashes.max_batch_size.map(|limit| DeletionJobsStatus {
                     last_counted_job_uid: Some(job_uid.to_owned()),
                     max_batch_size: Some(limit),
                     ..DeletionJobsStatus::default()
                 });
             }
+
             let list = &mut status.conditions;
             if conditions::is_true(list, kind) {
                 let message = "The last delete Job reached the repository.";

@@ -27,22 +27,36 @@ const LEASE_TTL: SignedDuration = SignedDuration::from_hours(1);
 const ABANDONED_ENTRY_TTL: SignedDuration = SignedDuration::from_hours(24);
 
 /// Runs one cleanup.
+///
+/// # Errors
+///
+/// If an API request fails, or this replica is no longer the leader. The next cleanup does the remaining work.
 pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error> {
     if !ctx.cache.is_synced() {
         return Ok(());
     }
+
     backups::resume_orphaned(ctx).await?;
     if ctx.foreign.alive().is_some() {
         return Ok(());
     }
+
     batch_log::expire(ctx, now).await?;
+
     // These bin entries have no repository object, so no Job can delete their data. If the repository is connected
     // again, a scan discovers the data.
     for entry in abandoned(&ctx.cache, now - ABANDONED_ENTRY_TTL) {
         delete(ctx, &*entry).await?;
     }
+
+    delete_old_jobs(ctx, now).await?;
+    delete_idle_leases(ctx, now).await
+}
+
+/// Deletes the finished delete Jobs whose result no queue has collected.
+async fn delete_old_jobs(ctx: &Context, now: Timestamp) -> Result<(), Error> {
     for job in ctx.cache.batch_jobs() {
-        let age = job.creation_timestamp().map(|t| now.duration_since(t.0));
+        let age = job.creation_timestamp().map(|time| now.duration_since(time.0));
         if age.is_some_and(|age| age > batch_log::TTL)
             && job.is_terminal()
             && job.metadata.deletion_timestamp.is_none()
@@ -50,17 +64,24 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
             delete(ctx, &*job).await?;
         }
     }
+
+    Ok(())
+}
+
+async fn delete_idle_leases(ctx: &Context, now: Timestamp) -> Result<(), Error> {
     let api = ctx.api::<Lease>(&ctx.settings.namespace);
     let selector = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
+
     for object in read::list(&api, &ListParams::default().labels(&selector)).await? {
-        let renewed = object.spec.as_ref().and_then(|s| s.renew_time.as_ref());
-        if renewed.is_some_and(|t| now.duration_since(t.0) > LEASE_TTL)
+        let renewed = object.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
+        if renewed.is_some_and(|time| now.duration_since(time.0) > LEASE_TTL)
             && let Some(lease) = DeletionLease::from_object(object.clone())
             && !is_in_use(ctx, &lease).await?
         {
             delete(ctx, &object).await?;
         }
     }
+
     Ok(())
 }
 
@@ -72,10 +93,15 @@ async fn is_in_use(ctx: &Context, lease: &DeletionLease) -> Result<bool, Error> 
         || !ctx.cache.pending(&QueueKey::Physical(id.clone())).is_empty()
         || jobs
             .iter()
-            .any(|j| j.annotation(names::DELETE_REPOSITORY_ID) == Some(id));
+            .any(|job| job.annotation(names::DELETE_REPOSITORY_ID) == Some(id));
+
+    if in_use {
+        return Ok(true);
+    }
+
     match lease.job() {
-        Some(job) if !in_use => Ok(lock::get_job(ctx, &job).await?.is_some()),
-        _ => Ok(in_use),
+        Some(job) => Ok(lock::get_job(ctx, &job).await?.is_some()),
+        None => Ok(false),
     }
 }
 
@@ -91,13 +117,12 @@ async fn delete<K: Namespaced>(ctx: &Context, object: &K) -> Result<(), Error> {
 fn abandoned(cache: &Cache, cutoff: Timestamp) -> Vec<Arc<DeletedSnapshot>> {
     let mut entries = Vec::new();
     for unique_id in cache.bin_repositories() {
-        if cache
-            .repositories_of(&QueueKey::Physical(unique_id.clone()))
-            .is_empty()
-        {
+        let queue = QueueKey::Physical(unique_id.clone());
+        if cache.repositories_of(&queue).is_empty() {
             entries.extend(cache.bin_entries_of(&unique_id));
         }
     }
+
     entries.retain(|entry| entry.spec.expires_at < cutoff && !entry.is_undelete_requested());
     entries
 }

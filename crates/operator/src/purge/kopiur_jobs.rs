@@ -43,6 +43,7 @@ pub async fn running(
     let Some(search) = ctx.foreign.job_check_needed(lease::term(ctx)?) else {
         return Ok(None);
     };
+
     let api: Api<JobView> = Api::all(ctx.client.clone());
     let selector = format!("{}={}", names::MANAGED_BY_LABEL, names::FOREIGN_MANAGED_BY);
     let mut jobs = read::list(&api, &ListParams::default().labels(&selector)).await?;
@@ -51,6 +52,7 @@ pub async fn running(
         ctx.foreign.has_no_jobs(search);
         return Ok(None);
     }
+
     let pending: Vec<Pending<'_>> = observed
         .members
         .values()
@@ -61,30 +63,39 @@ pub async fn running(
             name: view.metadata.name.as_deref().unwrap_or_default(),
         })
         .collect();
-    // Any tenant can label a Job as Kopiur's.
-    jobs.retain(|job| {
-        let namespace = job.key().namespace;
-        !ctx.cache.is_outsider(queue, &namespace)
-            || namespace == ctx.settings.namespace
-            || ctx.settings.trusted_lease_namespaces.contains(&namespace)
-            || pending.iter().any(|snapshot| snapshot.namespace == namespace)
-    });
+    jobs.retain(|job| is_trusted(ctx, queue, &pending, job));
+
     let concerned = |job: &JobView| pending.iter().any(|snapshot| concerns(job, snapshot));
     if let Some(at) = jobs.iter().position(concerned) {
         let job = jobs.swap_remove(at);
         return Ok(Some(Running { job, until: None }));
     }
+
     let repositories: Vec<&RepositoryKey> = observed.repositories.keys().collect();
     let waits = jobs.into_iter().filter_map(|job| {
-        let created = job.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
+        let created = job
+            .metadata
+            .creation_timestamp
+            .as_ref()
+            .map_or(now, |time| time.0);
         let until = created.checked_add(MAX_BATCH_WAIT).unwrap_or(Timestamp::MAX);
-        let until = Some(until).filter(|until| *until > now)?;
-        may_use_repository(&ctx.cache, queue, &repositories, &job).then_some(Running {
+        let blocks = until > now && may_use_repository(&ctx.cache, queue, &repositories, &job);
+        blocks.then_some(Running {
             job,
             until: Some(until),
         })
     });
     Ok(waits.max_by_key(|running| running.until))
+}
+
+/// Whether a Job's namespace may delay this repository's deletions. Any tenant can label a Job as Kopiur's.
+fn is_trusted(ctx: &Context, queue: &QueueKey, pending: &[Pending<'_>], job: &JobView) -> bool {
+    let namespace = job.key().namespace;
+
+    !ctx.cache.is_outsider(queue, &namespace)
+        || namespace == ctx.settings.namespace
+        || ctx.settings.trusted_lease_namespaces.contains(&namespace)
+        || pending.iter().any(|snapshot| snapshot.namespace == namespace)
 }
 
 /// True unless the Job's name or labels show that it does not delete from this repository.
@@ -109,6 +120,7 @@ fn may_use_repository(
             same_namespace && (repository.name() == name || truncated)
         });
     }
+
     let name = job.key().name;
     let Some(snapshot) = name.strip_suffix("-delete") else {
         return false;
@@ -125,18 +137,18 @@ struct Pending<'a> {
     name: &'a str,
 }
 
+/// Whether the Job deletes this Snapshot's data.
 fn concerns(job: &JobView, snapshot: &Pending<'_>) -> bool {
     if job.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH) {
         let members = job.annotation(names::DELETE_MEMBERS).unwrap_or_default();
         return members.split(',').any(|uid| uid == snapshot.uid);
     }
+
     let key = job.key();
-    let here =
-        key.namespace == snapshot.namespace && name_matches(&key.name, &format!("{}-delete", snapshot.name));
-    here || name_matches(
-        &key.name,
-        &format!("{}-{}-delete", snapshot.namespace, snapshot.name),
-    )
+    let local_name = format!("{}-delete", snapshot.name);
+    let qualified_name = format!("{}-{local_name}", snapshot.namespace);
+    (key.namespace == snapshot.namespace && name_matches(&key.name, &local_name))
+        || name_matches(&key.name, &qualified_name)
 }
 
 /// Compares names, by prefix if `wanted` is too long: Kopiur's truncation scheme is unknown.
@@ -144,6 +156,7 @@ fn name_matches(name: &str, wanted: &str) -> bool {
     if wanted.len() <= MAX_JOB_NAME {
         return name == wanted;
     }
+
     // Room for a hash of sixteen digits and its dash.
     name.len() <= MAX_JOB_NAME
         && wanted

@@ -20,7 +20,6 @@ use crate::context::Error;
 use crate::deletion::{RETRY_DELAY, Reconciler};
 use crate::repository_state::backups::Backups;
 use holdfast_core::deletion::DeletionPlan;
-use holdfast_core::purge::exclusive;
 
 impl Reconciler<'_> {
     /// Cancels or creates a delete Job. If there is none, resumes backups.
@@ -32,29 +31,43 @@ impl Reconciler<'_> {
         } else if self.job_is_slow() {
             self.cancel_outdated_jobs().await?;
         }
-        let idle = exclusive::resume_writers(!self.observed.jobs.is_empty(), plan.submit.is_some());
+
+        let idle = self.observed.jobs.is_empty() && plan.submit.is_none();
         if let Some(backups) = Backups::of(self.ctx, self.key) {
-            let waiting = self.lease.as_ref().is_some_and(|l| l.waiting_since().is_some());
+            let waiting = self
+                .lease
+                .as_ref()
+                .is_some_and(|lease| lease.waiting_since().is_some());
             let cleared = backups.clear_stale_suspensions().await?;
             let resumed = !idle || backups.resume(waiting).await?;
             if !cleared || !resumed {
                 self.requeue_after(RETRY_DELAY);
             }
         }
+
         Ok(())
     }
 
     /// Records since when the next delete Job has been waiting, so that a restart does not reset the timeout.
     pub(crate) async fn record_wait(&mut self, plan: &DeletionPlan) -> Result<(), Error> {
-        if plan.waits_for_writers() || plan.submit.is_none() {
-            self.set_waiting(plan.waits_for_writers()).await?;
+        if plan.waits_for_writers() {
+            self.start_waiting().await?;
+        } else if plan.submit.is_none() {
+            self.stop_waiting().await?;
         }
         Ok(())
     }
 
-    async fn set_waiting(&mut self, waiting: bool) -> Result<(), Error> {
+    async fn start_waiting(&mut self) -> Result<(), Error> {
         match &mut self.lease {
-            Some(lease) => lease.set_waiting(self.ctx, waiting.then_some(self.now)).await,
+            Some(lease) => lease.set_waiting(self.ctx, Some(self.now)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn stop_waiting(&mut self) -> Result<(), Error> {
+        match &mut self.lease {
+            Some(lease) => lease.set_waiting(self.ctx, None).await,
             None => Ok(()),
         }
     }

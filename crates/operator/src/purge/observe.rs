@@ -41,35 +41,46 @@ pub(crate) async fn delete_jobs(
     pending: &[Pending],
 ) -> Result<Vec<BatchJob>, Error> {
     let mut views = ctx.cache.batch_jobs();
-    views.retain(|job| {
-        let repository = job.annotation(names::JOB_OWNER).and_then(parse_repository);
-        repository.is_some_and(|r| ctx.cache.queue_of(&r) == *key)
-            || matches!(key, QueueKey::Physical(id) if job.annotation(names::DELETE_REPOSITORY_ID) == Some(id))
-    });
-    let assigned = |pending: &Pending| {
-        let repository = pending.snapshot.recorded_repository()?;
-        let namespace = repository.namespace().unwrap_or(&ctx.settings.namespace);
-        Some(ObjectKey::new(
-            namespace,
-            Member::from(&pending.snapshot).assigned_job()?,
-        ))
-    };
+    views.retain(|job| belongs_to(ctx, job, key));
+
     let mut expected: BTreeSet<ObjectKey> = match lease {
         Some(lease) => lease.job().into_iter().collect(),
         // The Repository object was deleted or re-created, so only the Snapshots name the Job.
-        None => pending.iter().filter_map(assigned).collect(),
+        None => pending
+            .iter()
+            .filter_map(|pending| assigned_job(ctx, pending))
+            .collect(),
     };
     expected.retain(|key| !views.iter().any(|job| job.key() == *key));
     for key in expected {
         let job = lock::get_job(ctx, &key).await?.map(Arc::new);
-        views.extend(job.filter(|j| j.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH)));
+        views.extend(job.filter(|job| job.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH)));
     }
+
     views.sort_by_key(|job| job.key());
     let mut jobs = Vec::new();
     for job in views {
         jobs.extend(inspect(ctx, job).await?);
     }
     Ok(jobs)
+}
+
+/// Whether a delete Job names one of the queue's repository objects, or its unique ID.
+fn belongs_to(ctx: &Context, job: &JobView, key: &QueueKey) -> bool {
+    let repository = job.annotation(names::JOB_OWNER).and_then(parse_repository);
+    let unique_id = job.annotation(names::DELETE_REPOSITORY_ID);
+
+    repository.is_some_and(|repository| ctx.cache.queue_of(&repository) == *key)
+        || matches!(key, QueueKey::Physical(id) if unique_id == Some(id))
+}
+
+/// The delete Job that a Snapshot's status names.
+fn assigned_job(ctx: &Context, pending: &Pending) -> Option<ObjectKey> {
+    let repository = pending.snapshot.recorded_repository()?;
+    let namespace = repository.namespace().unwrap_or(&ctx.settings.namespace);
+    let member = Member::from(&pending.snapshot);
+
+    Some(ObjectKey::new(namespace, member.assigned_job()?))
 }
 
 async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, Error> {
@@ -95,11 +106,13 @@ async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Opt
     if job.is_terminal() {
         return Ok((job, None));
     }
+
     let pods = lock::pods(&ctx.client, &job).await?;
     let started = lock::may_have_started(&job, &pods);
     if started && pods.is_empty() {
         return Ok((job, None));
     }
+
     let observed = jobs::driver::output::diagnose(ctx, job, pods).await?;
     if started {
         return Ok((observed.job, None));

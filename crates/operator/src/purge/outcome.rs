@@ -9,6 +9,7 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::result_codes::ResultCode;
 
+/// What a finished delete Job achieved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobOutcome {
     /// The Job reported a result for every snapshot.
@@ -44,11 +45,12 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
             };
         }
     };
+
     let failure = outcome.error.as_ref();
-    let error = failure.map(|f| f.message.clone());
+    let error = failure.map(|failure| failure.message.clone());
     let Some(result_codes) = outcome.result_codes(members) else {
         return JobOutcome::Repository {
-            reason: failure.map_or(Reason::JobResultMissing, |f| failure_reason(f.class)),
+            reason: failure.map_or(Reason::JobResultMissing, |failure| failure_reason(failure.class)),
             message: error.unwrap_or_else(|| {
                 "The delete Job did not report one result per backup, so no deletion is confirmed. Check \
                  that the Helm values image.operator and image.mover have the same version."
@@ -56,6 +58,7 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
             }),
         };
     };
+
     // Absence from a different repository proves nothing.
     if outcome.unique_id.as_deref() != Some(unique_id) {
         return JobOutcome::Repository {
@@ -69,17 +72,19 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
             }),
         };
     }
+
     if let Some(failure) = failure
         && is_repository_failure(failure.class)
         && result_codes
             .iter()
-            .all(|l| matches!(l, ResultCode::Failed | ResultCode::RepositoryReplaced))
+            .all(|code| matches!(code, ResultCode::Failed | ResultCode::RepositoryReplaced))
     {
         return JobOutcome::Repository {
             reason: failure_reason(failure.class),
             message: failure.message.clone(),
         };
     }
+
     let results = result_codes
         .into_iter()
         .map(|code| MemberResult {
@@ -117,7 +122,7 @@ fn explanation(code: ResultCode, error: Option<&str>) -> String {
         ResultCode::Deleted | ResultCode::Absent => String::new(),
         ResultCode::NotInRepository => {
             "The backup is not in this repository and was never recorded there. It may be in another \
-         one, so it does not count as deleted."
+             one, so it does not count as deleted."
                 .to_owned()
         }
         ResultCode::Failed => error
@@ -128,7 +133,7 @@ fn explanation(code: ResultCode, error: Option<&str>) -> String {
         }
         ResultCode::Mismatch => {
             "The backup was not deleted: its source or start time in the repository differs from this \
-         object's status."
+             object's status."
                 .to_owned()
         }
         ResultCode::RepositoryReplaced => {
@@ -136,7 +141,7 @@ fn explanation(code: ResultCode, error: Option<&str>) -> String {
         }
         ResultCode::KeptSnapshotMissing => {
             "The backup was not pruned: some backups that retention kept instead are missing from the \
-         repository. The prune will be re-evaluated."
+             repository. The prune will be re-evaluated."
                 .to_owned()
         }
         ResultCode::Pinned => "The backup is pinned in the repository.".to_owned(),

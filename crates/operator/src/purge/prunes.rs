@@ -18,6 +18,7 @@ use holdfast_core::retention::justify::{Justified, KeptState, justify};
 use holdfast_protocol::WORK_LIMIT;
 use holdfast_protocol::work::short_id;
 use holdfast_runtime::tasks::run_all;
+use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -34,6 +35,7 @@ pub enum Admission {
     Admitted(Option<u32>),
     /// A kept snapshot may have a new ID, which the next scan will resolve.
     Postponed,
+    /// The prune is no longer justified; holds the message for the user.
     Cancelled(String),
     /// The job spec has reached its size limit.
     Full,
@@ -56,8 +58,6 @@ impl Justifications {
         member: &Member,
         reason: DeleteReason,
     ) -> Admission {
-        let mut index = None;
-        let mut new_group = None;
         let shorten = |id: &str| short_id(id).to_owned();
         let ids: Vec<String> = match member {
             Member::Entry { kept_ids, .. } => {
@@ -77,17 +77,22 @@ impl Justifications {
             }
             Member::Snapshot(_) => Vec::new(),
         };
+
+        let mut index = None;
+        let mut new_group = None;
         if !ids.is_empty() {
             let existing = self.groups.iter().position(|group| *group == ids);
             index = Some(u32::try_from(existing.unwrap_or(self.groups.len())).unwrap_or(u32::MAX));
             new_group = existing.is_none().then_some(ids);
         }
+
         // Each ID also takes two quotes and a comma.
         let group_bytes: usize = new_group.iter().flatten().map(|id| id.len() + 3).sum();
         let total = self.bytes + member.document_bytes() + group_bytes + REFERENCE_BYTES;
         if total > CAPACITY && self.bytes > 0 {
             return Admission::Full;
         }
+
         self.bytes = total;
         self.groups.extend(new_group);
         Admission::Admitted(index)
@@ -106,6 +111,7 @@ impl LastPolicy {
         let Some(policy) = view.policy() else {
             return Vec::new();
         };
+
         if self.key.as_ref() != Some(&policy) {
             self.snapshots = ctx.cache.snapshots_of_policy(&policy);
             self.key = Some(policy);
@@ -115,28 +121,32 @@ impl LastPolicy {
 }
 
 fn evaluate(ctx: &Context, queue: &QueueKey, member: &Member, currently_kept: Vec<String>) -> Justified {
-    // After a pin Job's result is lost, only a scan that started later can resolve the snapshot's ID.
     let repositories = ctx.cache.repositories_of(queue);
     let last_scan = repositories
         .iter()
-        .filter_map(|r| r.status.catalog.as_ref()?.last_scan_started_at)
+        .filter_map(|repository| repository.status.catalog.as_ref()?.last_scan_started_at)
         .max();
-    let id_is_uncertain = |view: &Arc<SnapshotView>| {
-        pin_result_lost_at(view).is_some() && !last_scan.is_some_and(|at| pin_is_older_than(view, at))
-    };
-    let state = |id: &str| {
-        let owners = ctx.cache.references(queue, id);
-        if owners.iter().any(|s| s.is_vanished()) {
-            KeptState::Vanished
-        } else if owners.is_empty() {
-            KeptState::Gone
-        } else if owners.iter().any(id_is_uncertain) {
-            KeptState::InDoubt
-        } else {
-            KeptState::Kept
-        }
-    };
+
+    let state = |id: &str| kept_state(&ctx.cache.references(queue, id), last_scan);
     justify(&member.kept_ids(), state, currently_kept)
+}
+
+/// The state of a kept snapshot, given the Snapshots that record its ID.
+fn kept_state(owners: &[Arc<SnapshotView>], last_scan: Option<Timestamp>) -> KeptState {
+    if owners.iter().any(|view| view.is_vanished()) {
+        KeptState::Vanished
+    } else if owners.is_empty() {
+        KeptState::Gone
+    } else if owners.iter().any(|view| id_is_uncertain(view, last_scan)) {
+        KeptState::InDoubt
+    } else {
+        KeptState::Kept
+    }
+}
+
+/// After a pin Job's result is lost, only a scan that started later can resolve the snapshot's ID.
+fn id_is_uncertain(view: &SnapshotView, last_scan: Option<Timestamp>) -> bool {
+    pin_result_lost_at(view).is_some() && !last_scan.is_some_and(|at| pin_is_older_than(view, at))
 }
 
 fn cancellation_message(missing: &[String]) -> String {
@@ -161,22 +171,27 @@ pub async fn mark_missing(
     let mut cancelled = BTreeMap::new();
     let mut vanished = BTreeMap::new();
     let mut last_policy = LastPolicy::default();
+
     for member in skipped {
         let current = member
             .snapshot()
             .map(|view| last_policy.currently_kept(ctx, view));
         let mut ids: BTreeSet<_> = current.unwrap_or_default().into_iter().collect();
         ids.extend(member.kept_ids().into_iter().map(str::to_owned));
+
         let mut lost = Vec::new();
         for id in ids.into_iter().filter(|id| missing.contains(short_id(id))) {
             let owners = ctx.cache.references(&queue, &id);
-            lost.extend((!owners.is_empty()).then_some(id));
+            if !owners.is_empty() {
+                lost.push(id);
+            }
             vanished.extend(owners.into_iter().map(|owner| (owner.key(), owner)));
         }
         if !lost.is_empty() {
             cancelled.insert(member.uid().to_owned(), cancellation_message(&lost));
         }
     }
+
     vanished.retain(|_, view| !view.is_vanished());
     for result in run_all(vanished.values().map(|view| mark(ctx, view)).collect()).await {
         result?;
@@ -191,6 +206,7 @@ async fn mark(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
          permanently lost, delete this object.",
         view.snapshot_id().unwrap_or_default()
     );
+
     match mark_vanished(ctx, view, &message, false, ctx.clock.now()).await {
         // The prunes are cancelled and the event is emitted regardless.
         Err(error) if error.is_rejection() => {
@@ -198,6 +214,7 @@ async fn mark(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
         }
         result => result?,
     }
+
     ctx.events
         .warn(view, Reason::SnapshotVanished, &message, "CheckRepository")
         .await;

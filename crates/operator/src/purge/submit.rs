@@ -13,7 +13,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::deletion::member::Member;
-use crate::deletion::member_status::{StatusUpdate, Written};
+use crate::deletion::member_status::{Assignment, StatusUpdate, Written};
 use crate::deletion::queue::{ObservedQueue, Uncached, UnseenDeletion};
 use crate::deletion::{BLOCKED_DELAY, CACHE_DELAY, POLL_DELAY, RETRY_DELAY, Reconciler, preflight};
 use crate::jobs::{self, Mover, Owner, StartError};
@@ -60,6 +60,14 @@ impl Submission {
     }
 }
 
+/// The result of filling a Job.
+struct Selection {
+    submission: Submission,
+    /// The updates that cancel unjustified prunes.
+    cancelled: Vec<StatusUpdate>,
+}
+
+/// One member of a [`Submission`].
 struct Item {
     spec: BatchMember,
     log: LogEntry,
@@ -75,6 +83,7 @@ impl Reconciler<'_> {
             self.requeue_after(BLOCKED_DELAY);
             return Ok(());
         };
+
         let mut uncached = Uncached::default();
         let mut _limit_guard = None;
         if ctx.settings.max_concurrent_delete_jobs != 0 {
@@ -82,10 +91,14 @@ impl Reconciler<'_> {
             let running = lock::unfinished_jobs(ctx, None, Operation::Delete).await?;
             uncached.jobs_in_cluster = Some(u32::try_from(running.len()).unwrap_or(u32::MAX));
         }
-        if let (Some(backups), Some(lease)) = (Backups::of(ctx, self.key), &self.lease) {
+
+        if let Some(backups) = Backups::of(ctx, self.key)
+            && let Some(lease) = &self.lease
+        {
             uncached.writers = Some(backups.summarize(backups.list().await?, lease).await?);
         }
         preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
+
         let Some(submission) = self.confirm_pending(batch, &mut uncached).await? else {
             return Ok(());
         };
@@ -95,15 +108,17 @@ impl Reconciler<'_> {
         Ok(())
     }
 
+    /// Returns `None` while another Job or pod may be using the repository.
     async fn lock_repository(&mut self, key: &RepositoryKey) -> Result<Option<lock::Guard>, Error> {
         if self.lease.is_none() || self.has_leftover_pod().await? || self.has_kopiur_job().await? {
             return Ok(None);
         }
+
         let repository = self.repository(key).ok_or(UNKNOWN_REPOSITORY)?;
         let result = lock::acquire(self.ctx, &repository, Operation::Delete).await?;
         if let Err(blocker) = &result {
             tracing::info!(queue = %self.key, holder = blocker.holder, "waiting for the repository lock");
-            self.set_waiting(true).await?;
+            self.start_waiting().await?;
         }
         Ok(result.ok())
     }
@@ -120,14 +135,19 @@ impl Reconciler<'_> {
             self.requeue_after(BLOCKED_DELAY);
             return Ok(None);
         };
-        let (submission, cancelled) = self.select(&observed, &plan, batch)?;
+
+        let Selection {
+            submission,
+            cancelled,
+        } = self.select(&observed, &plan, batch)?;
         let any_cancelled = !cancelled.is_empty();
         let rejected = self.write_statuses(cancelled).await?;
         if !submission.items.is_empty() {
             return Ok(Some(submission));
         }
+
         // Pin Jobs yield to a waiting deletion, but the remaining prunes may be waiting for a pin Job.
-        self.set_waiting(false).await?;
+        self.stop_waiting().await?;
         let progressed = any_cancelled && !rejected;
         self.requeue_after(if progressed { CACHE_DELAY } else { RETRY_DELAY });
         Ok(None)
@@ -146,8 +166,12 @@ impl Reconciler<'_> {
             .first()
             .ok_or(Error::Internal("a confirmed batch is empty"))?;
         let first = first.assignment.member.clone();
+
         let assigned = match assign(ctx, std::mem::take(&mut submission.items)).await {
-            Err(Error::Conflict) => return self.diagnose_conflict(&first, uncached).await.map(|()| false),
+            Err(Error::Conflict) => {
+                self.diagnose_conflict(&first, uncached).await?;
+                return Ok(false);
+            }
             result => result?,
         };
         submission.items = assigned.items;
@@ -155,6 +179,7 @@ impl Reconciler<'_> {
             self.requeue_after(RETRY_DELAY);
             return Ok(false);
         }
+
         preflight::synchronize_snapshots(ctx, key, &assigned.stored, &assigned.changed, uncached).await?;
         if let Some(deletion) = &uncached.unseen_deletion {
             self.report_stale_cache(deletion).await?;
@@ -163,6 +188,7 @@ impl Reconciler<'_> {
         {
             return Ok(true);
         }
+
         tracing::info!(queue = %key, "the final check did not confirm the planned deletions; requeueing");
         let unassign = |member| StatusUpdate::new(member, self.now).unassigned();
         let updates = assigned.stored.iter().map(unassign).collect();
@@ -171,6 +197,7 @@ impl Reconciler<'_> {
         Ok(false)
     }
 
+    /// Whether a new decision gives the same members and justifications.
     async fn is_still_deletable(
         &self,
         submission: &Submission,
@@ -185,14 +212,16 @@ impl Reconciler<'_> {
                 .collect(),
             job_name: submission.job_name.clone(),
         };
+
         preflight::read_repositories(self.ctx, &self.observed, uncached).await?;
         let (observed, plan) = self.replan(&batch.repository, &batch.members, uncached).await?;
         let Some(confirmed) = plan.confirm(&batch) else {
             return Ok(false);
         };
+
         // Select again, because the events that the cache has just received may have removed a kept snapshot that
         // justifies a prune.
-        let (current, _) = self.select(&observed, &plan, confirmed)?;
+        let current = self.select(&observed, &plan, confirmed)?.submission;
         Ok(current.justifications() == submission.justifications())
     }
 
@@ -207,6 +236,7 @@ impl Reconciler<'_> {
         if wait_until(2, || version() != outdated.metadata().resource_version).await {
             return Err(Error::Conflict);
         }
+
         preflight::read_snapshots(ctx, self.key, &[], uncached).await?;
         // A conflict is retried almost immediately, which would repeat the list of all Snapshots.
         self.requeue_after(BLOCKED_DELAY);
@@ -216,28 +246,32 @@ impl Reconciler<'_> {
         }
     }
 
-    /// Fills the Job up to its size limit. Also returns the updates that cancel unjustified prunes.
+    /// Fills the Job up to its size limit.
     fn select(
         &self,
         observed: &ObservedQueue,
         plan: &DeletionPlan,
         batch: Batch,
-    ) -> Result<(Submission, Vec<StatusUpdate>), Error> {
+    ) -> Result<Selection, Error> {
         let repository = observed.repositories.get(&batch.repository);
         let repository = repository.cloned().ok_or(UNKNOWN_REPOSITORY)?;
         let job_name = batch.job_name;
+
         let mut justifications = Justifications::default();
         let mut items = Vec::new();
         let mut cancelled = Vec::new();
         for uid in &batch.members {
             let verdict = plan.decision(uid).map(|decision| decision.verdict);
-            let (Some(member), Some(DeletionVerdict::Delete(reason))) = (observed.members.get(uid), verdict)
-            else {
+            let Some(DeletionVerdict::Delete(reason)) = verdict else {
+                continue;
+            };
+            let Some(member) = observed.members.get(uid) else {
                 continue;
             };
             let Some(mut spec) = member.job_spec() else {
                 continue;
             };
+
             let update = StatusUpdate::new(member, self.now);
             match justifications.admit(self.ctx, self.key, member, reason) {
                 Admission::Full => break,
@@ -245,18 +279,11 @@ impl Reconciler<'_> {
                 Admission::Cancelled(message) => cancelled.push(update.prune_cancelled(&message)),
                 Admission::Admitted(group) => {
                     spec.justified_by = group;
-                    let log = LogEntry {
-                        uid: uid.clone(),
-                        namespace: member.tenant().to_owned(),
-                        name: member.key().name,
-                        snapshot: spec.snapshot_id.clone(),
-                        source: spec.source.clone(),
-                        start_time: spec.start_time,
-                    };
-                    let was_held = observed
+                    let log = log_entry(member, &spec);
+                    let held = observed
                         .snapshot_facts(uid)
-                        .is_some_and(|facts| facts.held != HeldCondition::NotHeld);
-                    let assignment = update.assigned(&repository.key, &job_name, reason, was_held);
+                        .map_or(HeldCondition::NotHeld, |facts| facts.held);
+                    let assignment = update.assigned(&repository.key, &job_name, reason, held);
                     items.push(Item {
                         spec,
                         log,
@@ -265,16 +292,17 @@ impl Reconciler<'_> {
                 }
             }
         }
-        let kept = justifications.groups;
-        Ok((
-            Submission {
-                repository,
-                job_name,
-                items,
-                kept,
-            },
+
+        let submission = Submission {
+            repository,
+            job_name,
+            items,
+            kept: justifications.groups,
+        };
+        Ok(Selection {
+            submission,
             cancelled,
-        ))
+        })
     }
 
     /// Checks the Job's Secrets and volumes and suspends backups. Returns whether the Job may be created.
@@ -289,13 +317,16 @@ impl Reconciler<'_> {
             }
             Err(StartError::Failed(error)) => return Err(error),
         }
-        if let (Some(backups), Some(writers)) = (Backups::of(self.ctx, self.key), &uncached.writers)
+
+        if let Some(backups) = Backups::of(self.ctx, self.key)
+            && let Some(writers) = &uncached.writers
             && !backups.suspend(writers, self.now).await?
         {
-            self.set_waiting(true).await?;
+            self.start_waiting().await?;
             self.requeue_after(BLOCKED_DELAY);
             return Ok(false);
         }
+
         Ok(true)
     }
 
@@ -307,6 +338,7 @@ impl Reconciler<'_> {
             repository.job_namespace(&ctx.settings.namespace),
             &submission.job_name,
         );
+
         let lease = self
             .lease
             .as_mut()
@@ -315,6 +347,7 @@ impl Reconciler<'_> {
         if !Box::pin(self.assign_and_confirm(&mut submission, &mut uncached)).await? {
             return Ok(());
         }
+
         let entries: Vec<_> = submission.items.iter().map(|item| item.log.clone()).collect();
         match batch_log::append(ctx, &repository, &job, entries, self.now).await {
             Err(error) if error.is_permanent() => {
@@ -325,9 +358,13 @@ impl Reconciler<'_> {
             }
             result => result?,
         }
+
         match jobs::start(ctx, mover(ctx, submission, uncached.others)).await {
             Ok(uid) => {
-                wait_until(2, || ctx.cache.job(&job).is_some_and(|j| j.uid() == uid)).await;
+                wait_until(2, || {
+                    ctx.cache.job(&job).is_some_and(|cached| cached.uid() == uid)
+                })
+                .await;
                 self.requeue_after(POLL_DELAY);
             }
             // The next plan handles the terminating namespace.
@@ -340,6 +377,7 @@ impl Reconciler<'_> {
             }
             Err(StartError::Failed(error)) => return Err(error),
         }
+
         Ok(())
     }
 
@@ -348,17 +386,20 @@ impl Reconciler<'_> {
         for view in self.repositories() {
             let pod = lock::unfinished_pod(self.ctx, &view, Operation::Delete, names::DELETE_REPO_LABEL);
             let Some(pod) = pod.await? else { continue };
+
             let message = format!(
                 "Cannot start a delete Job: pod {} of an earlier delete Job has not terminated. If its node is \
                  lost, force-delete the pod.",
                 ObjectKey::new(view.job_namespace(&self.ctx.settings.namespace), pod.name_any())
             );
+
             let since = pod
                 .metadata
                 .deletion_timestamp
                 .clone()
-                .or(pod.creation_timestamp());
-            self.wait_for(vec![view], since.map(|t| t.0), Reason::RepositoryBusy, &message)
+                .or(pod.creation_timestamp())
+                .map(|time| time.0);
+            self.wait_for(vec![view], since, Reason::RepositoryBusy, &message)
                 .await?;
             return Ok(true);
         }
@@ -369,6 +410,7 @@ impl Reconciler<'_> {
         let Some(running) = kopiur_jobs::running(self.ctx, self.key, &self.observed, self.now).await? else {
             return Ok(false);
         };
+
         let timeout = running
             .until
             .map(|at| format!(", or at {at}"))
@@ -378,7 +420,8 @@ impl Reconciler<'_> {
              repository. Deletions resume when it finishes{timeout}. If it is stuck, delete it.",
             running.job.key()
         );
-        let since = running.job.creation_timestamp().map(|t| t.0);
+
+        let since = running.job.creation_timestamp().map(|time| time.0);
         self.wait_for(self.repositories(), since, Reason::RepositoryBusy, &message)
             .await?;
         Ok(true)
@@ -391,6 +434,7 @@ impl Reconciler<'_> {
              Snapshot and restart the operator.",
             deletion.snapshot
         );
+
         self.wait_for(
             self.repositories(),
             deletion.deleted_at,
@@ -410,12 +454,24 @@ impl Reconciler<'_> {
     ) -> Result<(), Error> {
         tracing::info!(queue = %self.key, %reason, "{message}");
         self.requeue_after(BLOCKED_DELAY);
+
         if since.is_some_and(|at| self.now.duration_since(at) > GRACE_PERIOD) {
             for view in repositories {
                 self.report_blocked(&view, reason, message).await?;
             }
         }
         Ok(())
+    }
+}
+
+fn log_entry(member: &Member, spec: &BatchMember) -> LogEntry {
+    LogEntry {
+        uid: spec.uid.clone(),
+        namespace: member.tenant().to_owned(),
+        name: member.key().name,
+        snapshot: spec.snapshot_id.clone(),
+        source: spec.source.clone(),
+        start_time: spec.start_time,
     }
 }
 
@@ -436,16 +492,18 @@ async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Assigned, Error> {
         let written = item.assignment.write_assignment(ctx).await;
         (item, written)
     };
+
     let mut assigned = Assigned::default();
     let mut rejected = false;
-    for (item, written) in run_all(items.into_iter().map(write).collect()).await {
-        let (written, stored) = written?;
+    for (item, result) in run_all(items.into_iter().map(write).collect()).await {
+        let Assignment { written, stored } = result?;
         if let Some(stored) = stored {
             if stored.metadata().resource_version != item.assignment.member.metadata().resource_version {
                 assigned.changed.push(stored.clone());
             }
             assigned.stored.push(stored);
         }
+
         match written {
             Written::Yes => assigned.items.push(item),
             Written::Conflict => {
@@ -455,14 +513,16 @@ async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Assigned, Error> {
             Written::Rejected => rejected = true,
         }
     }
+
     if assigned.items.is_empty() && !rejected {
         return Err(Error::Conflict);
     }
+
     assigned.items.sort_by(|a, b| a.spec.uid.cmp(&b.spec.uid));
     Ok(assigned)
 }
 
-/// `others` are similar snapshots that the Job must not delete.
+/// Describes the delete Job. `others` are similar snapshots that it must not delete.
 fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
     let repository = &submission.repository;
     let items = submission.items;
@@ -473,10 +533,12 @@ fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
         kept,
         others,
     };
+
     let owner = Owner::repository(ctx, repository);
     let mut mover = Mover::new(ctx, repository, owner, submission.job_name, operation);
     mover.active_deadline_seconds =
         Some(slowness(repository).saturating_add(BASE_DEADLINE_SECONDS + items.len() as i64));
+
     let label = repository_label(&repository.key);
     mover.labels.insert(names::DELETE_REPO_LABEL.to_owned(), label);
     let mut annotate = |name: &str, value: &str| mover.annotations.insert(name.to_owned(), value.to_owned());
@@ -486,5 +548,6 @@ fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
         names::DELETE_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
+
     mover
 }

@@ -3,14 +3,14 @@
 //! In both directions, the new object is created and seen in the cache before the old one is removed. A crash therefore
 //! leaves both, never neither, and an entry does not expire while a Snapshot records its data.
 
-use super::undelete::{caused_prunes, undeleted};
+use super::undelete::{Placement, caused_prunes, undeleted};
 use super::{Action, Findings, ReviewInputs};
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::views::SnapshotView;
 use crate::cache::{CachedNamespace, retention};
 use crate::context::{Context, Error};
 use crate::deletion::member_status::{StatusUpdate, Written};
-use crate::deletion::queue::Uncached;
+use crate::deletion::queue::{ObservedQueue, Uncached};
 use crate::deletion::{
     BLOCKED_DELAY, CACHE_DELAY, RETRY_DELAY, Reconciler, facts, finalizers, preflight, settings,
 };
@@ -39,6 +39,7 @@ use std::sync::Arc;
 const MOVES_PER_RECONCILE: usize = 500;
 /// An older entry that an interrupted move left behind is replaced, so that the window starts with the move.
 const MAX_ENTRY_AGE: SignedDuration = SignedDuration::from_mins(5);
+/// How long to wait for the cache to show a new object.
 const CACHE_SECONDS: u32 = 3;
 const PINNED: &str = "The backup was not deleted because it is pinned. Remove the pin, after undeleting the backup \
     if it is in the recycle bin, and request the deletion again.";
@@ -46,6 +47,12 @@ const DISPLACED: &str = "The backup was pinned, because an undeleted backup woul
     it, set spec.pin to false.";
 const MANAGED: &str = "The backup was not deleted because it belongs to a SnapshotPolicy. Delete the Snapshot, and then \
     request the deletion on its DeletedSnapshot.";
+
+/// A Snapshot, and the entry that will replace it.
+struct Move<'a> {
+    view: &'a Arc<SnapshotView>,
+    entry: DeletedSnapshot,
+}
 
 /// Whether the decision moves the Snapshot to the bin now.
 pub(crate) fn enters_bin(decision: &Decision) -> bool {
@@ -57,6 +64,7 @@ pub(crate) fn review(ctx: &Context, key: &QueueKey, jobs: &[BatchJob], now: Time
     let QueueKey::Physical(unique_id) = key else {
         return Findings::default();
     };
+
     let mut review = ctx.bin_reviews.lock().remove(unique_id).unwrap_or_default();
     let inputs = ReviewInputs {
         unique_id,
@@ -66,6 +74,7 @@ pub(crate) fn review(ctx: &Context, key: &QueueKey, jobs: &[BatchJob], now: Time
         now,
     };
     let findings = review.run(&ctx.cache, &inputs);
+
     if findings.totals.entries > 0 {
         ctx.bin_reviews.lock().insert(unique_id.clone(), review);
     }
@@ -75,39 +84,35 @@ pub(crate) fn review(ctx: &Context, key: &QueueKey, jobs: &[BatchJob], now: Time
 impl Reconciler<'_> {
     /// Creates the entries that the plan asks for, and removes the finalizers of their Snapshots.
     pub(crate) async fn move_to_bin(&mut self, plan: &DeletionPlan) -> Result<(), Error> {
-        let planned = || plan.decisions.iter().filter(|d| enters_bin(d));
-        let Some(repository) = planned().find_map(|d| d.repository.clone()) else {
+        let planned: Vec<_> = plan
+            .decisions
+            .iter()
+            .filter(|decision| enters_bin(decision))
+            .collect();
+        let Some(repository) = planned.iter().find_map(|decision| decision.repository.clone()) else {
             return Ok(());
         };
+
         // An entry leads to a deletion, so it needs the same uncached reads as a delete Job.
-        let uids: Vec<_> = planned()
+        let uids: Vec<_> = planned
+            .iter()
             .take(MOVES_PER_RECONCILE)
-            .map(|d| d.uid.clone())
+            .map(|decision| decision.uid.clone())
             .collect();
         let ctx = self.ctx;
         let mut uncached = Uncached::default();
         preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
         let (observed, confirmed) = self.replan(&repository, &uids, &mut uncached).await?;
+
         let window = settings(ctx).recovery_window(&observed.queue.repositories);
         let members: HashSet<&String> = uids.iter().collect();
-        let entry = |decision: &Decision| {
-            let view = observed
-                .snapshot(&decision.uid)
-                .filter(|view| !is_being_pinned(ctx, view))?;
-            let repository = observed.repositories.get(decision.repository.as_ref()?)?;
-            let cause = if decision.rule == Rule::PruneAnnotation {
-                super::prune_cause(view)
-            } else {
-                Cause::External
-            };
-            Some((view, super::entry(view, repository, cause, window, self.now)?))
-        };
-        let confirmed = confirmed
+        let moves: Vec<_> = confirmed
             .decisions
             .iter()
-            .filter(|d| enters_bin(d) && members.contains(&d.uid));
-        let moves: Vec<_> = confirmed.filter_map(entry).collect();
-        if moves.len() < planned().count() {
+            .filter(|decision| enters_bin(decision) && members.contains(&decision.uid))
+            .filter_map(|decision| self.plan_move(&observed, decision, window))
+            .collect();
+        if moves.len() < planned.len() {
             self.requeue_after(if moves.is_empty() {
                 BLOCKED_DELAY
             } else {
@@ -115,12 +120,49 @@ impl Reconciler<'_> {
             });
         }
 
-        let mut created = Vec::new();
-        let mut blocked = Vec::new();
+        let created = self.create_entries(&moves).await?;
+        self.finish_moves(&created).await?;
+
+        let moved: Vec<_> = created
+            .iter()
+            .filter_map(|view| observed.members.get(view.uid()))
+            .collect();
+        finalizers::wait_until_removed(ctx, &moved).await;
+        Ok(())
+    }
+
+    /// Returns `None` if the Snapshot cannot enter the bin yet.
+    fn plan_move<'a>(
+        &self,
+        observed: &'a ObservedQueue,
+        decision: &Decision,
+        window: SignedDuration,
+    ) -> Option<Move<'a>> {
+        let view = observed.snapshot(&decision.uid)?;
+        if is_being_pinned(self.ctx, view) {
+            return None;
+        }
+
+        let repository = observed.repositories.get(decision.repository.as_ref()?)?;
+        let cause = if decision.rule == Rule::PruneAnnotation {
+            super::prune_cause(view)
+        } else {
+            Cause::External
+        };
+        let entry = super::entry(view, repository, cause, window, self.now)?;
+        Some(Move { view, entry })
+    }
+
+    /// Returns the Snapshots that now have an entry, and reports a rejection on the others.
+    async fn create_entries<'a>(&mut self, moves: &[Move<'a>]) -> Result<Vec<&'a Arc<SnapshotView>>, Error> {
+        let ctx = self.ctx;
         let mut stores = Vec::new();
-        for (view, entry) in &moves {
+        for Move { view, entry } in moves {
             stores.push(async move { (*view, store_entry(ctx, view, entry).await) });
         }
+
+        let mut created = Vec::new();
+        let mut blocked = Vec::new();
         for (view, result) in run_all(stores).await {
             match result {
                 Ok(()) => created.push(view),
@@ -139,7 +181,14 @@ impl Reconciler<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         self.write_statuses(blocked).await?;
+        Ok(created)
+    }
+
+    /// Removes the finalizers of the Snapshots whose entry has reached the cache.
+    async fn finish_moves(&mut self, created: &[&Arc<SnapshotView>]) -> Result<(), Error> {
+        let ctx = self.ctx;
 
         // A scan reads the cache, and would discover a snapshot for which it finds neither object.
         let cached = |view: &SnapshotView| entry_of(&ctx.cache, &ctx.settings.namespace, view);
@@ -147,13 +196,15 @@ impl Reconciler<'_> {
             created.iter().all(|view| cached(view).is_some())
         })
         .await;
+
         let mut removals = Vec::new();
-        for view in &created {
+        for view in created {
             match cached(view) {
                 Some(entry) => removals.push(finish_move(ctx, view, entry)),
                 None => self.requeue_after(BLOCKED_DELAY),
             }
         }
+
         let results = run_all(removals).await;
         for result in results {
             match result? {
@@ -162,11 +213,7 @@ impl Reconciler<'_> {
                 Written::Rejected => self.requeue_after(RETRY_DELAY),
             }
         }
-        let moved: Vec<_> = created
-            .iter()
-            .filter_map(|view| observed.members.get(view.uid()))
-            .collect();
-        finalizers::wait_until_removed(ctx, &moved).await;
+
         Ok(())
     }
 
@@ -174,14 +221,10 @@ impl Reconciler<'_> {
     pub(crate) async fn update_entries(&mut self) -> Result<(), Error> {
         let ctx = self.ctx;
         let mut actions = std::mem::take(&mut self.bin.actions);
-        let mut by_policy: BTreeMap<ObjectKey, Vec<Arc<DeletedSnapshot>>> = BTreeMap::new();
-        for (entry, _) in actions.iter().filter(|(_, action)| *action == Action::Undelete) {
-            let key = policy_key(entry).into_iter();
-            key.for_each(|key| by_policy.entry(key).or_default().push(Arc::clone(entry)));
-        }
+
         let mut policies = BTreeSet::new();
         let mut pruned = BTreeSet::new();
-        for (key, entries) in by_policy {
+        for (key, entries) in undeletes_by_policy(&actions) {
             // Read the policy uncached. A user often reverts a retention edit and undeletes right afterwards, and the
             // old rules would pin snapshots that the new ones keep.
             let policy = read::find(&ctx.api::<SnapshotPolicy>(&key.namespace), &key.name).await?;
@@ -194,12 +237,16 @@ impl Reconciler<'_> {
                 policies.insert(key);
             }
         }
+
         let mut writes = Vec::new();
         for (entry, action) in &actions {
-            let has_policy = policy_key(entry).is_some_and(|key| policies.contains(&key));
-            let pin = pruned.contains(&entry.spec.snapshot.uid);
-            writes.push(async move { (entry, act(ctx, entry, action, has_policy, pin).await) });
+            let placement = Placement {
+                has_policy: policy_key(entry).is_some_and(|key| policies.contains(&key)),
+                pruned_again: pruned.contains(&entry.spec.snapshot.uid),
+            };
+            writes.push(async move { (entry, act(ctx, entry, action, placement).await) });
         }
+
         for (entry, result) in run_all(writes).await {
             match result {
                 Ok(()) => {}
@@ -216,8 +263,25 @@ impl Reconciler<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         Ok(())
     }
+}
+
+/// The entries to undelete that name a SnapshotPolicy.
+fn undeletes_by_policy(
+    actions: &[(Arc<DeletedSnapshot>, Action)],
+) -> BTreeMap<ObjectKey, Vec<Arc<DeletedSnapshot>>> {
+    let mut by_policy: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (entry, action) in actions {
+        if *action == Action::Undelete
+            && let Some(key) = policy_key(entry)
+        {
+            by_policy.entry(key).or_default().push(Arc::clone(entry));
+        }
+    }
+
+    by_policy
 }
 
 /// Whether a pin Job may be changing the snapshot's ID, which an entry could not follow.
@@ -235,6 +299,7 @@ async fn pin_displaced(ctx: &Context, policy: &ObjectKey, pruned: &BTreeSet<Stri
         if !pruned.contains(view.uid()) || retention::is_recent_safety_backup(&view, ctx.clock.now()) {
             continue;
         }
+
         let result = ctx
             .writer
             .update(&*view, json!({ "spec": { "pin": true } }))
@@ -242,6 +307,7 @@ async fn pin_displaced(ctx: &Context, policy: &ObjectKey, pruned: &BTreeSet<Stri
         if Written::classify(&view.key(), result)? != Written::Yes {
             return Ok(false);
         }
+
         ctx.events
             .publish(
                 &view,
@@ -252,6 +318,7 @@ async fn pin_displaced(ctx: &Context, policy: &ObjectKey, pruned: &BTreeSet<Stri
             )
             .await;
     }
+
     Ok(true)
 }
 
@@ -266,9 +333,11 @@ async fn store_entry(ctx: &Context, view: &SnapshotView, entry: &DeletedSnapshot
         {
             return Ok(());
         }
+
         delete_entry(ctx, &existing).await?;
         return Err(Error::Conflict);
     }
+
     let namespace = &entry.spec.snapshot.namespace;
     if ctx.cache.namespace(namespace) == CachedNamespace::Live {
         match create_in(ctx, namespace, entry).await {
@@ -278,9 +347,11 @@ async fn store_entry(ctx: &Context, view: &SnapshotView, entry: &DeletedSnapshot
             result => return result,
         }
     }
+
     create_in(ctx, &ctx.settings.namespace, entry).await
 }
 
+/// Creates a copy of the entry, without its status, unless one exists in that namespace.
 async fn create_in(ctx: &Context, namespace: &str, entry: &DeletedSnapshot) -> Result<(), Error> {
     let entry = DeletedSnapshot {
         metadata: ObjectMeta {
@@ -292,6 +363,7 @@ async fn create_in(ctx: &Context, namespace: &str, entry: &DeletedSnapshot) -> R
         spec: entry.spec.clone(),
         status: None,
     };
+
     match ctx.writer.create(&ctx.api(namespace), &entry).await {
         Ok(_) | Err(WriteError::Conflict) => Ok(()),
         Err(error) => Err(error.into()),
@@ -308,10 +380,11 @@ async fn finish_move(
     let others: Vec<_> = view
         .finalizers()
         .iter()
-        .filter(|f| *f != names::FINALIZER)
+        .filter(|finalizer| *finalizer != names::FINALIZER)
         .collect();
     let patch = json!({ "metadata": { "finalizers": others } });
     let written = Written::classify(&view.key(), ctx.writer.update(view, patch).await)?;
+
     if written == Written::Yes && !entry.is_undelete_requested() {
         ctx.metrics
             .deletion(&view.key().namespace, DeletionOutcome::Binned);
@@ -330,9 +403,11 @@ async fn finish_move(
                 .await;
         }
     }
+
     Ok(written)
 }
 
+/// Deletes the DeletedSnapshot object, which does not affect its data.
 pub(crate) async fn delete_entry(ctx: &Context, entry: &DeletedSnapshot) -> Result<(), Error> {
     let key = ObjectKey::of(entry);
     let uid = entry.uid().unwrap_or_default();
@@ -345,12 +420,11 @@ async fn act(
     ctx: &Context,
     entry: &DeletedSnapshot,
     action: &Action,
-    has_policy: bool,
-    pin: bool,
+    placement: Placement,
 ) -> Result<(), Error> {
     match action {
         Action::Remove => delete_entry(ctx, entry).await?,
-        Action::Undelete => undelete(ctx, entry, has_policy, pin).await?,
+        Action::Undelete => undelete(ctx, entry, placement).await?,
         // The namespace controller deletes the original.
         Action::Move => create_in(ctx, &ctx.settings.namespace, entry).await?,
         Action::RefuseDeleteNow => {
@@ -369,36 +443,42 @@ async fn act(
             }
         }
     }
+
     Ok(())
 }
 
-async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin: bool) -> Result<(), Error> {
+/// Creates the entry's Snapshot, or completes one that an interrupted attempt left, and then deletes the entry.
+async fn undelete(ctx: &Context, entry: &DeletedSnapshot, placement: Placement) -> Result<(), Error> {
     // The cache may still show an entry whose data a Job has deleted.
     let key = ObjectKey::of(entry);
     let latest = read::find(&ctx.api::<DeletedSnapshot>(&key.namespace), &key.name).await?;
     if latest.is_none_or(|latest| latest.metadata.resource_version != entry.metadata.resource_version) {
         return Err(Error::Conflict);
     }
+
     let snapshot = &entry.spec.snapshot;
-    let mut undeleted = undeleted(entry, has_policy, pin, ctx.clock.now());
+    let mut undeleted = undeleted(entry, placement, ctx.clock.now());
     let api = ctx.api::<Snapshot>(&snapshot.namespace);
+
     let mut started = None;
-    let mut free = None;
+    let mut free_name = None;
     // An interrupted attempt may have used either name.
     for name in [&snapshot.name, &key.name] {
         match read::find(&api, name).await? {
-            None => free = free.or(Some(name)),
+            None => free_name = free_name.or(Some(name)),
             Some(found) if is_undeleted_from(&found, entry) => started = Some(found),
             Some(_) => {}
         }
     }
+
     let object = match started {
         Some(object) => object,
         None => {
-            undeleted.object.metadata.name = Some(free.ok_or(Error::Conflict)?.clone());
+            undeleted.object.metadata.name = Some(free_name.ok_or(Error::Conflict)?.clone());
             ctx.writer.create(&api, &undeleted.object).await?
         }
     };
+
     if object.status.as_ref().is_none_or(|status| status.phase.is_none()) {
         undeleted.status["observedGeneration"] = json!(object.metadata.generation);
         ctx.writer.update_status(&object, undeleted.status).await?;
@@ -412,6 +492,7 @@ async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin:
             )
             .await;
     }
+
     let object_key = ObjectKey::of(&object);
     let is_cached = || {
         ctx.cache
@@ -421,6 +502,7 @@ async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin:
     if !wait_until(CACHE_SECONDS, is_cached).await {
         return Err(Error::Conflict);
     }
+
     delete_entry(ctx, entry).await
 }
 
@@ -428,11 +510,14 @@ async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin:
 fn is_undeleted_from(object: &Snapshot, entry: &DeletedSnapshot) -> bool {
     let snapshot = &entry.spec.snapshot;
     let status = object.status.clone().unwrap_or_default();
+    let has_no_other_data = match status.snapshot {
+        Some(recorded) => recorded.kopia_snapshot_id == snapshot.id,
+        None => status.phase.is_none(),
+    };
+
     object.annotations().get(names::UNDELETED_FROM) == Some(&snapshot.uid)
         && object.metadata.deletion_timestamp.is_none()
-        && status.snapshot.map_or(status.phase.is_none(), |recorded| {
-            recorded.kopia_snapshot_id == snapshot.id
-        })
+        && has_no_other_data
 }
 
 /// Removes the `delete-now` annotation, which would otherwise take effect after a change that needs no approver.
@@ -457,23 +542,35 @@ pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Erro
             .await;
         return Ok(Next::After(CACHE_DELAY));
     }
+
     let repository = view
         .recorded_repository()
         .and_then(|key| ctx.cache.repository(&key));
     let entry = repository
         .filter(|repository| facts::other_unique_id(view, &ctx.cache.queue_of(&repository.key)).is_none())
-        .and_then(|r| super::entry(view, &r, Cause::External, SignedDuration::ZERO, ctx.clock.now()));
+        .and_then(|repository| {
+            super::entry(
+                view,
+                &repository,
+                Cause::External,
+                SignedDuration::ZERO,
+                ctx.clock.now(),
+            )
+        });
     let Some(mut entry) = entry else {
         return Ok(Next::After(RETRY_DELAY));
     };
+
     entry
         .annotations_mut()
         .insert(names::DELETE_NOW.to_owned(), "true".to_owned());
     store_entry(ctx, view, &entry).await?;
+
     let is_cached = || entry_of(&ctx.cache, &ctx.settings.namespace, view).is_some();
     if !wait_until(CACHE_SECONDS, is_cached).await {
         return Ok(Next::After(BLOCKED_DELAY));
     }
+
     ctx.cache.expect_removal(view);
     ctx.writer.delete_unchanged(view).await?;
     Ok(Next::AwaitChange)

@@ -9,7 +9,7 @@ mod status;
 mod undelete;
 
 pub(crate) use apply::{delete_entry, delete_now, enters_bin, review};
-pub use review::{Action, Expired, Findings, Review, ReviewInputs, Totals};
+pub use review::{Action, Expired, Findings, HeldEntries, Review, ReviewInputs, SourceAtRisk, Totals};
 
 use crate::cache::keys;
 use crate::cache::views::{RepositoryView, SnapshotView};
@@ -34,9 +34,12 @@ fn prune_cause(view: &SnapshotView) -> Cause {
     if PrunedBy::parse(view.annotation(names::PRUNED_BY)) == PrunedBy::FailedHistory {
         return Cause::Routine;
     }
-    let annotated = |cause: &Cause| view.annotation(names::PRUNE_CAUSE) == Some(cause.as_str());
-    let known = [Cause::Routine, Cause::Adoption].into_iter().find(annotated);
-    known.unwrap_or(Cause::RetentionChange)
+
+    let annotation = view.annotation(names::PRUNE_CAUSE);
+    [Cause::Routine, Cause::Adoption]
+        .into_iter()
+        .find(|cause| annotation == Some(cause.as_str()))
+        .unwrap_or(Cause::RetentionChange)
 }
 
 /// Builds the entry for a Snapshot that enters the bin of `repository` at `now`. `None` if the Snapshot records no
@@ -51,15 +54,16 @@ fn entry(
     let key = view.key();
     let status = view.status.as_ref()?;
     let recorded = status.snapshot.as_ref()?;
+
     let deleted_at = Timestamp::from_second(now.as_second()).ok()?;
     let mut expires_at = expiry(class(cause), deleted_at, window);
     // A routine prune soon after an undelete must not expire before the undeleted entry would have.
-    if let (Some(_), Some(created)) = (
-        view.annotation(names::UNDELETED_FROM),
-        &view.metadata.creation_timestamp,
-    ) {
+    if view.annotation(names::UNDELETED_FROM).is_some()
+        && let Some(created) = &view.metadata.creation_timestamp
+    {
         expires_at = expires_at.max(expiry(Class::Unusual, created.0.min(deleted_at), window));
     }
+
     let snapshot = BinnedSnapshot {
         name: key.name,
         namespace: key.namespace.clone(),
@@ -86,6 +90,7 @@ fn entry(
         restarted_pod: view.restarted_pod().map(str::to_owned),
         undelete: view.annotation(names::UNDELETE).is_some(),
     };
+
     Some(DeletedSnapshot {
         metadata: ObjectMeta {
             name: Some(entry_name(view)),

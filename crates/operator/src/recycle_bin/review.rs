@@ -24,7 +24,7 @@ use holdfast_core::deletion::{
     AcknowledgementChange, OnNamespaceDelete, RecordedAcknowledgement, Settings, ack, breaker,
 };
 use holdfast_core::purge::batch;
-use holdfast_core::recycle_bin::{self, Backup, Clock, Loss, Rules};
+use holdfast_core::recycle_bin::{self, Backup, Clock, Loss, Rules, Threshold};
 use holdfast_core::retention::justify;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -71,7 +71,15 @@ pub struct Expired {
     pub kept: Vec<String>,
 }
 
-/// Figures about a whole bin.
+/// The entries of one repository object that cannot expire without approval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HeldEntries {
+    pub count: usize,
+    /// The start of the latest hold.
+    pub since: Timestamp,
+}
+
+/// Totals of a source or of a whole bin.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
     pub entries: usize,
@@ -79,8 +87,7 @@ pub struct Totals {
     pub bytes: i64,
     /// The sum that is compared with the threshold.
     pub unusual_days: usize,
-    /// For each repository object, the number of held entries and the start of the latest hold.
-    pub held: BTreeMap<RepositoryKey, (usize, Timestamp)>,
+    pub held: BTreeMap<RepositoryKey, HeldEntries>,
     /// The earliest expiry among the entries that are neither held nor expired.
     pub next_expiry: Option<Timestamp>,
     /// When the next failed deletion may be retried.
@@ -92,21 +99,33 @@ impl Totals {
         self.entries += other.entries;
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.unusual_days += other.unusual_days;
-        for (repository, (count, since)) in &other.held {
-            self.add_held(repository, *count, *since);
+        for (repository, held) in &other.held {
+            self.add_held(repository, held.count, held.since);
         }
         self.next_expiry = earliest(self.next_expiry, other.next_expiry);
         self.next_attempt = earliest(self.next_attempt, other.next_attempt);
     }
 
     fn add_held(&mut self, repository: &RepositoryKey, count: usize, since: Timestamp) {
-        let held = self.held.entry(repository.clone()).or_insert((0, since));
-        *held = (held.0 + count, held.1.max(since));
+        let held = self
+            .held
+            .entry(repository.clone())
+            .or_insert(HeldEntries { count: 0, since });
+        held.count += count;
+        held.since = held.since.max(since);
     }
 }
 
 fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
     a.into_iter().chain(b).min()
+}
+
+/// A source that would lose more than half of its days.
+#[derive(Debug)]
+pub struct SourceAtRisk {
+    /// `PVC namespace/name` or, if no entry records the PVC, `namespace: user@host:path`.
+    pub name: String,
+    pub loss: Loss,
 }
 
 /// The result of a review.
@@ -116,17 +135,28 @@ pub struct Findings {
     pub actions: Vec<(Arc<DeletedSnapshot>, Action)>,
     /// The entries whose data may be deleted, and those in a delete Job that may have started.
     pub expired: Vec<Expired>,
-    /// Figures about the whole bin.
+    /// Totals of the whole bin.
     pub totals: Totals,
-    /// The sources that would lose more than half of their days, as `PVC namespace/name` or, if no entry records the
-    /// PVC, as `namespace: user@host:path`.
-    pub at_risk: Vec<(String, Loss)>,
+    pub at_risk: Vec<SourceAtRisk>,
     /// The repository objects through which delete Jobs may run.
     pub usable: Vec<RepositoryKey>,
     /// An entry waits for something that causes no event for this bin, such as its namespace.
     pub waiting: bool,
     /// Number of sources whose entries were read.
     pub sources_read: usize,
+}
+
+impl Findings {
+    fn has_room(&self) -> bool {
+        self.actions.len() < LIMIT && self.expired.len() < LIMIT
+    }
+
+    /// Adds an action, unless this reconcile has enough of them.
+    fn add_action(&mut self, entry: &Arc<DeletedSnapshot>, action: Action) {
+        if self.actions.len() < LIMIT {
+            self.actions.push((Arc::clone(entry), action));
+        }
+    }
 }
 
 /// The stored progress of expiry for a repository object.
@@ -163,6 +193,7 @@ impl Shared {
     fn observe(cache: &Cache, inputs: &ReviewInputs<'_>) -> Self {
         let views = cache.repositories_of(&QueueKey::Physical(inputs.unique_id.to_owned()));
         let all: Vec<_> = views.iter().map(|view| facts::repository(view)).collect();
+
         let mut repositories = Vec::new();
         for (view, repository) in views.iter().zip(&all) {
             let read = ack::read(repository, None, inputs.now);
@@ -183,6 +214,7 @@ impl Shared {
                 deletes_with_namespace: repository.on_namespace_delete == OnNamespaceDelete::Delete,
             });
         }
+
         let rules = Rules {
             threshold: breaker::strictest_threshold(&all, inputs.settings),
             window: inputs.settings.recovery_window(&all),
@@ -191,8 +223,10 @@ impl Shared {
     }
 }
 
+/// What the last review of one source found.
 #[derive(Debug, Default)]
 struct Summary {
+    /// The cache's version of the source.
     version: u64,
     totals: Totals,
     loss: Loss,
@@ -204,11 +238,21 @@ struct Summary {
     assigned: bool,
 }
 
+impl Summary {
+    /// Whether the source need not be read again. Its remaining work waits while the `findings` are full.
+    fn is_current(&self, version: u64, findings: &Findings, now: Timestamp) -> bool {
+        let has_work = self.busy || self.totals.next_attempt.is_some_and(|at| at <= now);
+        let can_progress = has_work && findings.has_room();
+
+        self.version == version && !self.assigned && !can_progress
+    }
+}
+
 /// What earlier reviews of one repository's bin found.
 #[derive(Debug, Default)]
 pub struct Review {
     shared: Option<Shared>,
-    tripped: bool,
+    threshold: Threshold,
     sources: BTreeMap<Arc<SourceKey>, Summary>,
 }
 
@@ -219,12 +263,15 @@ impl Review {
         if self.shared.as_ref() != Some(&shared) {
             self.sources.clear();
         }
+
         let mut findings = self.pass(cache, inputs, &shared);
-        if shared.rules.is_reached_by(findings.totals.unusual_days) != self.tripped {
-            self.tripped = !self.tripped;
+        let threshold = shared.rules.compare(findings.totals.unusual_days);
+        if threshold != self.threshold {
+            self.threshold = threshold;
             self.sources.clear();
             findings = self.pass(cache, inputs, &shared);
         }
+
         let usable = shared.repositories.iter().filter(|repository| repository.usable);
         findings.usable = usable.map(|repository| repository.key.clone()).collect();
         self.shared = Some(shared);
@@ -234,21 +281,21 @@ impl Review {
     fn pass(&mut self, cache: &Cache, inputs: &ReviewInputs<'_>, shared: &Shared) -> Findings {
         let mut findings = Findings::default();
         let mut before = std::mem::take(&mut self.sources);
+
         let sources = cache.bin_sources(inputs.unique_id);
         for (key, version) in sources {
-            let has_room = findings.actions.len() < LIMIT && findings.expired.len() < LIMIT;
-            let is_current = |known: &Summary| {
-                let retry = known.totals.next_attempt.is_some_and(|at| at <= inputs.now);
-                known.version == version && !known.assigned && !((known.busy || retry) && has_room)
-            };
-            let summary = before.remove(&key).filter(is_current).unwrap_or_else(|| {
+            let current = before
+                .remove(&key)
+                .filter(|known| known.is_current(version, &findings, inputs.now));
+            let summary = current.unwrap_or_else(|| {
                 findings.sources_read += 1;
                 let source = SourceReview::observe(cache, inputs, shared, &key);
                 Summary {
                     version,
-                    ..source.decide(self.tripped, &mut findings)
+                    ..source.decide(self.threshold, &mut findings)
                 }
             });
+
             findings.totals.add(&summary.totals);
             if summary.loss.is_most() {
                 // Kopiur records `namespace/name`.
@@ -256,12 +303,38 @@ impl Review {
                     Some(pvc) => format!("PVC {}/{pvc}", key.namespace),
                     None => format!("{}: {}", key.namespace, key.source),
                 };
-                findings.at_risk.push((name, summary.loss));
+                findings.at_risk.push(SourceAtRisk {
+                    name,
+                    loss: summary.loss,
+                });
             }
             self.sources.insert(key, summary);
         }
+
         findings
     }
+}
+
+/// An entry that stays in the bin until it expires.
+struct Staying<'a> {
+    entry: Arc<DeletedSnapshot>,
+    /// The object through which the data would be deleted, if one exists.
+    repository: Option<&'a Repository>,
+}
+
+/// An entry that leaves the bin with its data.
+struct Leaving {
+    entry: Arc<DeletedSnapshot>,
+    /// `None` while the entry has to wait.
+    action: Option<Action>,
+}
+
+/// Whether an entry is the object that stands for its snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Primary,
+    /// A Snapshot or another entry stands for the same snapshot.
+    Duplicate,
 }
 
 /// The entries and the other snapshots of one source.
@@ -270,14 +343,15 @@ struct SourceReview<'a> {
     inputs: &'a ReviewInputs<'a>,
     shared: &'a Shared,
     key: &'a SourceKey,
-    /// The entries that may expire, each with the repository object for that, if one exists.
-    entries: Vec<(Arc<DeletedSnapshot>, Option<&'a Repository>)>,
-    /// The entries that leave the bin with their data, and how. `None` while that has to wait.
-    leaving: Vec<(Arc<DeletedSnapshot>, Option<Action>)>,
+    staying: Vec<Staying<'a>>,
+    leaving: Vec<Leaving>,
     /// The Snapshots with data that is not in the bin, newest first.
     kept: Vec<Arc<SnapshotView>>,
     /// The IDs that a terminating Snapshot still records.
     pending: HashSet<String>,
+    /// Snapshots that a scan is about to bring back make routine prunes look like a loss. That assessment keeps the
+    /// entries from expiring, but is neither stored nor reported.
+    is_provisional: bool,
 }
 
 impl<'a> SourceReview<'a> {
@@ -297,86 +371,108 @@ impl<'a> SourceReview<'a> {
         ]);
         let mut kept = cache.snapshots_with([term]);
         kept.retain(|view| cache.could_belong_to(view, &queue));
-        let ids = |wanted: fn(&SnapshotView) -> bool| -> HashSet<String> {
-            let views = kept.iter().filter(|view| wanted(view));
-            views
-                .filter_map(|view| Some(view.snapshot_id()?.to_owned()))
-                .collect()
-        };
-        let live = ids(|view| view.metadata.deletion_timestamp.is_none() && !view.is_discovered());
-        let pending = ids(SnapshotView::is_pending_deletion);
+
+        let live = ids_of(&kept, |view| {
+            view.metadata.deletion_timestamp.is_none() && !view.is_discovered()
+        });
+        let pending = ids_of(&kept, SnapshotView::is_pending_deletion);
+
         let mut review = Self {
             cache,
             inputs,
             shared,
             key,
-            entries: Vec::new(),
+            staying: Vec::new(),
             leaving: Vec::new(),
             kept: Vec::new(),
             pending,
+            is_provisional: false,
         };
+
         let mut entries = cache.bin_entries_of_source(inputs.unique_id, key);
         // Of several entries for one snapshot, the first stays.
         entries.sort_by_key(|entry| {
             let moved = ObjectKey::of(&**entry).namespace == inputs.operator_namespace;
             std::cmp::Reverse((entry.is_undelete_requested(), entry.spec.expires_at, moved))
         });
+
         let mut binned = HashSet::new();
         let mut used = HashSet::new();
         for entry in entries {
             let id = &entry.spec.snapshot.id;
-            let replaced = !binned.insert(id.clone()) || live.contains(id);
+            let is_first = binned.insert(id.clone());
+            let role = if is_first && !live.contains(id) {
+                Role::Primary
+            } else {
+                Role::Duplicate
+            };
             used.extend(keys::resolve(entry.repository(), &key.namespace));
-            review.sort(entry, replaced);
+            review.add(entry, role);
         }
+
         kept.retain(|view| {
-            // A snapshot that was discovered through another repository object may exist only in a replica.
-            let here =
-                !view.is_discovered() || view.recorded_repository().is_some_and(|key| used.contains(&key));
-            here && !view.is_vanished()
-                && !is_confirmed(view.status.as_ref().and_then(|s| s.deletion.as_ref()))
-                && view.snapshot_id().is_some_and(|id| !binned.contains(id))
+            has_data(view, &used) && view.snapshot_id().is_some_and(|id| !binned.contains(id))
         });
         kept.sort_by_key(|view| std::cmp::Reverse(backup(view).map(|backup| backup.ended_at)));
         review.kept = kept;
+        review.is_provisional = review.is_being_listed();
         review
     }
 
-    /// Adds an entry to `entries` or `leaving`. `replaced` means that another object stands for the same snapshot.
-    fn sort(&mut self, entry: Arc<DeletedSnapshot>, replaced: bool) {
-        let snapshot = &entry.spec.snapshot;
-        let namespace = &self.key.namespace;
-        let owner = Address::of_entry(&entry).and_then(|address| address.owner(self.cache));
-        let holds_data = |repository: &&Repository| {
-            repository.storage == snapshot.storage && !self.cache.excludes(&repository.key, namespace)
-        };
-        let repository = owner.and_then(|owner| {
-            self.shared
-                .repositories
-                .iter()
-                .find(|repository| repository.key == owner.key)
-        });
-        let state = self.cache.namespace(namespace);
-        let in_job = self.job_of(&entry).is_some();
-        let action = if self.job_of(&entry).is_some_and(|job| job.may_have_started()) {
-            return self.entries.push((entry, repository));
-        } else if replaced || is_confirmed(entry.status.as_ref().and_then(|s| s.deletion.as_ref())) {
+    /// Adds an entry to `staying` or `leaving`.
+    fn add(&mut self, entry: Arc<DeletedSnapshot>, role: Role) {
+        let repository = self.repository_of(&entry);
+        if self.started_job(&entry).is_some() {
+            self.staying.push(Staying { entry, repository });
+            return;
+        }
+
+        let state = self.cache.namespace(&self.key.namespace);
+        let is_deleted = is_confirmed(entry.status.as_ref().and_then(|status| status.deletion.as_ref()));
+        let action = if role == Role::Duplicate || is_deleted {
             Some(Action::Remove)
         } else if entry.is_undelete_requested() {
-            let ready = state == CachedNamespace::Live && !self.pending.contains(&snapshot.id);
+            let ready = state == CachedNamespace::Live && !self.pending.contains(&entry.spec.snapshot.id);
             ready.then_some(Action::Undelete)
-        } else if repository.is_some_and(|repository| !holds_data(&repository)) {
+        } else if repository.is_some_and(|repository| !self.may_delete_through(repository, &entry)) {
             Some(Action::Remove)
         } else if state == CachedNamespace::Terminating
-            && ObjectKey::of(&*entry).namespace != self.inputs.operator_namespace
-            && repository.is_some_and(|r| r.deletes_with_namespace && r.key.namespace().is_none())
+            && repository.is_some_and(|repository| self.must_outlive_namespace(repository, &entry))
         {
             Some(Action::Move)
         } else {
-            return self.entries.push((entry, repository));
+            self.staying.push(Staying { entry, repository });
+            return;
         };
+
         // Leaving the entry out of the queue cancels its Job, which must be gone before the data counts as safe.
-        self.leaving.push((entry, if in_job { None } else { action }));
+        let action = if self.job_of(&entry).is_some() {
+            None
+        } else {
+            action
+        };
+        self.leaving.push(Leaving { entry, action });
+    }
+
+    fn repository_of(&self, entry: &DeletedSnapshot) -> Option<&'a Repository> {
+        let owner = Address::of_entry(entry)?.owner(self.cache)?;
+        self.shared
+            .repositories
+            .iter()
+            .find(|repository| repository.key == owner.key)
+    }
+
+    /// Whether the repository object still points to the entry's storage, and still allows its namespace.
+    fn may_delete_through(&self, repository: &Repository, entry: &DeletedSnapshot) -> bool {
+        repository.storage == entry.spec.snapshot.storage
+            && !self.cache.excludes(&repository.key, &self.key.namespace)
+    }
+
+    /// Whether the entry would disappear with its namespace, although a ClusterRepository still has to delete the data.
+    fn must_outlive_namespace(&self, repository: &Repository, entry: &DeletedSnapshot) -> bool {
+        ObjectKey::of(entry).namespace != self.inputs.operator_namespace
+            && repository.deletes_with_namespace
+            && repository.key.namespace().is_none()
     }
 
     fn job_of(&self, entry: &DeletedSnapshot) -> Option<&BatchJob> {
@@ -384,87 +480,51 @@ impl<'a> SourceReview<'a> {
         self.inputs.jobs.iter().find(|job| job.members.contains(uid))
     }
 
-    fn decide(self, tripped: bool, findings: &mut Findings) -> Summary {
-        let mut assessed: Vec<_> = self.entries.iter().map(|(e, r)| to_core(e, *r)).collect();
+    fn started_job(&self, entry: &DeletedSnapshot) -> Option<&BatchJob> {
+        self.job_of(entry).filter(|job| job.may_have_started())
+    }
+
+    /// Adds the source's actions and expired entries to `findings`.
+    fn decide(self, threshold: Threshold, findings: &mut Findings) -> Summary {
+        let mut assessed: Vec<_> = self
+            .staying
+            .iter()
+            .map(|staying| to_core(&staying.entry, staying.repository))
+            .collect();
         let kept: Vec<_> = self.kept.iter().filter_map(|view| backup(view)).collect();
-        let loss = recycle_bin::assess(&mut assessed, &kept, self.shared.rules, tripped, || {
+        let loss = recycle_bin::assess(&mut assessed, &kept, self.shared.rules, threshold, || {
             self.is_backed_up()
         });
-        // Snapshots that a scan is about to bring back make routine prunes look like a loss. That assessment keeps the
-        // entries from expiring, but is neither stored nor reported.
-        let is_provisional = self.is_being_listed();
-        let is_routine = self
-            .entries
-            .iter()
-            .all(|(entry, _)| entry.spec.cause == Cause::Routine);
-        let mut summary = Summary {
-            loss: if is_provisional && is_routine {
-                Loss::default()
-            } else {
-                loss
-            },
-            busy: is_provisional,
-            pvc: self
-                .entries
-                .iter()
-                .find_map(|(entry, _)| entry.spec.snapshot.pvc.clone()),
-            ..Summary::default()
-        };
-        summary.totals.unusual_days = loss.unusual_days;
-        let mut actions = Vec::new();
-        for (entry, action) in &self.leaving {
-            summary.busy = true;
-            findings.waiting |= action.is_none();
-            actions.extend(action.clone().map(|action| (entry, action)));
-        }
-        let mut kept_ids = HashMap::new();
-        for ((entry, repository), core) in self.entries.iter().zip(&assessed) {
-            let is_deferred = is_provisional && entry.spec.cause == Cause::Routine;
-            let mut status = if is_deferred {
-                entry.status.clone().unwrap_or_default()
-            } else {
-                self.status(entry, core)
-            };
-            if let Some(repository) = repository
-                && keys::resolve(entry.repository(), &self.key.namespace).as_ref() != Some(&repository.key)
-            {
-                status.repository = Some(keys::reference_to(&repository.key));
+        let mut summary = self.summarize(loss);
+
+        for Leaving { entry, action } in &self.leaving {
+            match action {
+                Some(action) => findings.add_action(entry, action.clone()),
+                None => findings.waiting = true,
             }
-            if let (Some(hold), Some(repository)) = (&status.hold, repository) {
+        }
+
+        // The kept IDs differ only between partial and complete backups.
+        let mut kept_ids = HashMap::new();
+        for (staying, core) in self.staying.iter().zip(&assessed) {
+            let entry = &staying.entry;
+            let status = self.desired_status(staying, core);
+            if let Some(hold) = &status.hold
+                && let Some(repository) = staying.repository
+            {
                 summary.totals.add_held(&repository.key, 1, hold.since);
             }
-            let started = self.job_of(entry).filter(|job| job.may_have_started());
-            let action = if started.is_some() {
-                None
-            } else if core.class != class(entry.spec.cause) && !is_deferred {
-                Some(Action::Extend(core.expires_at))
-            } else if entry.is_pinned() && entry.annotations().contains_key(names::DELETE_NOW) {
-                Some(Action::RefuseDeleteNow)
-            } else {
-                let changed = status != entry.status.clone().unwrap_or_default();
-                changed.then(|| Action::SetStatus(Box::new(status)))
-            };
-            let through = match (started, repository) {
-                (Some(job), _) => Some(&job.repository),
-                (None, Some(repository)) if action.is_none() && self.is_due(entry, core, repository) => {
-                    let retry = next_attempt(entry).filter(|at| backoff::MEMBER.waits(*at, self.inputs.now));
-                    summary.totals.next_attempt = earliest(summary.totals.next_attempt, retry);
-                    retry.is_none().then_some(&repository.key)
-                }
-                (None, _) => {
-                    let cutoff = repository.and_then(|r| r.clock?.cutoff());
-                    let expires = core.hold.is_none() && repository.is_some_and(|r| r.usable);
-                    let next = (expires && !core.is_expired(cutoff)).then_some(core.expires_at);
-                    summary.totals.next_expiry = earliest(summary.totals.next_expiry, next);
-                    None
-                }
-            };
+
+            let action = self.action(entry, core, status);
+            let through = self.check_expiry(staying, core, action.as_ref(), &mut summary.totals);
             summary.busy |= through.is_some() || action.is_some();
-            actions.extend(action.map(|action| (entry, action)));
+            if let Some(action) = action {
+                findings.add_action(entry, action);
+            }
+
             if let Some(repository) = through
                 && (findings.expired.len() < LIMIT || is_assigned(entry))
             {
-                let partial = core.backup.partial;
                 let kept = if entry.is_delete_now_requested() {
                     // A delete Job refuses a pinned snapshot only if the deletion lists kept IDs. Listing the
                     // snapshot's own ID turns on that check without requiring any other snapshot.
@@ -472,32 +532,119 @@ impl<'a> SourceReview<'a> {
                 } else if entry.is_pinned() {
                     Vec::new()
                 } else {
-                    let ids = kept_ids.entry(partial);
-                    ids.or_insert_with(|| self.kept_ids(partial, &assessed)).clone()
+                    kept_ids
+                        .entry(core.backup.partial)
+                        .or_insert_with(|| self.kept_ids(core.backup, &assessed))
+                        .clone()
                 };
-                let key = ObjectKey::of(&**entry);
-                let repository = repository.clone();
                 findings.expired.push(Expired {
-                    key,
-                    repository,
+                    key: ObjectKey::of(&**entry),
+                    repository: repository.clone(),
                     kept,
                 });
             }
         }
-        let all = self.entries.iter().map(|(entry, _)| entry);
-        for entry in all.chain(self.leaving.iter().map(|(entry, _)| entry)) {
+
+        summary
+    }
+
+    /// The part of the summary that does not depend on the decisions about the staying entries.
+    fn summarize(&self, loss: Loss) -> Summary {
+        let staying = || self.staying.iter().map(|staying| &staying.entry);
+        let leaving = self.leaving.iter().map(|leaving| &leaving.entry);
+        let is_routine = staying().all(|entry| entry.spec.cause == Cause::Routine);
+
+        let mut summary = Summary {
+            loss: if self.is_provisional && is_routine {
+                Loss::default()
+            } else {
+                loss
+            },
+            busy: self.is_provisional || !self.leaving.is_empty(),
+            pvc: staying().find_map(|entry| entry.spec.snapshot.pvc.clone()),
+            ..Summary::default()
+        };
+
+        summary.totals.unusual_days = loss.unusual_days;
+        for entry in staying().chain(leaving) {
             summary.totals.entries += 1;
             summary.totals.bytes = summary.totals.bytes.saturating_add(entry.size_bytes());
             summary.assigned |= is_assigned(entry);
         }
-        let room = LIMIT.saturating_sub(findings.actions.len());
-        let actions = actions.into_iter().take(room);
-        findings
-            .actions
-            .extend(actions.map(|(entry, action)| (Arc::clone(entry), action)));
+
         summary
     }
 
+    /// Whether the assessment of this entry must not be stored yet.
+    fn is_deferred(&self, entry: &DeletedSnapshot) -> bool {
+        self.is_provisional && entry.spec.cause == Cause::Routine
+    }
+
+    /// The status to store, which also names the repository object if another one has taken over the entry.
+    fn desired_status(&self, staying: &Staying<'_>, core: &recycle_bin::Entry) -> DeletedSnapshotStatus {
+        let entry = &staying.entry;
+        let mut status = if self.is_deferred(entry) {
+            entry.status.clone().unwrap_or_default()
+        } else {
+            self.assessed_status(entry, core)
+        };
+
+        if let Some(repository) = staying.repository
+            && keys::resolve(entry.repository(), &self.key.namespace).as_ref() != Some(&repository.key)
+        {
+            status.repository = Some(keys::reference_to(&repository.key));
+        }
+        status
+    }
+
+    /// The write that a staying entry needs next.
+    fn action(
+        &self,
+        entry: &DeletedSnapshot,
+        core: &recycle_bin::Entry,
+        status: DeletedSnapshotStatus,
+    ) -> Option<Action> {
+        if self.started_job(entry).is_some() {
+            None
+        } else if core.class != class(entry.spec.cause) && !self.is_deferred(entry) {
+            Some(Action::Extend(core.expires_at))
+        } else if entry.is_pinned() && entry.annotations().contains_key(names::DELETE_NOW) {
+            Some(Action::RefuseDeleteNow)
+        } else {
+            let changed = status != entry.status.clone().unwrap_or_default();
+            changed.then(|| Action::SetStatus(Box::new(status)))
+        }
+    }
+
+    /// Returns the repository object through which the entry's data is deleted now. Otherwise records in `totals` when
+    /// to check again. An entry with a pending `action` does not expire.
+    fn check_expiry(
+        &self,
+        staying: &Staying<'a>,
+        core: &recycle_bin::Entry,
+        action: Option<&Action>,
+        totals: &mut Totals,
+    ) -> Option<&RepositoryKey> {
+        let entry = &staying.entry;
+        if let Some(job) = self.started_job(entry) {
+            return Some(&job.repository);
+        }
+
+        let repository = staying.repository?;
+        if action.is_none() && self.is_due(entry, core, repository) {
+            let retry = next_attempt(entry).filter(|at| backoff::MEMBER.waits(*at, self.inputs.now));
+            totals.next_attempt = earliest(totals.next_attempt, retry);
+            return retry.is_none().then_some(&repository.key);
+        }
+
+        let cutoff = repository.clock.and_then(Clock::cutoff);
+        if repository.usable && core.hold.is_none() && !core.is_expired(cutoff) {
+            totals.next_expiry = earliest(totals.next_expiry, Some(core.expires_at));
+        }
+        None
+    }
+
+    /// Whether a scan has yet to list the namespace's backups in this repository.
     fn is_being_listed(&self) -> bool {
         let namespace = &self.key.namespace;
         self.cache.usable_repositories(namespace).iter().any(|view| {
@@ -519,12 +666,13 @@ impl<'a> SourceReview<'a> {
     }
 
     /// The entry's status with the assessed hold and approval.
-    fn status(&self, entry: &DeletedSnapshot, core: &recycle_bin::Entry) -> DeletedSnapshotStatus {
+    fn assessed_status(&self, entry: &DeletedSnapshot, core: &recycle_bin::Entry) -> DeletedSnapshotStatus {
         let mut status = entry.status.clone().unwrap_or_default();
         let now = self.inputs.now;
         if core.approved && !entry.is_delete_now_requested() {
             status.approved_at.get_or_insert(now);
         }
+
         let since = status.hold.as_ref().map_or(now, |hold| hold.since);
         status.hold = core.hold.map(|hold| Hold {
             reason: match hold {
@@ -537,45 +685,71 @@ impl<'a> SourceReview<'a> {
     }
 
     /// What the source keeps now: its managed snapshots, or else any other, or else its held last snapshot.
-    fn kept_ids(&self, partial: bool, assessed: &[recycle_bin::Entry]) -> Vec<String> {
-        let usable = self.kept.iter().filter(|view| {
-            // Pinning changes the ID.
-            let pin = view.status.as_ref().and_then(|status| status.pin.as_ref());
-            (partial || !(view.is_partial() || view.is_safety_backup()))
-                && pin.is_none_or(|p| p.job.is_none() && p.result_lost_at.is_none())
-        });
+    fn kept_ids(&self, expired: Backup, assessed: &[recycle_bin::Entry]) -> Vec<String> {
+        let usable = self.kept.iter().filter(|view| can_justify(view, expired));
         let (managed, others): (Vec<_>, Vec<_>) = usable.partition(|view| retention::counts(view));
         let views = if managed.is_empty() {
             &others[..others.len().min(1)]
         } else {
             &managed[..]
         };
+
         let ids = views.iter().filter_map(|view| view.snapshot_id());
         let mut ids: Vec<String> = ids.take(justify::LIMIT).map(str::to_owned).collect();
         if ids.is_empty() {
-            let mut all = self.entries.iter().zip(assessed);
+            let mut all = self.staying.iter().zip(assessed);
             let last = all.find(|(_, core)| core.hold == Some(recycle_bin::Hold::LastSnapshot));
-            ids.extend(last.map(|((entry, _), _)| entry.spec.snapshot.id.clone()));
+            ids.extend(last.map(|(staying, _)| staying.entry.spec.snapshot.id.clone()));
         }
+
         ids
     }
 
     /// Whether a policy backs up the source. A policy whose identity is invalid counts if the entries name it.
     fn is_backed_up(&self) -> bool {
         let repositories = self.shared.repositories.iter();
-        let mut policies = repositories.flat_map(|r| self.cache.policies_naming(&r.key));
+        let mut policies = repositories.flat_map(|repository| self.cache.policies_naming(&repository.key));
+
         policies.any(|policy| {
             let key = ObjectKey::of(&*policy);
             let named = || {
-                self.entries
+                self.staying
                     .iter()
-                    .any(|(e, _)| e.spec.snapshot.policy.as_ref() == Some(&key.name))
+                    .any(|staying| staying.entry.spec.snapshot.policy.as_ref() == Some(&key.name))
             };
             key.namespace == self.key.namespace
                 && policy.metadata.deletion_timestamp.is_none()
                 && identity::backs_up(self.cache, &policy, &self.key.source, &named)
         })
     }
+}
+
+fn ids_of(views: &[Arc<SnapshotView>], wanted: fn(&SnapshotView) -> bool) -> HashSet<String> {
+    views
+        .iter()
+        .filter(|view| wanted(view))
+        .filter_map(|view| view.snapshot_id())
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Whether a Snapshot's data is in the storage of the repository objects that the source's entries have `used`.
+fn has_data(view: &SnapshotView, used: &HashSet<RepositoryKey>) -> bool {
+    // A snapshot that was discovered through another repository object may exist only in a replica.
+    let is_here = !view.is_discovered() || view.recorded_repository().is_some_and(|key| used.contains(&key));
+    let is_deleted = is_confirmed(view.status.as_ref().and_then(|status| status.deletion.as_ref()));
+
+    is_here && !view.is_vanished() && !is_deleted
+}
+
+/// Whether a delete Job may look for this Snapshot's data as what is kept in place of `expired`.
+fn can_justify(view: &SnapshotView, expired: Backup) -> bool {
+    let is_complete = !view.is_partial() && !view.is_safety_backup();
+    // Pinning changes the ID.
+    let pin = view.status.as_ref().and_then(|status| status.pin.as_ref());
+    let has_stable_id = pin.is_none_or(|pin| pin.job.is_none() && pin.result_lost_at.is_none());
+
+    (is_complete || expired.partial) && has_stable_id
 }
 
 /// As in retention, the safety backup of a rollback counts as partial, so that it replaces no other backup.
@@ -603,7 +777,11 @@ fn next_attempt(entry: &DeletedSnapshot) -> Option<Timestamp> {
 
 fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> recycle_bin::Entry {
     let acknowledgement = repository.and_then(|repository| repository.acknowledgement.as_ref());
-    let covered = entry.hold().zip(acknowledgement);
+    let acknowledged = entry
+        .hold()
+        .zip(acknowledgement)
+        .is_some_and(|(hold, acknowledgement)| recycle_bin::approves(acknowledgement, hold.since));
+
     recycle_bin::Entry {
         backup: Backup {
             ended_at: entry.ended_at(),
@@ -622,9 +800,6 @@ fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> recycle_
             HoldReason::ThresholdExceeded => recycle_bin::Hold::Threshold,
             HoldReason::LastSnapshot => recycle_bin::Hold::LastSnapshot,
         }),
-        approved: entry.is_approved()
-            || entry.is_delete_now_requested()
-            || covered
-                .is_some_and(|(hold, acknowledgement)| recycle_bin::approves(acknowledgement, hold.since)),
+        approved: entry.is_approved() || entry.is_delete_now_requested() || acknowledged,
     }
 }

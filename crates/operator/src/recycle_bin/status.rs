@@ -1,10 +1,10 @@
 //! Reports the recycle bin in the status of Repository and ClusterRepository objects, and advances the time up to which
 //! its entries expire (`docs/design/bin.md#expiry`).
 
-use super::review;
+use super::{HeldEntries, SourceAtRisk, review};
 use crate::cache::views::RepositoryView;
 use crate::context::Error;
-use crate::deletion::{MAX_DELAY, Reconciler, settings};
+use crate::deletion::{DEADLINE_MARGIN, MAX_DELAY, Reconciler, settings};
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use crate::repository_state::scan;
 use holdfast_api::conditions::{self, EXPIRY_HELD, HISTORY_AT_RISK};
@@ -14,67 +14,105 @@ use holdfast_core::deletion::messages;
 use holdfast_core::reasons::Reason;
 use holdfast_core::recycle_bin::Clock;
 use jiff::{SignedDuration, Timestamp};
-use std::time::Duration;
 
 /// Sources named in a message.
 const MAX_NAMED: usize = 3;
 
+/// A condition that says whether the bin needs attention.
+struct Report {
+    kind: &'static conditions::Type,
+    reason: Reason,
+    /// `None` if the condition does not apply.
+    message: Option<String>,
+}
+
+impl Report {
+    /// Sets the condition. One that was never True is not added.
+    fn apply(&self, status: &mut RepositoryStatus, generation: Option<i64>, now: Timestamp) {
+        let list = &mut status.conditions;
+        if let Some(message) = &self.message {
+            conditions::set(list, self.kind, true, self.reason, message, generation, now);
+        } else if conditions::is_true(list, self.kind) {
+            let message = "The recycle bin needs no attention.";
+            conditions::set(
+                list,
+                self.kind,
+                false,
+                Reason::AsExpected,
+                message,
+                generation,
+                now,
+            );
+        }
+    }
+}
+
 impl Reconciler<'_> {
+    /// Reports the bin on each repository object, and requeues for the next check.
     pub(crate) async fn report_bin(&mut self) -> Result<(), Error> {
-        let ctx = self.ctx;
-        let now = self.now;
-        let window = settings(ctx).recovery_window(&self.observed.queue.repositories);
         if let Some(at) = self.bin.totals.next_attempt {
             self.requeue_at(at);
         }
         if self.bin.waiting {
             self.requeue_after(MAX_DELAY);
         }
+
+        let window = settings(self.ctx).recovery_window(&self.observed.queue.repositories);
         for view in self.repositories() {
-            let bin = self.bin_status(&view, window);
-            let held = self.bin.totals.held.get(&view.key).copied();
-            let reports = [
-                (
-                    EXPIRY_HELD,
-                    Reason::ExpiryHeld,
-                    held.map(|held| held_message(&view, held)),
-                ),
-                (HISTORY_AT_RISK, Reason::HistoryAtRisk, self.risk_message(&view)),
-            ];
-            let entries = self.bin.totals.entries;
-            let at_risk = self.bin.at_risk.len();
-            ctx.metrics
-                .bin(&view.key, entries, held.map_or(0, |(count, _)| count), at_risk);
-            self.update_repository(&view, |status| {
-                if has_lost_entries(status, bin.as_ref(), now) {
-                    scan::schedule(ctx, status, now);
-                }
-                let protection = status.deletion_protection.get_or_insert_default();
-                protection.recovery_window = window.is_positive().then(|| render(window));
-                protection.bin = bin;
-                if view.status.deletion_protection.is_none() {
-                    status
-                        .deletion_protection
-                        .take_if(|p| *p == DeletionProtectionStatus::default());
-                }
-                let list = &mut status.conditions;
-                let generation = view.metadata.generation;
-                for (kind, reason, message) in &reports {
-                    if let Some(message) = message {
-                        conditions::set(list, kind, true, *reason, message, generation, now);
-                    } else if conditions::is_true(list, kind) {
-                        let message = "The recycle bin needs no attention.";
-                        conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
-                    }
-                }
-            })
-            .await?;
-            for (kind, reason, message) in reports {
-                if let Some(message) = message
-                    && !conditions::is_true(&view.status.conditions, kind)
-                {
-                    self.warn(&view.key, reason, &message, "ReviewDeletions").await;
-                }
+            self.report_bin_on(&view, window).await?;
+        }
+        Ok(())
+    }
+
+    async fn report_bin_on(&mut self, view: &RepositoryView, window: SignedDuration) -> Result<(), Error> {
+        let ctx = self.ctx;
+        let now = self.now;
+        let bin = self.bin_status(view, window);
+        let held = self.bin.totals.held.get(&view.key).copied();
+        let reports = [
+            Report {
+                kind: EXPIRY_HELD,
+                reason: Reason::ExpiryHeld,
+                message: held.map(|held| held_message(view, held)),
+            },
+            Report {
+                kind: HISTORY_AT_RISK,
+                reason: Reason::HistoryAtRisk,
+                message: self.risk_message(view),
+            },
+        ];
+
+        let entries = self.bin.totals.entries;
+        let at_risk = self.bin.at_risk.len();
+        ctx.metrics
+            .bin(&view.key, entries, held.map_or(0, |held| held.count), at_risk);
+
+        self.update_repository(view, |status| {
+            if has_lost_entries(status, bin.as_ref(), now) {
+                scan::schedule(ctx, status, now);
+            }
+
+            let protection = status.deletion_protection.get_or_insert_default();
+            protection.recovery_window = window.is_positive().then(|| render(window));
+            protection.bin = bin;
+            if view.status.deletion_protection.is_none() {
+                status
+                    .deletion_protection
+                    .take_if(|protection| *protection == DeletionProtectionStatus::default());
+            }
+
+            for report in &reports {
+                report.apply(status, view.metadata.generation, now);
+            }
+        })
+        .await?;
+
+        for report in reports {
+            if let Some(message) = report.message
+                && !conditions::is_true(&view.status.conditions, report.kind)
+            {
+                self.warn(&view.key, report.reason, &message, "ReviewDeletions")
+                    .await;
             }
         }
         Ok(())
@@ -85,16 +123,18 @@ impl Reconciler<'_> {
         let entries = self.bin.totals.entries;
         let bytes = self.bin.totals.bytes;
         let next_expiry = self.bin.totals.next_expiry;
-        let mut clock = review::clock(view);
         if entries == 0 {
             return None;
         }
+
+        let mut clock = review::clock(view);
         if self.bin.usable.contains(&view.key) {
             let advanced = Clock::advance(clock, next_expiry, window, self.now);
             self.requeue_at(advanced.next_check(next_expiry, window));
             clock = Some(advanced);
         }
-        let held = self.bin.totals.held.get(&view.key).map_or(0, |(count, _)| *count);
+
+        let held = self.bin.totals.held.get(&view.key).map_or(0, |held| held.count);
         Some(BinStatus {
             held: i64::try_from(held).unwrap_or(i64::MAX),
             snapshots: i64::try_from(entries).unwrap_or(i64::MAX),
@@ -106,19 +146,19 @@ impl Reconciler<'_> {
     }
 
     fn requeue_at(&mut self, at: Timestamp) {
-        // Slightly late, so that the time has passed.
-        self.requeue_after(self.time_until(at).saturating_add(Duration::from_millis(50)));
+        self.requeue_after(self.time_until(at).saturating_add(DEADLINE_MARGIN));
     }
 
     fn risk_message(&self, view: &RepositoryView) -> Option<String> {
         let sources = &self.bin.at_risk;
-        let named = sources.iter().take(MAX_NAMED).map(|(source, loss)| {
+        let named = sources.iter().take(MAX_NAMED).map(|SourceAtRisk { name, loss }| {
             format!(
-                "{source} ({} of {} days)",
+                "{name} ({} of {} days)",
                 loss.days(),
                 loss.days() + loss.remaining_days
             )
         });
+
         (!sources.is_empty()).then(|| {
             format!(
                 "Sources that lose more than half of their days of history when the recycle bin is emptied: {}, \
@@ -136,7 +176,8 @@ fn list_command(view: &RepositoryView) -> Command {
     Command::new("deletions").scope(view.key.namespace())
 }
 
-fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> String {
+fn held_message(view: &RepositoryView, held: HeldEntries) -> String {
+    let HeldEntries { count, since } = held;
     format!(
         "Backups in the recycle bin that cannot expire without approval: {count}. Deleting them would leave too \
          many days without a backup, or a source without any. To list and undelete them: \
@@ -149,7 +190,10 @@ fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> St
 /// Whether the bin shrank and no scan is scheduled. If entries were deleted without their data, a scan discovers it.
 fn has_lost_entries(status: &RepositoryStatus, bin: Option<&BinStatus>, now: Timestamp) -> bool {
     let count = |bin: Option<&BinStatus>| bin.map_or(0, |bin| bin.snapshots);
-    let before = status.deletion_protection.as_ref().and_then(|p| p.bin.as_ref());
+    let before = status
+        .deletion_protection
+        .as_ref()
+        .and_then(|protection| protection.bin.as_ref());
     count(bin) < count(before) && !scan::is_scheduled(status, now)
 }
 

@@ -30,6 +30,15 @@ pub struct Undeleted {
     pub message: String,
 }
 
+/// How an undeleted backup relates to its SnapshotPolicy.
+#[derive(Debug, Clone, Copy)]
+pub struct Placement {
+    /// The policy still exists.
+    pub has_policy: bool,
+    /// The policy's retention would prune the backup again.
+    pub pruned_again: bool,
+}
+
 /// What `policy` would prune because `entries` are undeleted together: the UIDs of the Snapshots that they displace,
 /// and the `spec.snapshot.uid` of the entries that it does not keep.
 #[must_use]
@@ -42,8 +51,12 @@ pub fn caused_prunes(
     let mut all = retention::counted(&cache.snapshots_of_policy(&ObjectKey::of(policy)), now);
     let keep = policy.spec.retention.as_ref().map(retention::keep);
     let before: BTreeSet<_> = retain(&all, keep.as_ref()).prune.into_iter().collect();
+
     // Retention ignores a failed backup.
-    for entry in entries.iter().filter(|e| e.spec.snapshot.restarted_pod.is_none()) {
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.spec.snapshot.restarted_pod.is_none())
+    {
         let view = SnapshotView {
             metadata: ObjectMeta {
                 namespace: Some(entry.spec.snapshot.namespace.clone()),
@@ -55,13 +68,14 @@ pub fn caused_prunes(
                 pin: entry.spec.snapshot.pin,
                 ..SnapshotSpecView::default()
             },
-            status: Some(status(entry, true, now)),
+            status: Some(status(entry, Origin::Adopted, now)),
         };
-        all.extend(retention::completed(&view, now).map(|mut completed| {
+        if let Some(mut completed) = retention::completed(&view, now) {
             completed.pinned |= retention::is_recent_safety_backup(&view, now);
-            completed
-        }));
+            all.push(completed);
+        }
     }
+
     retain(&all, keep.as_ref())
         .prune
         .into_iter()
@@ -78,28 +92,43 @@ fn annotations(entry: &DeletedSnapshot) -> BTreeMap<String, String> {
     all
 }
 
-fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> SnapshotStatusView {
+fn labels(snapshot: &BinnedSnapshot, origin: Origin, policy: Option<&PolicyRef>) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::from([(names::ORIGIN_LABEL.to_owned(), origin.as_str().to_owned())]);
+    if let Some(policy) = policy {
+        all.insert(names::CONFIG_LABEL.to_owned(), job_name(&policy.name));
+    }
+    if let Some(run) = &snapshot.run {
+        all.insert(names::RUN_LABEL.to_owned(), run.clone());
+    }
+    all
+}
+
+/// The status of the undeleted Snapshot, whose origin is either `Adopted` or `Discovered`.
+fn status(entry: &DeletedSnapshot, origin: Origin, now: Timestamp) -> SnapshotStatusView {
     let snapshot = &entry.spec.snapshot;
     let mut status = recorded_status(entry);
-    (status.phase, status.origin) = if has_policy {
-        (Some(SnapshotPhase::Succeeded), Some(Origin::Adopted))
+    status.origin = Some(origin);
+    status.phase = Some(if origin == Origin::Discovered {
+        SnapshotPhase::Discovered
+    } else if snapshot.restarted_pod.is_some() {
+        SnapshotPhase::Failed
     } else {
-        (Some(SnapshotPhase::Discovered), Some(Origin::Discovered))
-    };
+        SnapshotPhase::Succeeded
+    });
+
     if snapshot.restarted_pod.is_some() {
         status.hooks = Some(Box::new(HooksStatus {
             restarted_pod: snapshot.restarted_pod.clone(),
             ..HooksStatus::default()
         }));
-        if has_policy {
-            status.phase = Some(SnapshotPhase::Failed);
-        }
     }
+
     status.pinned = snapshot.pinned.then_some(true);
     status.pin = snapshot.pinned_by_operator.then(|| PinStatus {
         set_by_operator: true,
         ..PinStatus::default()
     });
+
     if snapshot.partial {
         let list = &mut status.conditions;
         let kind = conditions::SECURITY_CONTEXT_COMPATIBLE;
@@ -114,31 +143,41 @@ fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> Snapshot
             now,
         );
     }
+
     status
 }
 
 /// The Snapshot for an entry. It is discovered if its policy is gone, and pinned if retention would prune it again.
 /// It gets no owner, and none of the labels with which a GitOps tool may have selected it for deletion.
 #[must_use]
-pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, now: Timestamp) -> Undeleted {
+pub fn undeleted(entry: &DeletedSnapshot, placement: Placement, now: Timestamp) -> Undeleted {
     let snapshot = &entry.spec.snapshot;
-    let policy = if has_policy { policy_ref(snapshot) } else { None };
-    let has_failed = has_policy && snapshot.restarted_pod.is_some();
-    let message = match (&policy, pruned_again) {
-        _ if has_failed => {
-            "The backup was undeleted. It may be inconsistent, because a pod restarted between its hooks, so only \
-             a Restore that names this Snapshot uses it."
-        }
-        (None, _) => {
-            "The backup was undeleted. It is discovered, because its SnapshotPolicy no longer exists."
-        }
-        (Some(_), false) => "The backup was undeleted and returned to its SnapshotPolicy.",
-        (Some(_), true) => {
-            "The backup was undeleted and pinned, because its SnapshotPolicy would prune it again. To let \
-             retention prune it, set spec.pin to false."
-        }
+    let policy = if placement.has_policy {
+        policy_ref(snapshot)
+    } else {
+        None
     };
-    let mut status = status(entry, policy.is_some(), now);
+    let origin = if policy.is_some() {
+        Origin::Adopted
+    } else {
+        Origin::Discovered
+    };
+
+    let has_failed = placement.has_policy && snapshot.restarted_pod.is_some();
+    let message = if has_failed {
+        "The backup was undeleted. It may be inconsistent, because a pod restarted between its hooks, so only \
+         a Restore that names this Snapshot uses it."
+    } else if policy.is_none() {
+        "The backup was undeleted. It is discovered, because its SnapshotPolicy no longer exists."
+    } else if placement.pruned_again {
+        "The backup was undeleted and pinned, because its SnapshotPolicy would prune it again. To let \
+         retention prune it, set spec.pin to false."
+    } else {
+        "The backup was undeleted and returned to its SnapshotPolicy."
+    };
+
+    let mut status = status(entry, origin, now);
+
     let ready = Kstatus {
         ready: !has_failed,
         reconciling: false,
@@ -150,19 +189,12 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
         Reason::Undeleted
     };
     ready.set(&mut status.conditions, reason, message, None, now);
-    let origin = status.origin.unwrap_or(Origin::Discovered);
-    let mut labels = vec![(names::ORIGIN_LABEL, origin.as_str().to_owned())];
-    labels.extend(
-        policy
-            .as_ref()
-            .map(|policy| (names::CONFIG_LABEL, job_name(&policy.name))),
-    );
-    labels.extend(snapshot.run.clone().map(|run| (names::RUN_LABEL, run)));
+
     let object = Snapshot {
         metadata: ObjectMeta {
             name: Some(snapshot.name.clone()),
             namespace: Some(snapshot.namespace.clone()),
-            labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
+            labels: Some(labels(snapshot, origin, policy.as_ref())),
             annotations: Some(annotations(entry)),
             finalizers: policy.is_some().then(|| vec![names::FINALIZER.to_owned()]),
             ..ObjectMeta::default()
@@ -174,11 +206,12 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
                 DeletionPolicy::Retain
             }),
             policy_ref: policy,
-            pin: snapshot.pin || pruned_again,
+            pin: snapshot.pin || placement.pruned_again,
             ..SnapshotSpec::default()
         },
         status: None,
     };
+
     let mut patch = diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     let size = snapshot.stats.as_ref().map(|stats| stats.size_bytes);
     patch["display"] = json!(DisplayValues::new(
@@ -186,6 +219,7 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
         size,
         status.timing.as_ref()
     ));
+
     Undeleted {
         object,
         status: patch,
@@ -200,6 +234,7 @@ fn recorded_status(entry: &DeletedSnapshot) -> SnapshotStatusView {
         pvc,
         source_path: snapshot.identity.source_path.clone(),
     });
+
     SnapshotStatusView {
         snapshot: Some(RecordedSnapshot {
             kopia_snapshot_id: snapshot.id.clone(),

@@ -2,7 +2,7 @@
 //! blocks of 1 MiB, so the stored bytes are known independently of the ledger.
 
 use super::support::{DIMENSIONS, MI, NS, apply, t};
-use holdfast_core::recycle_bin::{self, Class};
+use holdfast_core::recycle_bin::{self, Class, Threshold};
 use holdfast_core::retention::{Completed, Keep, retain};
 use holdfast_quota_core::admission::{AdmitReason, Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::snapshots::{
@@ -164,17 +164,17 @@ impl World {
                     backup.move_to_bin(prune_class, self.now);
                 }
             }
-            lost_days += self.assess(source, false).unusual_days;
+            lost_days += self.assess(source, Threshold::NotReached).unusual_days;
         }
         for source in 0..2 {
-            self.assess(source, RULES.is_reached_by(lost_days));
+            self.assess(source, RULES.compare(lost_days));
         }
         let changes = snapshots::sync(&self.ledger, tenant(&self.facts()), t(self.now));
         apply(&mut self.ledger, changes);
         assert_eq!(self.ledger.usage(NS), self.ledger.recount(NS));
     }
 
-    fn assess(&mut self, source: usize, tripped: bool) -> recycle_bin::Loss {
+    fn assess(&mut self, source: usize, threshold: Threshold) -> recycle_bin::Loss {
         let kept: Vec<_> = self.live(source).map(Backup::for_bin).collect();
         let of_source = self
             .repository
@@ -182,7 +182,7 @@ impl World {
             .filter(|backup| backup.source == source);
         let slots: Vec<_> = of_source.filter_map(|backup| backup.bin_entry.as_mut()).collect();
         let mut entries: Vec<_> = slots.iter().map(|entry| **entry).collect();
-        let loss = recycle_bin::assess(&mut entries, &kept, RULES, tripped, || true);
+        let loss = recycle_bin::assess(&mut entries, &kept, RULES, threshold, || true);
         for (slot, entry) in slots.into_iter().zip(entries) {
             *slot = entry;
         }

@@ -83,7 +83,10 @@ fn held_event_is_emitted_only_on_transition() {
 
 #[test]
 fn the_repository_condition_follows_the_hold() {
-    let condition = |queue: &DeletionQueue| decide(queue).repositories[0].condition();
+    let condition = |queue: &DeletionQueue| {
+        let condition = decide(queue).repositories[0].condition()?;
+        Some((condition.held, condition.reason))
+    };
     assert_eq!(
         condition(&queue(members(10, 100))),
         Some((true, Reason::ThresholdExceeded))

@@ -2,7 +2,7 @@
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
-use holdfast_core::purge::exclusive::{Turn, Writers, resume_writers, turn};
+use holdfast_core::purge::exclusive::{Turn, Writers, turn};
 
 fn writers(running: usize, queued: usize) -> Writers {
     Writers {
@@ -82,10 +82,6 @@ fn suspended_backup_resumes_after_batch() {
     );
     w.batch_ended = Some(t(0));
     assert_eq!(turn(&w, t(1)), Turn::BackupsHavePriority(t(300)));
-    assert!(resume_writers(false, false));
-    assert!(!resume_writers(true, false), "a batch is active");
-    assert!(!resume_writers(false, true), "a batch is about to be submitted");
-    assert!(!resume_writers(true, true));
 }
 
 #[test]

@@ -2,7 +2,9 @@
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
-use holdfast_core::purge::split::{SplitState, SplitStep, after_no_result, after_result};
+use holdfast_core::purge::split::{
+    CrashedJob, PreviousJob, SplitState, SplitStep, after_no_result, after_result,
+};
 
 /// Simulates deleting `count` Snapshots, of which `poison` crashes the mover, until it is isolated and the
 /// rest are deleted. Returns the number of crashes and the batch sizes.
@@ -12,7 +14,7 @@ fn simulate(count: usize, poison: usize) -> (u32, Vec<usize>) {
     let mut crashes = 0;
     let mut sizes = Vec::new();
     let mut isolated = false;
-    let mut first = false;
+    let mut previous = PreviousJob::ReportedResult;
     while waiting != [poison] || !isolated {
         let limit = record.max_batch_size.map_or(200, |limit| limit as usize).min(200);
         // An isolated Snapshot no longer joins other batches.
@@ -30,18 +32,31 @@ fn simulate(count: usize, poison: usize) -> (u32, Vec<usize>) {
         sizes.push(batch.len());
         if batch.contains(&poison) {
             crashes += 1;
-            let step = after_no_result(record, batch.len(), isolated);
+            let step = after_no_result(
+                record,
+                CrashedJob {
+                    members: batch.len(),
+                    isolated,
+                },
+            );
             record = step.record();
-            first = true;
+            previous = PreviousJob::Failed;
             isolated |= matches!(step, SplitStep::Alone(_));
         } else {
             waiting.retain(|m| !batch.contains(m));
-            record = after_result(record, first);
-            first = false;
+            record = after_result(record, previous);
+            previous = PreviousJob::ReportedResult;
         }
         assert!(sizes.len() < 100, "never ends: {sizes:?}");
     }
     (crashes, sizes)
+}
+
+fn crashed(members: usize) -> CrashedJob {
+    CrashedJob {
+        members,
+        isolated: false,
+    }
 }
 
 #[test]
@@ -70,7 +85,7 @@ fn two_consecutive_results_reset_batch_size() {
         times: 1,
         max_batch_size: Some(50),
     };
-    let kept = after_result(small, true);
+    let kept = after_result(small, PreviousJob::Failed);
     assert_eq!(
         kept,
         SplitState {
@@ -78,12 +93,15 @@ fn two_consecutive_results_reset_batch_size() {
             max_batch_size: Some(50)
         }
     );
-    assert_eq!(after_result(kept, false), SplitState::default());
+    assert_eq!(
+        after_result(kept, PreviousJob::ReportedResult),
+        SplitState::default()
+    );
 }
 
 #[test]
 fn batch_size_is_halved_after_two_crashes() {
-    let first = after_no_result(SplitState::default(), 200, false);
+    let first = after_no_result(SplitState::default(), crashed(200));
     assert_eq!(
         first,
         SplitStep::Retry(SplitState {
@@ -91,7 +109,7 @@ fn batch_size_is_halved_after_two_crashes() {
             max_batch_size: None
         })
     );
-    let second = after_no_result(first.record(), 200, false);
+    let second = after_no_result(first.record(), crashed(200));
     assert_eq!(
         second,
         SplitStep::Halved(SplitState {
@@ -104,8 +122,7 @@ fn batch_size_is_halved_after_two_crashes() {
             times: 1,
             max_batch_size: Some(3),
         },
-        3,
-        false,
+        crashed(3),
     );
     assert_eq!(odd.record().max_batch_size, Some(2), "halving rounds up");
 }
@@ -116,7 +133,7 @@ fn single_snapshot_is_blamed_after_two_crashes_or_if_isolated() {
         times: 0,
         max_batch_size: Some(1),
     };
-    let once = after_no_result(small, 1, false);
+    let once = after_no_result(small, crashed(1));
     assert_eq!(
         once,
         SplitStep::Retry(SplitState {
@@ -125,11 +142,17 @@ fn single_snapshot_is_blamed_after_two_crashes_or_if_isolated() {
         })
     );
     assert!(matches!(
-        after_no_result(once.record(), 1, false),
+        after_no_result(once.record(), crashed(1)),
         SplitStep::Alone(_)
     ));
     assert!(matches!(
-        after_no_result(SplitState::default(), 1, true),
+        after_no_result(
+            SplitState::default(),
+            CrashedJob {
+                members: 1,
+                isolated: true
+            }
+        ),
         SplitStep::Alone(_)
     ));
 }

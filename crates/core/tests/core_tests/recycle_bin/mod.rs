@@ -4,7 +4,7 @@ mod properties;
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
-use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Hold, Rules};
+use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Hold, Rules, Threshold};
 use jiff::SignedDuration;
 
 const DAY: i64 = 86_400;
@@ -71,7 +71,7 @@ fn flood_takes_three_days_within_a_day_and_most_or_a_threshold_of_the_history() 
     ] {
         let mut entries: Vec<_> = (0..lost).map(|n| entry(n, Class::Routine, n * apart)).collect();
         let kept: Vec<_> = (100..100 + kept).map(backup).collect();
-        recycle_bin::assess(&mut entries, &kept, RULES, false, || true);
+        recycle_bin::assess(&mut entries, &kept, RULES, Threshold::NotReached, || true);
         for entry in entries {
             let waits = entry.expires_at.duration_since(entry.deleted_at) == DEFAULT_WINDOW;
             assert_eq!(
@@ -86,7 +86,7 @@ fn flood_takes_three_days_within_a_day_and_most_or_a_threshold_of_the_history() 
 #[test]
 fn days_that_keep_a_snapshot_are_no_loss() {
     let mut entries = [0, 0, 1].map(|day| entry(day, Class::Unusual, 0));
-    let loss = recycle_bin::assess(&mut entries, &[backup(1)], RULES, true, || true);
+    let loss = recycle_bin::assess(&mut entries, &[backup(1)], RULES, Threshold::Reached, || true);
     assert_eq!((loss.unusual_days, loss.is_most()), (1, false));
     assert_eq!(entries.map(|e| e.hold.is_some()), [true, true, false]);
 }
@@ -99,7 +99,9 @@ fn last_complete_snapshot_is_held_while_the_source_is_backed_up() {
     };
     for backed_up in [true, false] {
         let mut entries = [0, 1].map(|day| entry(day, Class::Routine, 0));
-        recycle_bin::assess(&mut entries, &[partial], RULES, false, || backed_up);
+        recycle_bin::assess(&mut entries, &[partial], RULES, Threshold::NotReached, || {
+            backed_up
+        });
         assert_eq!(
             entries.map(|e| e.hold),
             [None, backed_up.then_some(Hold::LastSnapshot)]
@@ -111,11 +113,11 @@ fn last_complete_snapshot_is_held_while_the_source_is_backed_up() {
 fn last_snapshot_stays_held_without_its_policy_until_it_is_approved() {
     let mut entries = [entry(0, Class::Unusual, 0)];
     for backed_up in [true, false] {
-        recycle_bin::assess(&mut entries, &[], RULES, false, || backed_up);
+        recycle_bin::assess(&mut entries, &[], RULES, Threshold::NotReached, || backed_up);
         assert_eq!(entries[0].hold, Some(Hold::LastSnapshot));
     }
     entries[0].approved = true;
-    recycle_bin::assess(&mut entries, &[], RULES, false, || false);
+    recycle_bin::assess(&mut entries, &[], RULES, Threshold::NotReached, || false);
     assert_eq!(entries[0].hold, None);
 }
 
@@ -159,14 +161,14 @@ fn last_good_backup_is_held_if_the_source_shrank_before_the_deletion() {
         entry
     });
     let held = Some(Hold::LastSnapshot);
-    recycle_bin::assess(&mut entries, &[], RULES, false, || true);
+    recycle_bin::assess(&mut entries, &[], RULES, Threshold::NotReached, || true);
     assert_eq!(entries.map(|entry| entry.hold), [None, held, None, held]);
     for (bytes, hold) in [(6, held), (1 << 30, None)] {
         let next = Backup {
             bytes: Some(bytes),
             ..backup(6)
         };
-        recycle_bin::assess(&mut entries, &[next], RULES, false, || true);
+        recycle_bin::assess(&mut entries, &[next], RULES, Threshold::NotReached, || true);
         assert_eq!(entries.map(|entry| entry.hold), [None, hold, None, None]);
     }
 }

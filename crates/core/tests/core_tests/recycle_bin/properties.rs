@@ -1,6 +1,6 @@
 //! Simulates the recycle bin of a repository for a year, hour by hour. The full test tier has 500 sources.
 
-use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Loss, Rules};
+use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Loss, Rules, Threshold};
 use holdfast_core::retention::{Completed, Keep, retain};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
@@ -91,9 +91,9 @@ impl Source {
         self.delete(class, now, |snapshot| pruned.contains(&snapshot.uid));
     }
 
-    fn assess(&mut self, tripped: bool) {
+    fn assess(&mut self, threshold: Threshold) {
         let kept: Vec<_> = self.live.iter().map(backup).collect();
-        self.loss = recycle_bin::assess(&mut self.entries, &kept, RULES, tripped, || true);
+        self.loss = recycle_bin::assess(&mut self.entries, &kept, RULES, threshold, || true);
     }
 
     /// Recounts the days that only unapproved, unusual deletions in the bin cover.
@@ -121,7 +121,7 @@ fn expire(
     sources: &mut [Source],
     cutoff: Option<Timestamp>,
     now: Timestamp,
-    tripped: bool,
+    threshold: Threshold,
     outcome: &mut Outcome,
 ) {
     for index in 0..sources.len() {
@@ -141,7 +141,7 @@ fn expire(
             assert!(remaining > 0 || expired.iter().any(|entry| entry.approved));
             outcome.expired += expired.len();
             sources[index].entries.retain(|entry| !entry.is_expired(cutoff));
-            sources[index].assess(tripped);
+            sources[index].assess(threshold);
         }
     }
 }
@@ -164,7 +164,7 @@ fn simulate(accidents: bool) -> Outcome {
     let mut sources: Vec<Source> = (0..source_count()).map(source).collect();
     let start: Timestamp = "2027-06-01T00:00:00Z".parse().unwrap();
     let mut clock = None;
-    let mut tripped = false;
+    let mut threshold = Threshold::NotReached;
     let mut down_until = 0;
     for hour in 0..366 * 24 {
         if random.below(1_500) == 0 {
@@ -177,7 +177,7 @@ fn simulate(accidents: bool) -> Outcome {
         for source in sources.iter_mut().filter(|source| source.next_backup <= hour) {
             source.back_up(now - SignedDuration::from_mins(random.below(50).into()));
             source.prune(Class::Routine, now);
-            source.assess(tripped);
+            source.assess(threshold);
             let outage = if random.below(300) == 0 {
                 random.below(45 * 24)
             } else {
@@ -193,18 +193,19 @@ fn simulate(accidents: bool) -> Outcome {
                 _ => source.delete(Class::Unusual, now, |_| random.below(15) == 0),
             }
             source.prune(Class::Unusual, now);
-            source.assess(tripped);
+            source.assess(threshold);
         }
-        if RULES.is_reached_by(sources.iter().map(|s| s.loss.unusual_days).sum()) != tripped {
-            tripped = !tripped;
-            sources.iter_mut().for_each(|source| source.assess(tripped));
+        let current = RULES.compare(sources.iter().map(|s| s.loss.unusual_days).sum());
+        if current != threshold {
+            threshold = current;
+            sources.iter_mut().for_each(|source| source.assess(threshold));
         }
         clock = Some(Clock::advance(clock, None, RULES.window, now));
         expire(
             &mut sources,
             clock.and_then(Clock::cutoff),
             now,
-            tripped,
+            threshold,
             &mut outcome,
         );
         for source in &mut sources {
@@ -215,7 +216,7 @@ fn simulate(accidents: bool) -> Outcome {
                     .entries
                     .iter_mut()
                     .for_each(|e| e.approved |= e.hold.is_some());
-                source.assess(tripped);
+                source.assess(threshold);
                 outcome.approvals += 1;
             }
         }

@@ -181,9 +181,11 @@ fn a_snapshot_of_another_physical_repository_is_elsewhere() {
 
 #[test]
 fn backup_job_blocks_until_stopped_and_recorded() {
-    let state = |job: JobView, has_id| facts::own_mover(&[Arc::new(job)], has_id, false);
+    use facts::BackupStatus::{Recorded, UncachedJob, Unrecorded};
+
+    let state = |job: JobView, status| facts::own_mover(&[Arc::new(job)], status);
     assert_eq!(
-        state(job(|j| j["status"] = json!({ "active": 1 })), false),
+        state(job(|j| j["status"] = json!({ "active": 1 })), Unrecorded),
         OwnMover::Running
     );
     let suspended = |status: Value| {
@@ -192,36 +194,42 @@ fn backup_job_blocks_until_stopped_and_recorded() {
             j["status"] = status;
         })
     };
-    assert_eq!(state(suspended(json!({ "active": 1 })), false), OwnMover::Running);
     assert_eq!(
-        state(suspended(json!({ "terminating": 1 })), false),
+        state(suspended(json!({ "active": 1 })), Unrecorded),
         OwnMover::Running
     );
     assert_eq!(
-        state(suspended(json!({})), false),
+        state(suspended(json!({ "terminating": 1 })), Unrecorded),
+        OwnMover::Running
+    );
+    assert_eq!(
+        state(suspended(json!({})), Unrecorded),
         OwnMover::Running,
         "the Job controller has not seen it yet and may be creating a pod"
     );
     let seen = json!([{ "type": "Suspended", "status": "True" }]);
     assert_eq!(
-        state(suspended(json!({ "terminating": 1, "conditions": seen })), false),
+        state(
+            suspended(json!({ "terminating": 1, "conditions": seen })),
+            Unrecorded
+        ),
         OwnMover::Running
     );
     assert_eq!(
-        state(suspended(json!({ "conditions": seen })), false),
+        state(suspended(json!({ "conditions": seen })), Unrecorded),
         OwnMover::None
     );
     let complete = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
     let ended = job(|j| j["status"] = complete.clone());
-    assert_eq!(state(ended.clone(), false), OwnMover::Unread);
-    assert_eq!(state(ended, true), OwnMover::None);
+    assert_eq!(state(ended.clone(), Unrecorded), OwnMover::Unread);
+    assert_eq!(state(ended, Recorded), OwnMover::None);
     let read = job(|j| {
         j["status"] = complete.clone();
         j["spec"]["ttlSecondsAfterFinished"] = json!(3600);
     });
-    assert_eq!(state(read, false), OwnMover::None);
-    assert_eq!(facts::own_mover(&[], false, true), OwnMover::Unknown);
-    assert_eq!(facts::own_mover(&[], true, true), OwnMover::None);
+    assert_eq!(state(read, Unrecorded), OwnMover::None);
+    assert_eq!(facts::own_mover(&[], UncachedJob), OwnMover::Unknown);
+    assert_eq!(facts::own_mover(&[], Recorded), OwnMover::None);
 }
 
 #[test]
