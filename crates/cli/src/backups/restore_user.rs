@@ -9,7 +9,7 @@ use kube::{Api, ResourceExt as _};
 use crate::client::MANAGER;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 
 /// Flags of `restore` and `rollback`.
 #[derive(Debug, clap::Args)]
@@ -101,11 +101,11 @@ pub async fn allows_root(connection: &Connection) -> bool {
     })
 }
 
-/// Allows Jobs in the connection's namespace to run as root. With `dry_run`, the API server only checks the request.
-pub async fn allow_root(connection: &Connection, dry_run: bool) -> Result<()> {
+/// Allows Jobs in the connection's namespace to run as root.
+pub async fn allow_root(connection: &Connection, mode: RequestMode) -> Result<()> {
     let api = Api::<Namespace>::all(connection.client.clone());
     MergePatch::annotation(names::PRIVILEGED_MOVERS, true)
-        .send(&api, &connection.namespace, dry_run)
+        .send(&api, &connection.namespace, mode.is_dry_run())
         .await
         .map(drop)
         .map_err(|error| objects::failed("patch", "namespaces", None, error))

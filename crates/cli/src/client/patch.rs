@@ -13,6 +13,20 @@ use serde_json::{Map, Value, json};
 
 use crate::client::MANAGER;
 
+/// Whether the API server stores a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestMode {
+    /// The API server checks the permissions and runs admission, but stores nothing.
+    DryRun,
+    Persist,
+}
+
+impl RequestMode {
+    pub fn is_dry_run(self) -> bool {
+        self == Self::DryRun
+    }
+}
+
 /// A JSON merge patch (RFC 7386) of an object. It is displayed as JSON, for `kubectl patch --type=merge -p`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MergePatch(Value);

@@ -11,7 +11,7 @@ use super::protection::{LostPolicy, Setting};
 use crate::backups::runs;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::protection::restore_test;
 
 /// Writes the schedules first, so that an interruption never leaves a policy that does not run.
@@ -25,7 +25,7 @@ pub async fn write(
     let is_ours = lost.record.managed_by.is_none();
     if is_ours {
         runs::validate(policy)?;
-        write_policy(connection, lost, policy, true).await?;
+        write_policy(connection, lost, policy, RequestMode::DryRun).await?;
     }
     for schedule in &lost.schedules {
         runs::validate(schedule)?;
@@ -34,7 +34,7 @@ pub async fn write(
         runs::create(connection, schedule, false).await?;
     }
     let stored = match is_ours {
-        true => Some(write_policy(connection, lost, policy, false).await?),
+        true => Some(write_policy(connection, lost, policy, RequestMode::Persist).await?),
         false => lost.existing.cloned(),
     };
     if !confirmed.contains(&Setting::Tests) {
@@ -45,8 +45,9 @@ pub async fn write(
         restore_test::note(connection, stored, lost.record.test.as_ref()).await?;
     }
     for test in lost.tests(policy, pvcs)? {
-        test.write(connection, stored.as_ref(), true).await?;
-        test.write(connection, stored.as_ref(), false).await?;
+        test.write(connection, stored.as_ref(), RequestMode::DryRun).await?;
+        test.write(connection, stored.as_ref(), RequestMode::Persist)
+            .await?;
     }
     Ok(())
 }
@@ -55,13 +56,13 @@ async fn write_policy(
     connection: &Connection,
     lost: &LostPolicy<'_>,
     policy: &SnapshotPolicy,
-    dry_run: bool,
+    mode: RequestMode,
 ) -> Result<SnapshotPolicy> {
     match lost.existing {
-        None => runs::create(connection, policy, dry_run).await,
+        None => runs::create(connection, policy, mode.is_dry_run()).await,
         Some(existing) => {
             let patch = MergePatch::between(existing, policy).if_uid(&existing.uid().unwrap_or_default());
-            objects::patch(connection, &policy.name_any(), &patch, dry_run).await
+            objects::patch(connection, &policy.name_any(), &patch, mode.is_dry_run()).await
         }
     }
 }

@@ -27,6 +27,7 @@ use kube::ResourceExt as _;
 use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
+use crate::client::patch::RequestMode;
 use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::protection::auto::AutoProtect;
@@ -184,9 +185,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         // A rejected schedule must not leave a policy that never runs.
         let mut planned = Vec::new();
         for plan in &plans {
-            planned.push(plan.write(connection, true).await?);
+            planned.push(plan.write(connection, RequestMode::DryRun).await?);
         }
-        tests.write(connection, &planned, true).await?;
+        tests.write(connection, &planned, RequestMode::DryRun).await?;
         quota::warn_before_backups(connection, &planned).await;
     }
     if flags.dry_run.is_none() {
@@ -254,14 +255,14 @@ async fn apply(
     let mut written = Vec::new();
     let mut policies = Vec::new();
     for plan in plans {
-        let policy = plan.write(connection, false).await?;
+        let policy = plan.write(connection, RequestMode::Persist).await?;
         flags.say(&plan.summary)?;
         if plan.takes_backup {
             policies.push(policy.clone());
         }
         written.push(policy);
     }
-    tests.write(connection, &written, false).await?;
+    tests.write(connection, &written, RequestMode::Persist).await?;
     tests.summaries().try_for_each(|summary| flags.say(&summary))?;
     let backups = take_backups(connection, &policies, flags).await?;
     if tests.policies().is_empty() {

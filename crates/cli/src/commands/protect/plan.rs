@@ -17,7 +17,7 @@ use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::diagnosis::inventory;
 use crate::workloads::pvc_group::{Group, backs_up};
 
@@ -54,11 +54,11 @@ impl<K: Object + Serialize> PlannedObject<K> {
         Manifest::patched(stored, patch)
     }
 
-    async fn write(&self, connection: &Connection, dry_run: bool) -> Result<K> {
+    async fn write(&self, connection: &Connection, mode: RequestMode) -> Result<K> {
         match &self.patch {
-            None => runs::create(connection, &self.object, dry_run).await,
+            None => runs::create(connection, &self.object, mode.is_dry_run()).await,
             Some(patch) if patch.is_empty() => objects::get(connection, self.name()).await,
-            Some(patch) => objects::patch(connection, self.name(), patch, dry_run).await,
+            Some(patch) => objects::patch(connection, self.name(), patch, mode.is_dry_run()).await,
         }
     }
 }
@@ -97,10 +97,10 @@ impl PolicyPlan {
     }
 
     /// Writes the policy and its schedule, and returns the policy.
-    pub async fn write(&self, connection: &Connection, dry_run: bool) -> Result<SnapshotPolicy> {
-        let policy = self.policy.write(connection, dry_run).await?;
+    pub async fn write(&self, connection: &Connection, mode: RequestMode) -> Result<SnapshotPolicy> {
+        let policy = self.policy.write(connection, mode).await?;
         if let Some(schedule) = &self.schedule {
-            schedule.write(connection, dry_run).await?;
+            schedule.write(connection, mode).await?;
         }
         Ok(policy)
     }
@@ -127,7 +127,16 @@ pub fn for_groups(
     let mut updates = BTreeMap::<String, SourceChanges>::new();
     for group in groups {
         let pvcs = new_pvcs(state, args, group, &mut unprotected, &mut notes)?;
-        let existing = policies_to_update(state, args, group, !pvcs.is_empty())?;
+        let existing = if pvcs.is_empty() {
+            policies_to_update(state, args, group)?
+        } else {
+            let joined = policy_to_join(state, args, group);
+            joined
+                .map(|policy| (policy.name_any(), policy))
+                .into_iter()
+                .collect()
+        };
+
         if existing.is_empty() && !pvcs.is_empty() {
             let plan = create::plan(state, args, group, &pvcs)?;
             plan.check_readable(state)?;
@@ -212,24 +221,27 @@ fn policies_of<'a>(state: &'a NamespaceState, pvc: &PersistentVolumeClaim) -> Ve
     policies.filter(|policy| backs_up(&policy.spec, pvc)).collect()
 }
 
-/// The existing policies that the group changes, by name. Fails if a PVC has several, and `--name` selects none of them.
+/// The existing policy that gains the group's unprotected PVCs.
+fn policy_to_join<'a>(state: &'a NamespaceState, args: &Args, group: &Group) -> Option<&'a SnapshotPolicy> {
+    let mut policies = state.inventory.iter::<SnapshotPolicy>();
+    match &args.flags.name {
+        Some(name) => policies.find(|policy| policy.name_any() == *name),
+        None if group.is_workload => state
+            .inventory
+            .policy_to_extend(&state.namespace, &group.name)
+            .or_else(|| policies.find(|policy| policy.name_any() == group.name)),
+        None => None,
+    }
+}
+
+/// The policies of a group that is already protected, by name. Fails if a PVC has several, and `--name` selects none of
+/// them.
 fn policies_to_update<'a>(
     state: &'a NamespaceState,
     args: &Args,
     group: &Group,
-    has_new_pvcs: bool,
 ) -> Result<BTreeMap<String, &'a SnapshotPolicy>> {
     let wanted = args.flags.name.as_ref();
-    if has_new_pvcs {
-        let extended = state.inventory.policy_to_extend(&state.namespace, &group.name);
-        let of_workload = extended.map_or_else(|| group.name.clone(), |policy| policy.name_any());
-        let wanted = wanted.or(group.is_workload.then_some(&of_workload));
-        let policies = state
-            .inventory
-            .iter::<SnapshotPolicy>()
-            .map(|policy| (policy.name_any(), policy));
-        return Ok(policies.filter(|(name, _)| wanted == Some(name)).collect());
-    }
     let mut chosen = BTreeMap::new();
     for pvc in group.pvcs.iter().filter_map(|name| state.pvc(name)) {
         let policies = policies_of(state, pvc);

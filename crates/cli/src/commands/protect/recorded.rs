@@ -18,6 +18,7 @@ use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
+use crate::client::patch::RequestMode;
 use crate::client::text::printable;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::{health, stopped};
@@ -239,7 +240,7 @@ pub async fn apply(
         return Ok(None);
     }
     if confirmed.contains(&Setting::Root) && !state.allows_root {
-        allow_root(connection, false).await?;
+        allow_root(connection, RequestMode::Persist).await?;
     }
     let written = write::write(connection, lost, &policy, &pvcs, &confirmed).await;
     written.with_context(|| {

@@ -12,6 +12,7 @@ use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::failure;
+use crate::client::patch::RequestMode;
 use crate::diagnosis::{self, Step};
 use crate::terminal::namespaces::ROOT_CONSEQUENCES;
 use crate::terminal::prompt;
@@ -31,7 +32,7 @@ pub const TRYING_WITHOUT_ROOT: &str = "The application may run as root, but only
 
 /// Whether the user lacks the permission to set the namespace annotation that allows root. Checked with a dry run.
 pub async fn is_forbidden(connection: &Connection) -> bool {
-    allow_root(connection, true)
+    allow_root(connection, RequestMode::DryRun)
         .await
         .is_err_and(|error| failure::is_forbidden(&error))
 }
@@ -77,7 +78,7 @@ pub async fn obtain_consent(
         return Ok(Consent::Sufficient);
     }
     if args.namespaces.allow_root.contains(namespace) {
-        allow_root(connection, false).await?;
+        allow_root(connection, RequestMode::Persist).await?;
         return Ok(Consent::Sufficient);
     }
     if is_forbidden(connection).await {
@@ -88,7 +89,7 @@ pub async fn obtain_consent(
     } else if prompt::is_possible() && !args.yes {
         args.flags.say(&format!("The {problem}. {ROOT_CONSEQUENCES}"))?;
         if prompt::ask(&format!("Allow root in namespace {namespace}?"))? {
-            allow_root(connection, false).await?;
+            allow_root(connection, RequestMode::Persist).await?;
             return Ok(Consent::Sufficient);
         }
         if !is_explicit {

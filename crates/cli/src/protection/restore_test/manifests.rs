@@ -24,6 +24,7 @@ use crate::client::MANAGER;
 use crate::client::connect::{Connection, scoped};
 use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
+use crate::client::patch::RequestMode;
 use crate::protection::new_policy;
 
 /// The default schedule of a restore test: weekly, after the default times of the backup and the verification.
@@ -116,11 +117,11 @@ impl PlannedTest {
         &self,
         connection: &Connection,
         owner: Option<&SnapshotPolicy>,
-        dry_run: bool,
+        mode: RequestMode,
     ) -> Result<()> {
-        apply(connection, &self.network_policy, owner, dry_run).await?;
-        apply(connection, &self.restore, owner, dry_run).await?;
-        apply(connection, &self.cron_job, owner, dry_run).await
+        apply(connection, &self.network_policy, owner, mode).await?;
+        apply(connection, &self.restore, owner, mode).await?;
+        apply(connection, &self.cron_job, owner, mode).await
     }
 }
 
@@ -129,7 +130,7 @@ async fn apply<K: Object + Serialize>(
     connection: &Connection,
     object: &K,
     owner: Option<&SnapshotPolicy>,
-    dry_run: bool,
+    mode: RequestMode,
 ) -> Result<()> {
     let name = &object.name_any();
     let current = objects::find::<K>(connection, name).await?;
@@ -146,7 +147,7 @@ async fn apply<K: Object + Serialize>(
             .collect(),
     );
     let params = PatchParams {
-        dry_run,
+        dry_run: mode.is_dry_run(),
         ..PatchParams::apply(MANAGER).force()
     };
     let namespace = Some(connection.namespace.as_str());

@@ -27,8 +27,9 @@ use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, code_of, failure};
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::diagnosis::inventory;
-use crate::terminal::output::{Output, print};
+use crate::terminal::output::print;
 use crate::terminal::submit::{DryRun, Flags};
 use crate::terminal::{backup, namespaces, prompt, quota};
 use crate::workloads::pvc_group;
@@ -66,7 +67,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     let mut output = String::new();
     if count(&plans) > 0 {
-        let table = plan::describe(&plans, flags.output == Output::Wide);
+        let table = plan::describe(&plans, flags.output);
         flags.say(&format!("{}\n\n{settings}\n", table.trim_end()))?;
         let with_root = decide_root_access(args, &mut plans)?;
         if flags.dry_run.is_some() {
@@ -241,7 +242,7 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
     }
     let mut admitted = Vec::new();
     for policy in std::mem::take(&mut plan.policies) {
-        match policy.write(connection, true).await {
+        match policy.write(connection, RequestMode::DryRun).await {
             Ok(object) => {
                 admitted.push(object);
                 plan.policies.push(policy);
@@ -316,7 +317,7 @@ fn confirm(args: &Args, plans: &[NamespacePlan]) -> Result<()> {
         ""
     };
     let question = format!("Protect {}{pruning}?", units::count(pvcs.count(), "PVC"));
-    prompt::confirm(&question, false)
+    prompt::confirm(&question, args.yes)
 }
 
 /// The output of `--dry-run`.
@@ -345,7 +346,7 @@ async fn apply(
     for plan in plans.iter_mut() {
         let connection = connection.in_namespace(plan.namespace());
         if with_root.contains(plan.namespace())
-            && let Err(error) = allow_root(&connection, false).await
+            && let Err(error) = allow_root(&connection, RequestMode::Persist).await
         {
             let command = allow_root_command(plan.namespace());
             plan.drop_root_policies(format!(
@@ -380,7 +381,7 @@ async fn start(
     let mut started = Vec::new();
     for planned in &plan.policies {
         let result = async {
-            let policy = planned.write(connection, false).await?;
+            let policy = planned.write(connection, RequestMode::Persist).await?;
             let snapshot = backup::start(connection, &policy, flags).await?;
             anyhow::Ok((policy, snapshot))
         };

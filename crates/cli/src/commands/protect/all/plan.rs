@@ -22,7 +22,7 @@ use crate::protection::new_policy::keep_arguments;
 use crate::protection::persistent_cache;
 use crate::protection::schedule;
 use crate::recovery::protection::LostPolicy;
-use crate::terminal::output::{cell, fitted_table};
+use crate::terminal::output::{Output, cell, fitted_table};
 use crate::workloads::pvc_group::Group;
 
 /// What the command does in one namespace.
@@ -60,7 +60,10 @@ impl NamespacePlan {
     /// Replaces the plan. A group of PVCs that cannot be protected does not affect the others.
     pub fn plan(&mut self, args: &Args) {
         let state = &self.state;
-        (self.policies, self.notes, self.problems) = Default::default();
+        self.policies.clear();
+        self.notes.clear();
+        self.problems.clear();
+
         let lost = recorded::find(state, args, |_| true);
         self.has_stopped = !lost.is_empty();
         let groups = groups(state, &self.workloads, &lost);
@@ -316,7 +319,7 @@ fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Resul
 }
 
 /// A table of the planned PVCs of all namespaces, followed by each remark once.
-pub fn describe(namespaces: &[NamespacePlan], wide: bool) -> String {
+pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
     let mut rows = Vec::<[String; 8]>::new();
     let mut remarks = BTreeMap::<&str, Vec<String>>::new();
     for plan in namespaces {
@@ -340,6 +343,8 @@ pub fn describe(namespaces: &[NamespacePlan], wide: bool) -> String {
     ];
     let has_cache = rows.iter().any(|[.., cache]| cache != "-");
     let columns = headings.map(|heading| (heading, heading != "CACHE" || has_cache));
+    let wide = output == Output::Wide;
+
     let mut text = fitted_table(columns, &["COPY METHOD", "POLICY", "ACTION"], wide, rows);
     for (remark, policies) in remarks {
         text.push_str(&format!("\nPolicy {}: {remark}", policies.join(", ")));

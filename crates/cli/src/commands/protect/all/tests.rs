@@ -62,7 +62,7 @@ fn pvcs_are_grouped_by_their_only_workload_under_unused_names() {
         policies(&plan),
         ["db=db-0,db-1", "gallery=photos,config", "db-2=db", "media=media"]
     );
-    let text = plan::describe(&[plan], false);
+    let text = plan::describe(&[plan], crate::terminal::output::Output::Table);
     assert_eq!(text.matches("can be inconsistent").count(), 1, "{text}");
 }
 
@@ -172,7 +172,10 @@ fn backups_of_a_re_created_namespace_are_not_adopted_unasked() {
     let backup = json!({ "namespace": "shop", "pvc": "photos", "startTime": "2026-03-01T00:00:00Z" });
     state.inventory.objects[0]
         .edit(|repository| repository["status"]["catalog"] = json!({ "unplaced": [backup] }));
-    let text = plan::describe(&[NamespacePlan::new(state, Vec::new(), &args("-A"))], false);
+    let text = plan::describe(
+        &[NamespacePlan::new(state, Vec::new(), &args("-A"))],
+        crate::terminal::output::Output::Table,
+    );
     assert!(text.contains("restore first"), "{text}");
 }
 

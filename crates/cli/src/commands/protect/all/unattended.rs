@@ -12,6 +12,7 @@ use kube::ResourceExt as _;
 use crate::backups::{catalog, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
+use crate::client::patch::RequestMode;
 use crate::client::text::printable;
 use crate::client::{clock, objects};
 use crate::commands::protect::Args;
@@ -107,9 +108,13 @@ async fn protect(
     let mut lines = [plan.notes, plan.problems].concat();
     for mut planned in plan.policies {
         let is_ours = planned.policy.patch.is_none() || may_lack_schedule(&planned.policy.object);
-        let (true, Some(schedule)) = (is_ours, &mut planned.schedule) else {
+        if !is_ours {
+            continue;
+        }
+        let Some(schedule) = &mut planned.schedule else {
             continue;
         };
+
         // The role cannot create Snapshots, so the schedule takes the first backup.
         schedule.object.spec.schedule.run_on_create = true;
         planned
@@ -124,8 +129,8 @@ async fn protect(
         }
         let created = async {
             // A rejected schedule must not leave a policy that never runs.
-            planned.write(connection, true).await?;
-            planned.write(connection, false).await
+            planned.write(connection, RequestMode::DryRun).await?;
+            planned.write(connection, RequestMode::Persist).await
         }
         .await;
         attempts.any_succeeded |= created.is_ok();

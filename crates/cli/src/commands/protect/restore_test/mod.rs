@@ -20,6 +20,7 @@ use super::state::NamespaceState;
 use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::protection::restore_test::manifests::{self, PlannedTest};
 use crate::protection::restore_test::{self, pod};
 
@@ -186,13 +187,13 @@ impl TestPlan {
         &self,
         connection: &Connection,
         policies: &[SnapshotPolicy],
-        dry_run: bool,
+        mode: RequestMode,
     ) -> Result<()> {
         for test in &self.tests {
             let owner = policies.iter().find(|policy| policy.name_any() == test.policy);
-            test.write(connection, owner, dry_run).await?;
+            test.write(connection, owner, mode).await?;
         }
-        if dry_run {
+        if mode.is_dry_run() {
             return Ok(());
         }
         for name in &self.obsolete {

@@ -23,6 +23,7 @@ use crate::backups::choice::Choice;
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::runs::{self, Run as _};
 use crate::client::any_object::AnyObject;
+use crate::client::patch::RequestMode;
 use crate::client::{MANAGER, objects};
 use crate::recovery::plan::{Action, Plan, Step};
 use crate::terminal::{interrupt, output, progress, restore_check, transcript};
@@ -147,7 +148,7 @@ impl Execution<'_> {
         // Nothing is restored without root, because a repeated command could not correct the owners of the files.
         if consent.root.contains(name)
             && !plan.objects.allows_root
-            && let Err(error) = allow_root(&connection, false).await
+            && let Err(error) = allow_root(&connection, RequestMode::Persist).await
         {
             let reason = format!(
                 "Cannot allow root: {error:#}. Have an administrator run:\n    {}",
