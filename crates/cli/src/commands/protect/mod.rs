@@ -20,6 +20,7 @@ mod update;
 use anyhow::Result;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::CopyMethod;
+use holdfast_api::shared::RepositoryRef;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
@@ -153,26 +154,15 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if args.all {
         return Box::pin(all::run(connection, args)).await;
     }
+
     let flags = &args.flags;
     let mut state = NamespaceState::read(connection).await?;
-    let mut groups = Vec::new();
-    for target in &args.targets {
-        groups.push(pvc_group::resolve(connection, target, &state.inventory.pvcs).await?);
-    }
-    if flags.name.is_some() {
-        groups = groups.into_iter().reduce(Group::merge).into_iter().collect();
-    }
-    if let Some(output) = Box::pin(resume_stopped(connection, &mut state, args, &groups)).await? {
+    let groups = resolve_targets(connection, &state, args).await?;
+    if let Some(output) = consider_earlier_backups(connection, &mut state, args, &groups).await? {
         return Ok(output);
     }
-    let (mut plans, mut notes) = plan::for_groups(&state, args, &groups)?;
-    if wait_for_earlier_backups(connection, &state, &plans, args).await? {
-        state = NamespaceState::read(connection).await?;
-        if let Some(output) = Box::pin(resume_stopped(connection, &mut state, args, &groups)).await? {
-            return Ok(output);
-        }
-        (plans, notes) = plan::for_groups(&state, args, &groups)?;
-    }
+
+    let (mut plans, notes) = plan::for_groups(&state, args, &groups)?;
     for note in &notes {
         flags.say(note)?;
     }
@@ -181,33 +171,78 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
     let tests = TestPlan::read(connection, &state, args, &plans).await?;
+
     if flags.dry_run != Some(DryRun::Client) {
-        // A rejected schedule must not leave a policy that never runs.
-        let mut planned = Vec::new();
-        for plan in &plans {
-            planned.push(plan.write(connection, RequestMode::DryRun).await?);
-        }
-        tests.write(connection, &planned, RequestMode::DryRun).await?;
-        quota::warn_before_backups(connection, &planned).await;
+        check_admission(connection, &plans, &tests).await?;
     }
+
     if flags.dry_run.is_none() {
-        // `protect PVC --name POLICY` states the whole change itself.
-        if groups.iter().any(|group| group.is_workload)
-            && plans.iter().any(|plan| !plan.sources.added.is_empty())
-        {
-            prompt::confirm("Change the policy's PVCs, and keep its other settings?", args.yes)?;
-        }
+        confirm_new_sources(&plans, &groups, args)?;
         confirm_shared_schedules(&plans, &groups, args)?;
         confirm_pruning(&state, &plans, args)?;
     }
+
+    // This question is the last, because a yes changes the namespace.
     if root::obtain_consent(connection, &state, &plans, args).await? == root::Consent::Declined {
-        state.avoids_root = true;
-        plans = plan::for_groups(&state, args, &groups)?.0;
+        plans = plan_without_root(&mut state, args, &groups)?;
     }
+
     if flags.dry_run.is_some() {
         return manifests::preview(connection, &state, &plans, &tests, flags).await;
     }
     Box::pin(apply(connection, &state, &plans, &tests, flags)).await
+}
+
+/// The PVCs of each target. With `--name`, all targets form one group.
+async fn resolve_targets(connection: &Connection, state: &NamespaceState, args: &Args) -> Result<Vec<Group>> {
+    let mut groups = Vec::new();
+    for target in &args.targets {
+        groups.push(pvc_group::resolve(connection, target, &state.inventory.pvcs).await?);
+    }
+
+    if args.flags.name.is_some() {
+        groups = groups.into_iter().reduce(Group::merge).into_iter().collect();
+    }
+    Ok(groups)
+}
+
+/// Completes `state` with the groups' earlier backups, and brings back the settings that those record. Returns the
+/// command's output if nothing else is left to do.
+async fn consider_earlier_backups(
+    connection: &Connection,
+    state: &mut NamespaceState,
+    args: &Args,
+    groups: &[Group],
+) -> Result<Option<String>> {
+    if let Some(output) = Box::pin(resume_stopped(connection, state, args, groups)).await? {
+        return Ok(Some(output));
+    }
+
+    let repository = plan::repository_of_new_pvcs(state, args, groups);
+    if !wait_for_earlier_backups(connection, state, repository.as_ref(), args).await? {
+        return Ok(None);
+    }
+
+    *state = NamespaceState::read(connection).await?;
+    Box::pin(resume_stopped(connection, state, args, groups)).await
+}
+
+/// Sends every planned object as a dry run, so that a rejected schedule cannot leave a policy that never runs.
+async fn check_admission(connection: &Connection, plans: &[PolicyPlan], tests: &TestPlan) -> Result<()> {
+    let mut admitted = Vec::new();
+    for plan in plans {
+        admitted.push(plan.write(connection, RequestMode::DryRun).await?);
+    }
+    tests.write(connection, &admitted, RequestMode::DryRun).await?;
+
+    quota::warn_before_backups(connection, &admitted).await;
+    Ok(())
+}
+
+fn plan_without_root(state: &mut NamespaceState, args: &Args, groups: &[Group]) -> Result<Vec<PolicyPlan>> {
+    state.avoids_root = true;
+    let (plans, _printed_notes) = plan::for_groups(state, args, groups)?;
+    Ok(plans)
 }
 
 /// Brings back the recorded settings of the groups' stopped PVCs, and updates `state`. Returns the command's output if
@@ -222,22 +257,26 @@ async fn resume_stopped(
     if state.unprotected().iter().any(is_named) {
         recorded::wait_for_records(connection, state, args).await?;
     }
+
     let stopped = recorded::find(state, args, is_named);
     if stopped.is_empty() {
         return Ok(None);
     }
+
     let mut unprotected = state.unprotected();
     let mut policies = Vec::new();
     for lost in stopped {
         policies.extend(recorded::apply(connection, state, args, &lost).await?);
         unprotected.retain(|pvc| is_named(pvc) && !lost.backups.contains_key(pvc.as_str()));
     }
+
     if args.flags.dry_run.is_some() {
         return Ok(Some(String::new()));
     }
     if unprotected.is_empty() && !args.has_settings() {
         return take_backups(connection, &policies, &args.flags).await.map(Some);
     }
+
     tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
     *state = NamespaceState::read(connection).await?;
     Ok(None)
@@ -262,13 +301,16 @@ async fn apply(
         }
         written.push(policy);
     }
+
     tests.write(connection, &written, RequestMode::Persist).await?;
     tests.summaries().try_for_each(|summary| flags.say(&summary))?;
+
     let backups = take_backups(connection, &policies, flags).await?;
     if tests.policies().is_empty() {
         return Ok(backups);
     }
     print(&backups)?;
+
     for policy in tests.policies() {
         let report = if flags.wait {
             run_tests(connection, policy, None, deadline).await?
@@ -283,31 +325,40 @@ async fn apply(
     Ok(String::new())
 }
 
-/// Waits until the repository of the policies with new PVCs has listed the backups that they could adopt, so that
+/// Waits until the repository has listed the backups that a policy with new PVCs could adopt, so that
 /// [`confirm_pruning`] knows about them. Returns whether `state` may now be outdated.
 async fn wait_for_earlier_backups(
     connection: &Connection,
     state: &NamespaceState,
-    plans: &[PolicyPlan],
+    repository: Option<&RepositoryRef>,
     args: &Args,
 ) -> Result<bool> {
-    let asks = !args.yes && args.flags.dry_run.is_none();
-    let adopting = plans
-        .iter()
-        .find(|plan| plan.policy.patch.is_none() || !plan.sources.added.is_empty());
-    let repository =
-        adopting.and_then(|plan| state.find_repository(plan.policy.object.spec.repository_refs().next()?));
-    let (true, Some(seen)) = (asks, repository) else {
+    if args.yes || args.flags.dry_run.is_some() {
+        return Ok(false);
+    }
+    let Some(seen) = repository.and_then(|reference| state.find_repository(reference)) else {
         return Ok(false);
     };
+
     // A scan may have been requested or completed while the Snapshots were listed.
     let current = AnyObject::read(connection, seen.kind, &seen.name_any()).await?;
     // A repository that has never connected may not do so for long, and the policy can wait for it.
     if !current.has_connected() {
         return Ok(false);
     }
+
     let has_changed = current.resource_version() != seen.resource_version();
     Ok(scan::wait_for(connection, current, args.flags.deadline()).await? || has_changed)
+}
+
+/// Asks before a workload's policy gains PVCs. `protect PVC --name POLICY` states the whole change itself.
+fn confirm_new_sources(plans: &[PolicyPlan], groups: &[Group], args: &Args) -> Result<()> {
+    let names_workload = groups.iter().any(|group| group.is_workload);
+    let adds_pvcs = plans.iter().any(|plan| !plan.sources.added.is_empty());
+    if names_workload && adds_pvcs {
+        prompt::confirm("Change the policy's PVCs, and keep its other settings?", args.yes)?;
+    }
+    Ok(())
 }
 
 /// Asks before the schedule changes for PVCs that the user did not name. `--name` names all PVCs of a policy.
@@ -353,6 +404,7 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
     let mut unnamed = flags.clone();
     unnamed.name = None;
     let result = Box::pin(back_up(connection, policies, &BackupOptions::default(), &unnamed)).await;
+
     // The backup's result matters more than an error from looking for a remedy.
     let state = NamespaceState::read(connection).await.ok();
     if result.is_err() {

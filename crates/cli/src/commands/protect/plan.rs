@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::policy::CopyMethod;
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -88,6 +89,14 @@ impl PolicyPlan {
         self.policy.name()
     }
 
+    /// The repository in which the policy can adopt earlier backups. `None` if the policy gains no PVC.
+    pub fn adopts_from(&self) -> Option<&RepositoryRef> {
+        if self.policy.patch.is_some() && self.sources.added.is_empty() {
+            return None;
+        }
+        self.policy.object.spec.repository_refs().next()
+    }
+
     /// Fails if no backup of one of the PVCs could ever start.
     fn check_readable(&self, state: &NamespaceState) -> Result<()> {
         if self.policy.object.spec.copy_method == CopyMethod::Direct {
@@ -162,6 +171,27 @@ pub fn for_groups(
         plans.push(plan);
     }
     Ok((plans, notes))
+}
+
+/// The repository that will get the backups of the groups' first unprotected PVC. `None` if there is no such PVC, or if
+/// the repository is undecided, which [`for_groups`] reports.
+pub fn repository_of_new_pvcs(
+    state: &NamespaceState,
+    args: &Args,
+    groups: &[Group],
+) -> Option<RepositoryRef> {
+    let unprotected = state.inventory.pvcs_without_policy();
+    let group = groups
+        .iter()
+        .find(|group| unprotected.iter().any(|pvc| group.pvcs.contains(&pvc.name_any())))?;
+
+    if args.repository.is_none()
+        && let Some(policy) = policy_to_join(state, args, group)
+    {
+        return policy.spec.repository_refs().next().cloned();
+    }
+    let (reference, _) = state.repository(args.repository.as_deref()).ok()?;
+    Some(reference)
 }
 
 /// Takes the group's PVCs that can get a policy out of `unprotected`, and adds a note for each of the others.

@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
+use super::plan::PolicyPlan;
 use super::restore_test::TestPlan;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule, manifests, recorded, root};
@@ -224,7 +225,9 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
         recorded::wait_for_records(connection, &mut plan.state, args).await?;
         plan.plan(args);
     }
-    if super::wait_for_earlier_backups(connection, &plan.state, &plan.policies, args).await? {
+
+    let repository = plan.policies.iter().find_map(PolicyPlan::adopts_from);
+    if super::wait_for_earlier_backups(connection, &plan.state, repository, args).await? {
         plan.state = NamespaceState::read(connection).await?;
         plan.plan(args);
     }
