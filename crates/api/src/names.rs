@@ -130,6 +130,8 @@ pub const OP_LABEL: &str = "kopiur.home-operations.com/op";
 pub const OP_DELETE_BATCH: &str = "snapshot-delete-batch";
 /// Value of [`OP_LABEL`] on backup Jobs.
 pub const OP_BACKUP: &str = "snapshot-backup";
+/// Value of [`OP_LABEL`] on Jobs that mount a backup's temporary copy before the backup pod does.
+pub const OP_FIRST_MOUNT: &str = "first-mount";
 /// Value of [`OP_LABEL`] on Jobs that pin or unpin a backup.
 pub const OP_PIN: &str = "snapshot-pin";
 /// Annotation on a pin Job: `true` to pin, `false` to remove Holdfast's pin.
@@ -250,6 +252,12 @@ pub const CACHE_PREFIX: &str = "holdfast-cache-";
 pub const CACHE_CREATED_FOR: &str = "kopiur.home-operations.com/created-for";
 /// Job annotation: seconds within which the pod must start.
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
+/// Job annotation: seconds that the CSI driver may take to copy the source, before [`POD_STARTUP_SECONDS`] begin.
+pub const COPY_SECONDS: &str = "kopiur.home-operations.com/copy-seconds";
+/// Pod annotation: the admission policy `holdfast-mover-pods` rejects the pod if it has an `fsGroup`.
+pub const FORBID_FS_GROUP: &str = "kopiur.home-operations.com/forbid-fs-group";
+/// Name prefix of the Jobs with the label value [`OP_FIRST_MOUNT`].
+pub const FIRST_MOUNT_PREFIX: &str = "holdfast-mount-";
 /// Job annotation: hash of the pod settings that the Job was created with.
 pub const SETTINGS_HASH: &str = "kopiur.home-operations.com/settings-hash";
 /// Label on batch Jobs: repository name cut to 40 characters and a hash of its full key.

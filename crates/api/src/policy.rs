@@ -232,8 +232,10 @@ pub struct PolicySource {
     /// PvcNamespacedName, which requires `pvcSelector`.
     #[schemars(length(max = 32))]
     pub source_path_strategy: Option<String>,
-    /// If false, the kubelet applies the pod's fsGroup to the temporary copy, so that the backup can read every file.
-    /// The backup then records the changed groups and modes. Must be true with copyMethod Direct.
+    /// With copyMethod Direct, false makes the node mount the live volume writable, for CSI drivers that refuse a second,
+    /// read-only mount. The backup still cannot write to it, but SELinux can relabel the files. With other copy methods,
+    /// false makes the kubelet apply the pod's fsGroup to the temporary copy, so that the backup can read every file.
+    /// The backup then records the changed groups and modes.
     #[serde(default = "crate::shared::default_true")]
     pub read_only: bool,
     /// Not supported yet.
@@ -321,7 +323,8 @@ pub struct NamespaceSelector {
 #[serde(rename_all = "camelCase")]
 pub struct Staging {
     /// Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. "0" is
-    /// unlimited. Defaults to 10m, and to 24h for a VolumeSnapshot that the driver has already cut.
+    /// unlimited. Defaults to 10m, and to 24h for a VolumeSnapshot that the driver has already cut and for a PVC
+    /// that it is copying, unless hooks keep the application paused.
     #[schemars(length(max = 16), regex(pattern = r"^(0|([0-9]{1,6}(s|m|h))+)$"))]
     pub timeout: Option<String>,
     /// StorageClass, which must use the source's CSI driver. Defaults to the class of the source PVC.

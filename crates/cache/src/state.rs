@@ -1022,6 +1022,9 @@ impl State {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
             }
+            Some(names::OP_FIRST_MOUNT) => {
+                dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, named)));
+            }
             Some(names::OP_PIN) => {
                 dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, named)));
                 // Deletions may be waiting for this Job.

@@ -689,6 +689,8 @@ pub struct JobView {
 pub struct JobSpecView {
     /// Tells the Job controller to stop the pods.
     pub suspend: Option<bool>,
+    /// 0 while a backup Job waits for the first mount of its temporary copy.
+    pub parallelism: Option<i32>,
     /// The Job's time limit, if it has one.
     pub active_deadline_seconds: Option<i64>,
     /// Set when a backup Job's result has been recorded.

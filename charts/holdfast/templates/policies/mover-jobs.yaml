@@ -124,5 +124,15 @@ spec:
       messageExpression: >-
         request.userInfo.username + ' may not change Pod ' + request.namespace + '/' + object.metadata.name
         + ': its image, owner and Holdfast labels and annotations are immutable. To stop it, delete its Job.'
+    # Validation follows mutation, so this rule sees an fsGroup that a webhook or OpenShift has added.
+    - expression: >-
+        oldObject != null || !object.spec.?securityContext.?fsGroup.hasValue()
+        || !object.metadata.?annotations[?'kopiur.home-operations.com/forbid-fs-group'].hasValue()
+      reason: Forbidden
+      message: admission added an fsGroup, which would change the files to back up
+      messageExpression: >-
+        request.userInfo.username + ' may not create Pod ' + request.namespace + '/' + object.metadata.name
+        + ': admission added an fsGroup, which would change the groups and modes of the files to back up. Exempt pods'
+        + ' with the label kopiur.home-operations.com/op from the webhook or policy that adds it.'
 {{ include "holdfast.binding" (list . "holdfast-mover-pods") }}
 {{- end }}

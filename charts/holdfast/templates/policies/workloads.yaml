@@ -66,8 +66,9 @@ spec:
     - expression: >-
         size(variables.pod.containers) == 1 && !has(variables.pod.initContainers)
         && variables.container.image.matches({{ printf "^%s([:@][^/]+)?$" (regexQuoteMeta $imageName) | quote }})
-        && !['command', 'args', 'lifecycle', 'livenessProbe', 'startupProbe']
+        && !['command', 'lifecycle', 'livenessProbe', 'startupProbe']
         .exists(field, field in variables.container)
+        && (!has(variables.container.args) || variables.container.args == ['--version'])
         && (!has(variables.container.readinessProbe) || (has(variables.container.readinessProbe.tcpSocket)
         && !has(variables.container.readinessProbe.tcpSocket.host))
         || variables.container.readinessProbe.?exec.?command.orValue([]) == ['holdfast-mover', '--probe'])

@@ -333,9 +333,6 @@ pub const POLICY: &[Rule] = rules! {
                 set it only for a named PVC, and outside /pvc/",
         "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))"
             => PROJECTION,
-        "self.copyMethod != 'Direct' || self.sources.all(a, a.readOnly)"
-            => "spec.sources[].readOnly: false would let fsGroup change the live volume: remove the field, or set \
-                copyMethod to Snapshot or Clone",
     }
     "spec.repositories[]" {
         "self.kind != 'ClusterRepository' || !has(self.__namespace__)"

@@ -3,6 +3,7 @@
 
 use holdfast_api::SnapshotPolicySpec;
 use holdfast_api::mover::{CacheMode, MoverCache};
+use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::Engine;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_cache::views::cache_pvc_size;
@@ -53,6 +54,9 @@ pub fn choose(
     }
     if !is_useful {
         return None;
+    }
+    if spec.copy_method == CopyMethod::Direct && spec.sources.iter().any(|source| !source.read_only) {
+        return none("its fsGroup would change the live volume, which has readOnly: false".to_owned());
     }
     if let Some(quota) = quotas.iter().find(|quota| limits_volumes(quota)) {
         return none(format!(

@@ -199,7 +199,7 @@ reasons! {
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
         ConsistencyNotGuaranteed: Warning, NoCommand, "A hook was skipped because it selects no running replica that mounts the PVC, or the PVC was captured later than others that share its hooks.";
         HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
-        WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot, which can take hours for a large cloud volume.";
+        WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot or the temporary copy, which can take hours for a large volume.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
         StagingFailed: Error, ReadLiveVolume,
             "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";

@@ -56,6 +56,8 @@ crate::causes! {
         TargetIsRepository => TargetNotUsable,
         /// The target has the wrong volume mode, has too little room, or has a conflicting file.
         TargetUnsuitable => TargetNotUsable,
+        /// A dry run could not mount the target while another pod used it.
+        TargetNotShareable => TargetInUse,
         /// The Job's user may not write to the target.
         TargetDenied => RestoreNeedsRoot,
         RepositoryReplaced => RepositoryReplaced,
@@ -106,6 +108,7 @@ impl RestoreReason {
             | Self::TargetNotEmpty
             | Self::TargetIsRepository
             | Self::TargetUnsuitable
+            | Self::TargetNotShareable
             | Self::TargetDenied
             | Self::RepositoryReplaced
             | Self::MetadataNotRestored

@@ -9,14 +9,16 @@ use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::jobs::credentials::projection::Projection;
-use crate::jobs::driver::limits;
+use crate::jobs::driver::volume_wait::DataVolume;
+use crate::jobs::driver::{first_mount, limits};
 use crate::jobs::pod::privileged;
 use crate::jobs::{
-    self, BackupVolume, Blocked, Mover, MoverJob, Owner, Progress, StartError, backup, job_name,
+    self, BackupVolume, Blocked, Mover, MoverJob, NoResult, Owner, Progress, StartError, backup, job_name,
 };
 use crate::repository_state::prune::missing_deletion_policy;
 use crate::repository_state::snapshot_status::{update, update_conditions};
 use crate::repository_state::{backups, damage};
+use crate::targets;
 use holdfast_api::conditions::{
     self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,
 };
@@ -142,7 +144,7 @@ pub async fn apply(
             next = delete_job(ctx, &job).await?;
         }
         BackupStep::Running(job) => {
-            next = match Box::pin(jobs::central::source::provide(ctx, &job.job)).await {
+            next = match Box::pin(provide_source(ctx, &job)).await {
                 Ok(()) => monitor(ctx, view, &job, now).await?,
                 Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await?,
                 Err(StartError::Failed(error)) => return Err(error),
@@ -393,15 +395,17 @@ async fn start(
         names::BACKUP_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
+    if metadata.volume.is_some_and(|volume| volume.is_block()) {
+        jobs::volumes::block::read_device(&mut mover);
+    }
+    inputs.source.protect(ctx, workloads, &mut mover).await?;
+
     if let Some(hooks) = hooks::configured(ctx, view, policy)?
         && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &inputs.source, &mover, now)).await?
     {
         return Ok(next);
     }
     inputs.source.prepare(ctx, workloads, &mut mover).await?;
-    if metadata.volume.is_some_and(|volume| volume.is_block()) {
-        jobs::volumes::block::read_device(&mut mover);
-    }
     let queued = limits::queued_for(ctx, &Dirty::Snapshot(view.key()));
     jobs::start(ctx, mover).await?;
     if queued.as_secs() > 0 {
@@ -468,6 +472,34 @@ fn set_running(
     list.set_state(State::Reconciling, Reason::Running, &message);
 }
 
+/// Takes the steps that the temporary copy needs after the Job is created.
+async fn provide_source(ctx: &Context, job: &MoverJob) -> Result<(), StartError> {
+    jobs::central::source::provide(ctx, &job.job).await?;
+    first_mount::advance(ctx, &job.job).await
+}
+
+/// Whether the pod cannot mount the live volume, and the policy has been changed to read it in another way.
+fn is_mount_outdated(ctx: &Context, view: &SnapshotView, job: &MoverJob) -> bool {
+    let Err(NoResult::MountFailed(failure)) = job.output.outcome() else {
+        return false;
+    };
+    let Some(DataVolume::Source { read_only }) = failure.shared else {
+        return false;
+    };
+    let Some(policy) = view.policy().and_then(|key| ctx.cache.policy(&key)) else {
+        return false;
+    };
+    if view.is_safety_backup() || BackupVolume::is_staged(view) {
+        return false;
+    }
+
+    let pvc = view.recorded_pvc().unwrap_or_default().to_owned();
+    let attempted = BackupVolume::Direct { pvc, read_only };
+    let requested = targets::requested(&ctx.cache, &policy, view);
+    let target = requested.iter().find(|target| target.covers(view));
+    target.is_some_and(|target| BackupVolume::from_policy(&target.reduced().spec) != attempted)
+}
+
 /// Keeps the credentials of an unfinished Job current, and reports its progress or why its pod has not started.
 async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let key = job.job.key();
@@ -484,8 +516,8 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         );
         state = Some((Reason::RepositoryBusy, message));
     } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
-        if BackupVolume::has_moved(ctx, view, &job.job).await? {
-            tracing::info!(job = %key, "the source volume moved to another node; re-creating the Job");
+        if is_mount_outdated(ctx, view, job) || BackupVolume::has_moved(ctx, view, &job.job).await? {
+            tracing::info!(job = %key, "the source volume moved to another node or its settings changed; re-creating the Job");
             backup::cleanup(ctx, view).await?;
             return delete_job(ctx, job).await;
         }
@@ -506,6 +538,7 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
             Progress::Replaced => return Ok(Next::After(Duration::from_secs(2))),
             Progress::Blocked(blocked) => blocked.reason,
+            Progress::Running if job.awaits_copy() => Reason::WaitingForVolumeSnapshot,
             Progress::Running if job.is_slow_to_start(now) => Reason::PodNotStarted,
             Progress::Running | Progress::Finished => Reason::Running,
         };

@@ -50,6 +50,11 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
     });
     let fields = serde_json::json!(spec);
     let is_set = |path: &&str| !path.split('.').fold(&fields, |value, key| &value[key]).is_null();
+    let mut unrecorded: Vec<String> = UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect();
+    if spec.sources.iter().any(|source| !source.read_only) {
+        unrecorded.push("sources.readOnly".to_owned());
+    }
+
     Some(RecordedProtection {
         policy: key.name,
         managed_by: Manager::of(&policy.metadata),
@@ -64,7 +69,7 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         user: user(spec.mover.as_ref(), &inputs.mover),
         hooks: spec.hooks.clone(),
         test: test(cache, policy),
-        unrecorded: UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect(),
+        unrecorded,
         truncated,
     })
 }

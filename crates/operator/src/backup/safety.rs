@@ -23,9 +23,12 @@ pub fn rollback_to(view: &SnapshotView) -> Option<&str> {
 pub fn volume(view: &SnapshotView, policy: &SnapshotPolicySpec, is_central: bool) -> BackupVolume {
     match BackupVolume::from_policy(policy) {
         BackupVolume::Copy(copy) if copy.read_only && !is_central && rollback_to(view).is_some() => {
-            BackupVolume::Direct(copy.pvc)
+            BackupVolume::Direct {
+                pvc: copy.pvc,
+                read_only: true,
+            }
         }
-        volume @ (BackupVolume::Copy(_) | BackupVolume::Direct(_)) => volume,
+        volume @ (BackupVolume::Copy(_) | BackupVolume::Direct { .. }) => volume,
     }
 }
 

@@ -38,6 +38,7 @@ pub use driver::{Inputs, Progress, drive, monitor};
 pub use holdfast_core::jobs::{job_name, short_hash};
 pub(crate) use mover::MOVER_UID;
 pub use mover::{BuildError, Mover};
+pub(crate) use operation::DEFAULT_STARTUP_SECONDS;
 pub use owner::Owner;
 pub use pod::application::Workloads;
 pub use pod::backend::second_storage;

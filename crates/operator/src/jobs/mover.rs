@@ -2,6 +2,7 @@
 
 use super::credentials::projection::{ProjectedSecret, ProjectionScope};
 use super::operation::{Cleanup, Profile};
+use super::pod::source::{MountMode, Source};
 use super::pod::{backend, privileged};
 use super::volumes::cache_volume;
 use super::{Mount, Owner, managed_metadata, pod};
@@ -18,7 +19,7 @@ use k8s_openapi::api::batch::v1::{
     Job, JobSpec, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
 use k8s_openapi::api::core::v1::{
-    Container, EnvVar, PersistentVolumeClaim, PodTemplateSpec, SecretKeySelector, Volume,
+    Container, EnvVar, PersistentVolumeClaim, PodTemplateSpec, SELinuxOptions, SecretKeySelector, Volume,
 };
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
@@ -49,10 +50,10 @@ pub struct Mover {
     pub target: Option<String>,
     /// A volume source to mount in place of `target`, for a test restore.
     pub scratch: Option<Box<Volume>>,
-    /// PVCs to mount read-only.
-    pub(crate) sources: Vec<pod::Source>,
-    /// Whether the kubelet may apply the pod's fsGroup to `sources`. Only for temporary copies.
-    pub(crate) fs_group_changes_sources: bool,
+    /// The PVC to back up.
+    pub(crate) source: Option<Source>,
+    /// The application's SELinux options, which apply unless `settings` has others.
+    pub(crate) selinux_options: Option<Box<SELinuxOptions>>,
     /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
     pub(crate) block: bool,
     /// Further volumes.
@@ -158,8 +159,8 @@ impl Mover {
             owned_pvc: None,
             target: None,
             scratch: None,
-            sources: Vec::new(),
-            fs_group_changes_sources: false,
+            source: None,
+            selinux_options: None,
             block: false,
             extra_mounts: Vec::new(),
             service_account: repository.storage().service_account().map(str::to_owned),
@@ -269,6 +270,11 @@ impl Mover {
         endpoint.is_some()
     }
 
+    /// Whether the Job has a source that is mounted in this mode.
+    pub(crate) fn mounts_source(&self, mode: MountMode) -> bool {
+        self.source.as_ref().is_some_and(|source| source.mode == mode)
+    }
+
     pub(crate) fn job(&self) -> Result<Job, BuildError> {
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
@@ -288,6 +294,10 @@ impl Mover {
             }
         }
         pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
+        if self.mounts_source(MountMode::Writable) {
+            pod_annotations.insert(names::FORBID_FS_GROUP.into(), "true".into());
+        }
+
         let template = PodTemplateSpec {
             metadata: Some(ObjectMeta {
                 labels: Some(pod_labels),
@@ -307,6 +317,8 @@ impl Mover {
         // An owner reference cannot cross namespaces.
         let key = self.key();
         let is_owned = self.profile.cleanup != Cleanup::DeleteUnowned && self.central.is_none();
+        let awaits_first_mount = self.mounts_source(MountMode::ReadOnlyAfterFirstMount);
+
         Ok(Job {
             metadata: ObjectMeta {
                 labels: Some(labels),
@@ -319,6 +331,8 @@ impl Mover {
                 ..managed_metadata(&key.namespace, &key.name)
             },
             spec: Some(JobSpec {
+                parallelism: awaits_first_mount.then_some(0),
+                completions: awaits_first_mount.then_some(1),
                 backoff_limit: Some(self.backoff_limit),
                 active_deadline_seconds: self.active_deadline_seconds,
                 pod_failure_policy: Some(PodFailurePolicy {
@@ -431,9 +445,10 @@ pub(crate) mod tests {
         mover.document.cluster = "c".into();
         mover.container.image = Some("mover".into());
         mover.container.image_pull_policy = Some("IfNotPresent".into());
-        mover.sources.push(pod::Source {
+        mover.source = Some(Source {
             pvc: "data".into(),
             path: format!("{SOURCE_DIR}/data"),
+            mode: MountMode::ReadOnly,
         });
         mover.configure(Some(&serde_json::from_value(spec).unwrap()), None, Some(60));
         mover

@@ -278,12 +278,19 @@ fn never_started(
     if now.duration_since(created) < timeout || !job.is_past_startup(now) {
         return None;
     }
-    if let Err(cause @ (NoResult::PodRejected(_) | NoResult::Pending(_))) = job.output.outcome() {
+    if let Err(cause @ (NoResult::PodRejected(_) | NoResult::Pending(_) | NoResult::MountFailed(_))) =
+        job.output.outcome()
+    {
         let message = format!(
             "Job {} could not start and will be retried: {cause}.",
             job.job.key()
         );
-        return Some((RepositoryReason::BootstrapJobFailed, message));
+        let reason = if matches!(cause, NoResult::MountFailed(_)) {
+            RepositoryReason::BackendUnreachable
+        } else {
+            RepositoryReason::BootstrapJobFailed
+        };
+        return Some((reason, message));
     }
     facts.mounting.then(|| {
         let message = format!(

@@ -7,7 +7,7 @@ use super::facts::RestoreFacts;
 use super::record;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::jobs::{NoResult, Output};
+use crate::jobs::NoResult;
 use holdfast_api::health::UnfinishedRestore;
 use holdfast_api::names;
 use holdfast_runtime::queue::Next;
@@ -47,15 +47,10 @@ impl Observation {
                     .status
                     .iter()
                     .all(|status| status.failed == 0 && status.succeeded == 0)
-                    && matches!(
-                        job.output,
-                        Output::Missing(
-                            NoResult::NoPod
-                                | NoResult::PodRejected(_)
-                                | NoResult::Creating
-                                | NoResult::Pending(_)
-                        )
-                    )
+                    && job
+                        .output
+                        .outcome()
+                        .is_err_and(|cause| *cause == NoResult::NoPod || cause.is_startup_obstacle())
             }
             None => !facts.has_had_job(),
         };

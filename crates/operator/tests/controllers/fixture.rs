@@ -325,6 +325,10 @@ impl Fixture {
         );
         let ended = if succeeded { "Complete" } else { "Failed" };
         self.server.edit(path, |job| {
+            // A backup Job that has had a pod no longer waits for the first mount of its copy.
+            if job["spec"]["parallelism"] == 0 {
+                job["spec"]["parallelism"] = json!(1);
+            }
             job["status"] = json!({ "conditions": [{ "type": ended, "status": "True" }] });
         });
     }

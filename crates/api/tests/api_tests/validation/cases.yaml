@@ -310,9 +310,9 @@ groups:
     with: {repository.kind: ClusterRepository, copyMethod: Direct}
     valid:
       - [credentialProjection.enabled, true]
+      - ["sources[].readOnly", false]
     invalid:
       - [staging, {}]
-      - ["sources[].readOnly", false]
   - kinds: [SnapshotPolicy]
     with: {repository: null, repositories: [{name: a}, {name: b}]}
     invalid:

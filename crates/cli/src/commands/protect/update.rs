@@ -1,6 +1,7 @@
 //! Plans the changes that the flags of `protect` make to an existing policy and its schedule.
 
 use anyhow::{Result, bail, ensure};
+use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::protection::Manager;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
@@ -141,7 +142,7 @@ fn with_flags(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> 
         set_repository(state, argument, &mut policy)?;
     }
     if let Some((method, _)) = args.copy_method() {
-        policy.spec.copy_method = method;
+        set_copy_method(&mut policy.spec, method);
     }
     let rules = current.spec.retention.as_ref();
     if !args.keep.is_empty() {
@@ -256,4 +257,14 @@ fn updated<K: Object + Serialize>(args: &Args, current: &K, new: K) -> Result<Pl
         patch: Some(patch),
         ..PlannedObject::new(new)?
     })
+}
+
+/// Also resets `readOnly` between the live volume and a copy, because the field has another meaning for each.
+fn set_copy_method(spec: &mut SnapshotPolicySpec, method: CopyMethod) {
+    if (spec.copy_method == CopyMethod::Direct) != (method == CopyMethod::Direct) {
+        for source in &mut spec.sources {
+            source.read_only = true;
+        }
+    }
+    spec.copy_method = method;
 }

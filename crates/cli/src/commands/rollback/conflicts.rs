@@ -181,12 +181,29 @@ fn owning_operator(workload: &Workload, namespace: &str) -> Option<Conflict> {
     }
     let owner = controller(&workload.metadata)?;
     let title = workload.title();
-    let scale = |replicas: i32| format!("kubectl scale {title} -n {namespace} --replicas={replicas}");
-    Some(Conflict {
-        cause: format!("The operator of {owner} would start {title} again. Pause that operator first."),
-        remedy: scale(0),
-        afterwards: Some(scale(workload.replicas)),
-    })
+    let cause = format!("The operator of {owner} would start {title} again. Pause that operator first.");
+    Some(stop_manually(workload, namespace, cause))
+}
+
+/// The commands that stop the running workloads of `pvc`, for storage that lets no second pod mount it.
+pub fn how_to_release(pvc: &str, workloads: &[Workload], namespace: &str) -> String {
+    workloads
+        .iter()
+        .filter(|workload| workload.replicas > 0 && workload.uses(pvc))
+        .map(|workload| {
+            let cause = format!("Stop {}, and then repeat the rollback.", workload.title());
+            stop_manually(workload, namespace, cause).to_string()
+        })
+        .collect()
+}
+
+fn stop_manually(workload: &Workload, namespace: &str, cause: String) -> Conflict {
+    let scale = format!("kubectl scale {} -n {namespace}", workload.title());
+    Conflict {
+        cause,
+        remedy: format!("{scale} --replicas=0"),
+        afterwards: Some(format!("{scale} --replicas={}", workload.replicas)),
+    }
 }
 
 /// A HorizontalPodAutoscaler leaves a workload without replicas alone, unless its minimum is zero. KEDA starts such a

@@ -26,8 +26,6 @@ use crate::terminal::{interrupt, submit};
 use crate::workloads::pods::is_using;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pod of the rollback's own check usually ends within this time, so a shorter wait for a mover is not announced.
-const MOVER_EXIT_TIME: Duration = Duration::from_secs(10);
 
 pub struct Rollback<'a> {
     connection: &'a Connection,
@@ -176,25 +174,33 @@ impl<'a> Rollback<'a> {
             let operation = pod.labels().get(names::OP_LABEL);
             operation.is_none_or(|operation| operation == names::OP_RESTORE) && is_using(pod, &pvcs)
         };
-        let is_mover = |pod: &Pod| pod.labels().contains_key(names::OP_LABEL);
-        let started = Instant::now();
         let mut announced = String::new();
         loop {
             let pods = objects::list::<Pod>(self.connection, Some(&self.connection.namespace), None).await?;
-            let Some(pod) = pods.iter().filter(writes).min_by_key(|pod| is_mover(pod)) else {
+            let Some(pod) = pods
+                .iter()
+                .filter(writes)
+                .min_by_key(|pod| self.is_own_check(pod))
+            else {
                 return Ok(());
             };
             let name = pod.name_any();
             if self.deadline.is_some_and(|at| Instant::now() >= at) {
                 return Err(anyhow!("timed out waiting for pod {name} to stop").into());
             }
-            if name != announced && (!is_mover(pod) || started.elapsed() >= MOVER_EXIT_TIME) {
+            if name != announced && !self.is_own_check(pod) {
                 tell!("Waiting for pod {name} to stop.");
                 announced = name;
             }
             self.check_other_pods().await?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether the pod ran one of this rollback's dry runs. Such a pod is about to end, so the wait is not announced.
+    fn is_own_check(&self, pod: &Pod) -> bool {
+        let owner = pod.labels().get(names::OWNER_UID_LABEL);
+        owner.is_some() && self.plans.iter().any(|plan| plan.check_uid.as_ref() == owner)
     }
 
     /// Repeats the dry runs that could not mount their volume, so that no PVC is restored if another is refused. A single

@@ -135,7 +135,7 @@ pub async fn plan<'a>(
     if options.yes {
         volumes.iter().try_for_each(reject_dump)?;
     }
-    let plans = plan::volumes(connection, options, &run.id, volumes).await?;
+    let plans = plan::volumes(connection, options, &run.id, volumes, &workloads).await?;
     permissions::check_admission(connection, &workloads, &plans).await?;
     let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
     let chosen = plans.iter().map(|plan| &plan.volume.source.selection);

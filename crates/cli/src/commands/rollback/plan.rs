@@ -8,15 +8,17 @@ use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
 use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt as _};
 
-use super::Options;
 use super::select::Volume;
-use crate::backups::snapshots;
+use super::{Options, conflicts};
+use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::rollbacks::workload::Workload;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{choose, restore_check};
 
@@ -27,6 +29,8 @@ pub struct VolumePlan {
     pub backup_time: Timestamp,
     pub safety_backup: Option<Snapshot>,
     pub restore: Restore,
+    /// The UID of the dry run that has passed. Its pod may still be ending.
+    pub check_uid: Option<String>,
 }
 
 /// Plans each volume for the run with the ID `run`, and warns about what its backup does not bring back.
@@ -38,6 +42,7 @@ pub async fn volumes(
     options: &Options<'_>,
     run: &str,
     volumes: Vec<Volume>,
+    workloads: &[Workload],
 ) -> Result<Vec<VolumePlan>> {
     let mut plans = Vec::new();
     for (index, volume) in volumes.into_iter().enumerate() {
@@ -65,6 +70,7 @@ pub async fn volumes(
             volume,
             // The dry run reports the time.
             backup_time: Timestamp::default(),
+            check_uid: None,
             safety_backup,
             restore: Restore {
                 metadata: metadata(connection, &name, run),
@@ -79,7 +85,7 @@ pub async fn volumes(
         .collect();
     let checks = restore_check::run(connection, requests, options.deadline).await?;
     for (plan, check) in plans.iter_mut().zip(checks) {
-        plan.accept(connection, check).await?;
+        plan.accept(connection, check, workloads).await?;
     }
     Ok(plans)
 }
@@ -103,7 +109,12 @@ impl VolumePlan {
     }
 
     /// Makes the plan restore the snapshot that its dry run selected.
-    async fn accept(&mut self, connection: &Connection, check: Restore) -> Result<()> {
+    async fn accept(
+        &mut self,
+        connection: &Connection,
+        check: Restore,
+        workloads: &[Workload],
+    ) -> Result<()> {
         let Volume {
             pvc,
             source,
@@ -111,8 +122,14 @@ impl VolumePlan {
             ..
         } = &self.volume;
         if let Some(refusal) = restore_check::refusal(&check, pvc) {
-            bail!("{refusal}\nNothing was changed, and no workload was stopped.");
+            let mut message = format!("{refusal}\nNothing was changed, and no workload was stopped.");
+            if runs::has_reason(&check, &[Reason::TargetInUse]) {
+                message += &conflicts::how_to_release(pvc, workloads, &connection.namespace);
+            }
+            bail!(message);
         }
+
+        self.check_uid = check.uid();
         restore_check::warn_if_incomplete(source);
         if !is_block {
             for sentence in restore_check::differences(&check, source) {

@@ -87,7 +87,7 @@ impl Context<'_> {
 
     pub(super) fn read_live_volume(&self) -> Step {
         let spec = self.policy_object().map(|policy| &policy.spec);
-        // The API server rejects `copyMethod: Direct` together with a writable source or `spec.staging`.
+        // With `copyMethod: Direct`, `readOnly: false` has another meaning, and the API server rejects `spec.staging`.
         if spec.is_some_and(|spec| spec.sources.iter().any(|source| !source.read_only)) {
             let note =
                 "set spec.copyMethod to Direct and remove readOnly, unless you fix the cause in the message";

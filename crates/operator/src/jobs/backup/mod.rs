@@ -10,6 +10,7 @@ mod vanished;
 pub use unrecorded::{abandoned, request_scan};
 
 use super::credentials::projection::{Consumer, ProjectedSecret};
+use super::driver::first_mount;
 use super::driver::interruption::{self, Interruption};
 use super::volumes::recorded;
 use super::{BackupVolume, MoverJob, Output, Owner, UNEXPECTED_RESULT, job_name};
@@ -136,6 +137,11 @@ fn is_stopping(job: &JobView) -> bool {
 
 /// Sets the TTL of a backup Job whose result is recorded.
 async fn set_job_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    if first_mount::is_awaited(job) {
+        // The Job has no log to keep, and owns a Job whose pod would keep the temporary copy.
+        return super::delete(ctx, job, PropagationPolicy::Background).await;
+    }
+
     if job.status.iter().any(|status| status.terminating > 0) {
         // With a pod on a lost node, the Job would never finish, and would keep its lock and its concurrency slot.
         super::delete(ctx, job, PropagationPolicy::Background).await

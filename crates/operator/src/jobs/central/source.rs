@@ -6,9 +6,9 @@
 
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
-use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
 use crate::jobs::owner::controller_reference;
-use crate::jobs::pod::{Source, colocation};
+use crate::jobs::pod::colocation;
+use crate::jobs::pod::source::{Source, mode_of_copy};
 use crate::jobs::volumes::staging;
 use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked, managed_metadata};
 use holdfast_api::names;
@@ -27,6 +27,8 @@ use serde_json::{Value, json};
 const SNAPSHOTTER_LABEL: &str = "snapshot.storage.kubernetes.io/managed-by";
 /// Upper bound of the time that a pod may wait for its volume.
 const MAX_STARTUP_SECONDS: i64 = 6 * 3600;
+/// The same while the driver is copying data.
+const MAX_COPY_SECONDS: i64 = staging::DEFAULT_TRANSFER_TIMEOUT.as_secs();
 
 /// Checks that the source PVC is a filesystem that is really bound, and returns its volume.
 pub async fn check(ctx: &Context, namespace: &str, pvc: &str) -> Result<PersistentVolume, StartError> {
@@ -59,7 +61,7 @@ pub(in crate::jobs) async fn prepare(
 ) -> Result<(), StartError> {
     let copy = match source {
         BackupVolume::Copy(copy) if copy.method == CopyMethod::Snapshot => copy,
-        BackupVolume::Copy(_) | BackupVolume::Direct(_) => {
+        BackupVolume::Copy(_) | BackupVolume::Direct { .. } => {
             return Err(blocked(
                 Reason::StagingFailed,
                 "Central movers need copyMethod: Snapshot.",
@@ -96,13 +98,15 @@ pub(in crate::jobs) async fn prepare(
     let snapshotter = content.labels().get(SNAPSHOTTER_LABEL);
     let plan = json!({ "name": name, "content": imported, "snapshotter": snapshotter, "claim": claim });
     mover.annotate(names::CENTRAL_SOURCE, plan);
-    let extra = copy.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
-    let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
-    mover.startup_seconds = Some(seconds.saturating_add(extra).min(MAX_STARTUP_SECONDS));
-    mover.fs_group_changes_sources = !copy.read_only;
-    mover.sources.push(Source {
+
+    mover.startup_seconds = Some(copy.startup_seconds(mover).min(MAX_STARTUP_SECONDS));
+    mover.annotate(names::COPY_SECONDS, copy.copy_seconds().min(MAX_COPY_SECONDS));
+
+    let mode = mode_of_copy(workloads, mover, copy, &claim).await?;
+    mover.source = Some(Source {
         pvc: name,
         path: holdfast_protocol::source_dir(&ctx.cluster),
+        mode,
     });
     Ok(())
 }

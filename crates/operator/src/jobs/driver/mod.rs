@@ -1,6 +1,7 @@
 //! Takes an existing Job to its end: keeps it up to date while it runs, then records its result and cleans up.
 
 pub mod completion;
+pub(crate) mod first_mount;
 pub mod interruption;
 pub mod last_success;
 pub(super) mod lifecycle;
@@ -8,6 +9,7 @@ pub mod limits;
 pub(super) mod lost_node;
 pub mod output;
 pub(super) mod stuck;
+pub mod volume_wait;
 
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};

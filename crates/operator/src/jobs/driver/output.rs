@@ -2,8 +2,11 @@
 //!
 //! Only a message that decodes completely counts as a result.
 
+use super::volume_wait::{self, MountFailure};
+use super::{first_mount, stuck};
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
+use crate::jobs::pod::application::phase;
 pub use crate::repository_state::lock::pods;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
@@ -68,12 +71,20 @@ pub enum NoResult {
     /// The kubelet is mounting volumes, setting up the network or pulling the image.
     #[error("the container has not started: ContainerCreating")]
     Creating,
+    /// The CSI driver is filling the temporary copy that the pod mounts.
+    #[error(
+        "the CSI driver is still copying the volume ({0}). spec.staging.timeout of the SnapshotPolicy limits this wait"
+    )]
+    Copying(String),
+    /// Kubernetes cannot attach or mount a volume, and keeps trying.
+    #[error("{0}")]
+    MountFailed(Box<MountFailure>),
     /// The pod is unschedulable or its container cannot start.
     #[error("the pod has not started: {0}")]
     Pending(String),
     /// The pod did not start within this many seconds.
     #[error("podStartupDeadlineSeconds was exceeded after {0} s, because {1}")]
-    StartupTimeout(i64, String),
+    StartupTimeout(i64, Box<NoResult>),
     /// The kubelet of this node no longer reports on the pod.
     #[error(
         "node {0} does not respond. If it is powered off, release its pods and volumes with `kubectl taint node {0} \
@@ -99,6 +110,21 @@ pub enum NoResult {
     /// The termination message cannot be decoded.
     #[error("the container exited with {0}")]
     Malformed(String),
+}
+
+impl NoResult {
+    /// Whether this is a known cause for which the container has yet to start.
+    #[must_use]
+    pub fn is_startup_obstacle(&self) -> bool {
+        matches!(
+            self,
+            Self::PodRejected(_)
+                | Self::Creating
+                | Self::Copying(_)
+                | Self::MountFailed(_)
+                | Self::Pending(_)
+        )
+    }
 }
 
 /// The reason that reports a failure of the mover.
@@ -147,12 +173,16 @@ impl MoverJob {
     /// Whether the Job has no running pod on a responsive node after the usual startup time.
     #[must_use]
     pub fn is_slow_to_start(&self, now: Timestamp) -> bool {
-        let cause = self.output.outcome().err();
-        let waiting = matches!(
-            cause,
-            Some(NoResult::NoPod | NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_))
-        );
-        (waiting || matches!(cause, Some(NoResult::NodeLost(_)))) && self.is_past_startup(now)
+        let is_waiting = self.output.outcome().is_err_and(|cause| {
+            cause.is_startup_obstacle() || matches!(cause, NoResult::NoPod | NoResult::NodeLost(_))
+        });
+        is_waiting && self.is_past_startup(now)
+    }
+
+    /// Whether the pod waits for the CSI driver to finish its temporary copy.
+    #[must_use]
+    pub fn awaits_copy(&self) -> bool {
+        matches!(self.output, Output::Missing(NoResult::Copying(_)))
     }
 
     /// Describes an unfinished Job for a condition.
@@ -183,8 +213,71 @@ impl MoverJob {
 
 /// Reads a Job's output uncached. If an unfinished Job has no pod, looks up the cause in its events.
 pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error> {
+    if first_mount::is_awaited(&job) && stuck::is_active(&job) {
+        return Box::pin(observe_first_mount(ctx, job)).await;
+    }
+
     let pods = pods(&ctx.client, &job).await?;
     diagnose(ctx, job, pods).await
+}
+
+/// Observes a backup Job whose copy has yet to be mounted. Whatever delays that mount counts as a delay of the backup pod.
+async fn observe_first_mount(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error> {
+    let mut waiting = Vec::new();
+    let cause = match first_mount::find(ctx, &job) {
+        None => NoResult::Pending("the Job that mounts the temporary copy first does not exist".into()),
+        Some(mount) if mount.state() == JobState::Failed => {
+            NoResult::Pending(format!("Job {} failed to mount the temporary copy", mount.key()))
+        }
+        Some(mount) => {
+            waiting = pods(&ctx.client, &mount).await?;
+            let obstacle = next_attempt_obstacle(ctx, &mount, &waiting).await?;
+            waiting.retain(is_waiting);
+            obstacle.unwrap_or(NoResult::Running)
+        }
+    };
+
+    let mut observed = MoverJob {
+        state: job.state(),
+        job,
+        output: Output::Missing(cause),
+    };
+    detect_delays(ctx, &mut observed, &waiting).await?;
+    Ok(observed)
+}
+
+/// Whether the mover's container has yet to start.
+fn is_waiting(pod: &Pod) -> bool {
+    phase(pod) == "Pending" && stuck::termination(pod).is_none()
+}
+
+fn is_overdue(pod: &Pod, now: Timestamp) -> bool {
+    let created = pod.metadata.creation_timestamp.as_ref();
+    is_waiting(pod)
+        && pod.metadata.deletion_timestamp.is_none()
+        && created.is_some_and(|time| now.duration_since(time.0) > USUAL_STARTUP)
+}
+
+/// Names the volume that delays a pod, if any, and marks the Job as finished if it is stuck.
+async fn detect_delays(ctx: &Context, observed: &mut MoverJob, pods: &[Pod]) -> Result<(), Error> {
+    let now = ctx.clock.now();
+    let mut startup = stuck::Startup {
+        earlier: super::limits::requeue::earlier_startup_time(ctx, &observed.job),
+        copied_at: None,
+    };
+
+    if stuck::is_active(&observed.job)
+        && let Some(pod) = pods.iter().find(|pod| is_overdue(pod, now))
+    {
+        let wait = Box::pin(volume_wait::observe(ctx, &observed.job, pod)).await?;
+        startup.copied_at = wait.copied_at;
+        if let Some(cause) = wait.cause {
+            observed.output = Output::Missing(cause);
+        }
+    }
+
+    stuck::detect(observed, pods, startup, now);
+    Ok(())
 }
 
 /// Like [`observe`], for a caller that has already listed the pods.
@@ -198,8 +291,8 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
     {
         observed.output = Output::Missing(cause);
     }
-    let earlier = super::limits::requeue::earlier_startup_time(ctx, &observed.job);
-    super::stuck::detect(&mut observed, &pods, earlier, ctx.clock.now());
+    detect_delays(ctx, &mut observed, &pods).await?;
+
     if observed.is_finished() {
         log_details(&observed.job, &observed.output);
         ctx.last_success.record(ctx, &observed.job, &observed.output);
@@ -242,6 +335,12 @@ async fn events(ctx: &Context, job: &JobView, uid: &str, reason: &str) -> Result
     Ok(list(&ctx.api(&job.key().namespace), &params).await?)
 }
 
+/// When the event last occurred.
+pub(super) fn event_time(event: &Event) -> Option<Timestamp> {
+    let time = event.last_timestamp.as_ref().or(event.first_timestamp.as_ref())?;
+    Some(time.0)
+}
+
 /// The newest rejection of a pod, unless a pod was created since.
 async fn rejection_cause(
     ctx: &Context,
@@ -249,19 +348,9 @@ async fn rejection_cause(
     last_pod: Option<Timestamp>,
 ) -> Result<Option<String>, Error> {
     let events = events(ctx, job, job.uid(), "FailedCreate").await?;
-    let time = |event: &Event| {
-        Some(
-            event
-                .last_timestamp
-                .as_ref()
-                .or(event.first_timestamp.as_ref())?
-                .0,
-        )
-    };
-    let newest = events
-        .into_iter()
-        .max_by_key(time)
-        .filter(|event| last_pod.is_none_or(|created| time(event).is_some_and(|failed| failed > created)));
+    let newest = events.into_iter().max_by_key(event_time).filter(|event| {
+        last_pod.is_none_or(|created| event_time(event).is_some_and(|failed| failed > created))
+    });
     Ok(newest.and_then(|event| event.message).map(|text| {
         let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
         // Events have no structured cause. The text only selects a hint.

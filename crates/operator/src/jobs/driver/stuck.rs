@@ -41,9 +41,18 @@ pub fn ended_early(job: &JobView) -> bool {
     conditions.any(|c| matches!(c.reason.as_deref(), Some(ENDED_EARLY | completion::COMPLETING)))
 }
 
+/// What moves a Job's startup deadline.
+#[derive(Debug, Clone, Copy)]
+pub struct Startup {
+    /// The time that the Job's requeued predecessors have used up.
+    pub earlier: SignedDuration,
+    /// When the CSI driver finished the Job's temporary copy.
+    pub copied_at: Option<Timestamp>,
+}
+
 /// Marks an unfinished Job as finished if it is about to complete, only sidecars are left, its node is lost or its
-/// startup deadline has passed. Requeued Jobs have used up `earlier` of that deadline.
-pub fn detect(observed: &mut MoverJob, pods: &[Pod], earlier: SignedDuration, now: Timestamp) {
+/// startup deadline has passed.
+pub fn detect(observed: &mut MoverJob, pods: &[Pod], startup: Startup, now: Timestamp) {
     let job = &observed.job;
     if !is_active(job) {
         return;
@@ -66,16 +75,39 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], earlier: SignedDuration, no
         observed.output = Output::Missing(NoResult::NotResponding(pod.name_any()));
         return;
     }
-    let configured = job
-        .annotation(names::POD_STARTUP_SECONDS)
-        .and_then(|s| s.parse().ok());
     if let Some(cause) = startup_obstacle(observed)
-        && let Some(limit) = configured.or_else(|| Profile::of_job(job)?.startup_seconds)
-        && startup_time(job, pods, now).saturating_add(earlier).as_secs() >= limit
+        && let Some(limit) = exceeded_startup_limit(observed, pods, startup, now)
     {
-        observed.output = Output::Missing(NoResult::StartupTimeout(limit, cause));
+        observed.output = Output::Missing(NoResult::StartupTimeout(limit, Box::new(cause)));
         end_early(observed, false);
     }
+}
+
+/// The limit in seconds that a pod which has not started has exceeded, if any.
+fn exceeded_startup_limit(
+    observed: &MoverJob,
+    pods: &[Pod],
+    startup: Startup,
+    now: Timestamp,
+) -> Option<i64> {
+    let job = &observed.job;
+    let mut limit =
+        seconds(job, names::POD_STARTUP_SECONDS).or_else(|| Profile::of_job(job)?.startup_seconds)?;
+    let mut elapsed = startup_time(job, pods, now).saturating_add(startup.earlier);
+
+    if let Some(copy_limit) = seconds(job, names::COPY_SECONDS) {
+        if observed.awaits_copy() {
+            limit = limit.max(copy_limit);
+        } else if let Some(copied_at) = startup.copied_at {
+            elapsed = elapsed.min(now.duration_since(copied_at));
+        }
+    }
+
+    (elapsed.as_secs() >= limit).then_some(limit)
+}
+
+fn seconds(job: &JobView, annotation: &str) -> Option<i64> {
+    job.annotation(annotation)?.parse().ok()
 }
 
 /// Whether the Job controller still tries to run a pod for the Job.
@@ -129,13 +161,9 @@ fn exit_code_behind_sidecar(pod: &Pod) -> Option<i32> {
     (containers.len() > 1 && active && pod.metadata.deletion_timestamp.is_none()).then_some(code)
 }
 
-pub(crate) fn startup_obstacle(job: &MoverJob) -> Option<String> {
+pub(crate) fn startup_obstacle(job: &MoverJob) -> Option<NoResult> {
     let cause = job.output.outcome().err()?;
-    matches!(
-        cause,
-        NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_)
-    )
-    .then(|| cause.to_string())
+    cause.is_startup_obstacle().then(|| cause.clone())
 }
 
 /// Fingerprints the settings that can keep a pod from starting.

@@ -6,7 +6,9 @@ pub mod colocation;
 mod openshift;
 pub mod privileged;
 pub mod security;
+pub(crate) mod source;
 
+use self::source::{MountMode, Source};
 use crate::jobs::mover::MOVER_UID;
 use crate::jobs::operation::Access;
 use crate::jobs::volumes::cache_volume;
@@ -31,6 +33,8 @@ use std::collections::BTreeMap;
 
 /// The name of the volume with the token for the operator's endpoint.
 pub const TOKEN_VOLUME: &str = "token";
+/// The name of the volume that a restore writes to.
+pub(crate) const TARGET_VOLUME: &str = "target";
 /// Without an `fsGroup`, secret files belong to root's group. Only the mover's container mounts them.
 const SECRET_MODE: Option<i32> = Some(0o444);
 
@@ -92,14 +96,6 @@ impl Mount {
     }
 }
 
-/// A PVC that a backup reads.
-#[derive(Debug, Clone)]
-pub(crate) struct Source {
-    pub pvc: String,
-    /// The mount path in the container.
-    pub path: String,
-}
-
 /// Projects a key of a Secret or ConfigMap to the file `path`.
 pub(crate) fn key_to_path(key: &str, path: &str) -> KeyToPath {
     KeyToPath {
@@ -147,6 +143,9 @@ impl Groups {
         };
         if mover.repository.storage().pvc_name().is_some() && !restores {
             groups.keep_repository_group(mover);
+        }
+        if mover.mounts_source(MountMode::Writable) {
+            groups.supplemental.extend(groups.fs_group.take());
         }
         groups
     }
@@ -221,6 +220,9 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     } = mover.settings.clone();
 
     let mut pod_context = pod_security_context(&mover.settings, groups);
+    if pod_context.se_linux_options.is_none() {
+        pod_context.se_linux_options = mover.selinux_options.as_deref().cloned();
+    }
     let mut context = container_security_context(&mover.settings);
     if mover.privileged {
         privileged::elevate(mover, &mut context);
@@ -397,21 +399,14 @@ fn data_mounts(mover: &Mover, groups: &Groups) -> Result<Vec<Mount>, BuildError>
         claim.read_only = groups.skips_repository.then_some(true);
     }
     let mut mounts = vec![repository];
-
-    for (n, source) in mover.sources.iter().enumerate() {
-        // Unless the volume is read-only too, the kubelet applies the pod's fsGroup to every file.
-        let mut volume = pvc(&source.pvc);
-        volume.persistent_volume_claim.get_or_insert_default().read_only =
-            Some(!mover.fs_group_changes_sources);
-        mounts.push(Mount::new(&format!("source-{n}"), &source.path, volume).read_only());
-    }
+    mounts.extend(mover.source.as_ref().map(Source::mount));
 
     let target = mover.target.as_deref().map(pvc);
     if let Some(volume) = target.or_else(|| mover.scratch.as_deref().cloned()) {
         // kopia needs a writable parent directory.
         let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();
         mounts.push(Mount::new("beside-target", parent, cache_volume::empty_dir(None)));
-        let target = Mount::new("target", RESTORE_DIR, volume);
+        let target = Mount::new(TARGET_VOLUME, RESTORE_DIR, volume);
         // Only the mount is read-only, because a read-only filesystem would hide missing write permissions.
         let is_dry_run = matches!(&mover.document.operation, Operation::Restore { item } if item.dry_run);
         mounts.push(if is_dry_run { target.read_only() } else { target });

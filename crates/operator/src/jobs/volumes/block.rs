@@ -6,6 +6,7 @@
 //! other device.
 
 use crate::jobs::Mover;
+use crate::jobs::pod::{TARGET_VOLUME, source};
 use holdfast_protocol::restore::{DataCheck, Existing};
 use holdfast_protocol::work::Operation;
 use k8s_openapi::api::core::v1::{Container, PodSecurityContext, VolumeDevice};
@@ -43,7 +44,9 @@ pub fn write_device(mover: &mut Mover, is_new: bool) {
 /// Replaces the mount of the source or target with a device.
 pub(crate) fn attach(container: &mut Container, pod: &mut PodSecurityContext) {
     let mounts = container.volume_mounts.get_or_insert_default();
-    let data = mounts.extract_if(.., |mount| matches!(mount.name.as_str(), "source-0" | "target"));
+    let data = mounts.extract_if(.., |mount| {
+        matches!(mount.name.as_str(), source::VOLUME | TARGET_VOLUME)
+    });
     let devices = data.map(|mount| VolumeDevice {
         name: mount.name,
         device_path: DEVICE_PATH.to_owned(),

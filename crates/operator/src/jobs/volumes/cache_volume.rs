@@ -41,6 +41,11 @@ pub fn sizes(cache: &MoverCache) -> CacheSizes {
     }
 }
 
+/// Whether the cache asks for a PVC instead of an `emptyDir`.
+pub(crate) fn is_on_pvc(cache: &MoverCache) -> bool {
+    cache.mode == Some(CacheMode::Persistent) || cache.storage_class_name.is_some()
+}
+
 /// The volume capacity in bytes.
 fn capacity(cache: &MoverCache) -> Option<u64> {
     let units = amount::units(cache.capacity.as_deref()?).ok()?;

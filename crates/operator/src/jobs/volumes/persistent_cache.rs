@@ -111,7 +111,7 @@ async fn ensure(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, Erro
 pub(crate) async fn discard_if_unusable(ctx: &Context, job: &MoverJob) -> Result<bool, Error> {
     let now = ctx.clock.now();
     let is_starting = job.job.status.iter().any(|status| status.active > status.ready);
-    if !is_starting || !job.is_past_startup(now) {
+    if !is_starting || !job.is_past_startup(now) || job.awaits_copy() {
         return Ok(false);
     }
     let pods = pods(&ctx.client, &job.job).await?;

@@ -7,9 +7,10 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::credentials::prerequisites::require_pvc;
-use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
-use crate::jobs::pod::{Source, colocation};
+use crate::jobs::pod::colocation;
+use crate::jobs::pod::source::{MountMode, Source, mode_of_copy, protect_live_volume};
 use crate::jobs::{Mover, Owner, StartError, Workloads, blocked};
+use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
@@ -22,9 +23,14 @@ use kube::ResourceExt as _;
 /// How a backup reads its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupVolume {
-    /// Mounts the workload's own PVC read-only.
-    Direct(String),
-    /// Mounts a temporary copy, by default read-only, which keeps the kubelet from changing groups and modes.
+    /// Mounts the workload's own PVC.
+    Direct {
+        /// The name of the PVC.
+        pvc: String,
+        /// Whether the node mounts the volume read-only. The container always does.
+        read_only: bool,
+    },
+    /// Mounts a temporary copy.
     Copy(CsiCopy),
 }
 
@@ -34,15 +40,19 @@ impl BackupVolume {
     pub fn from_policy(policy: &SnapshotPolicySpec) -> Self {
         let pvc = policy.sources.first().and_then(|source| source.pvc.as_ref());
         let pvc = pvc.map(|pvc| pvc.name.clone()).unwrap_or_default();
+        let read_only = policy.sources.first().is_none_or(|source| source.read_only);
         if policy.copy_method == CopyMethod::Direct {
-            return Self::Direct(pvc);
+            return Self::Direct { pvc, read_only };
         }
+
+        let resumes = policy.hooks.iter().any(|hooks| !hooks.after_snapshot.is_empty());
         Self::Copy(CsiCopy {
             pvc,
             method: policy.copy_method,
             snapshot_class: policy.volume_snapshot_class_name.clone(),
             options: policy.staging.clone().unwrap_or_default(),
-            read_only: policy.sources.first().is_none_or(|source| source.read_only),
+            read_only,
+            pauses_application: resumes && policy.copy_method == CopyMethod::Clone,
         })
     }
 
@@ -61,7 +71,7 @@ impl BackupVolume {
     /// The name of the workload's PVC.
     #[must_use]
     pub fn pvc(&self) -> &str {
-        let (Self::Direct(pvc) | Self::Copy(CsiCopy { pvc, .. })) = self;
+        let (Self::Direct { pvc, .. } | Self::Copy(CsiCopy { pvc, .. })) = self;
         pvc
     }
 
@@ -105,6 +115,25 @@ impl BackupVolume {
         copy.inspect(ctx, namespace).await.map(drop)
     }
 
+    /// A block volume stays read-only, because a container has no read-only mount of a device.
+    fn is_live_and_writable(&self, mover: &Mover) -> bool {
+        matches!(self, Self::Direct { read_only: false, .. }) && !mover.block
+    }
+
+    /// Adjusts the mover so that its pod cannot change a live volume, and blocks if that is impossible. Call it before
+    /// hooks pause the application and before [`BackupVolume::prepare`].
+    pub async fn protect(
+        &self,
+        ctx: &Context,
+        workloads: &Workloads,
+        mover: &mut Mover,
+    ) -> Result<(), StartError> {
+        if self.is_live_and_writable(mover) {
+            Box::pin(protect_live_volume(ctx, workloads, mover, self.pvc())).await?;
+        }
+        Ok(())
+    }
+
     /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.
     pub async fn prepare(
         &self,
@@ -115,26 +144,41 @@ impl BackupVolume {
         if mover.central.is_some() {
             return Box::pin(crate::jobs::central::source::prepare(ctx, self, workloads, mover)).await;
         }
-        let pvc = match self {
-            Self::Direct(pvc) => {
+
+        let path = source_dir(&ctx.cluster);
+        let source = match self {
+            Self::Direct { pvc, .. } => {
                 colocation::colocate(&ctx.client, workloads, mover, pvc).await?;
-                pvc.clone()
+
+                let mode = if self.is_live_and_writable(mover) {
+                    MountMode::Writable
+                } else {
+                    MountMode::ReadOnly
+                };
+                Source {
+                    pvc: pvc.clone(),
+                    path,
+                    mode,
+                }
             }
             Self::Copy(copy) => {
-                copy.stage(ctx, &mover.owner).await?;
+                let claim = copy.stage(ctx, &mover.owner).await?;
                 colocation::follow_pvc(&ctx.client, workloads, mover, &copy.pvc).await?;
-                // The pod also waits for the PVC to be provisioned.
-                let extra = copy.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
-                let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
-                mover.startup_seconds = Some(seconds.saturating_add(extra));
-                mover.fs_group_changes_sources = !copy.read_only;
-                staging::name(&mover.owner)
+
+                mover.startup_seconds = Some(copy.startup_seconds(mover));
+                if !copy.pauses_application {
+                    mover.annotate(names::COPY_SECONDS, copy.copy_seconds());
+                }
+
+                let mode = mode_of_copy(workloads, mover, copy, &claim).await?;
+                Source {
+                    pvc: staging::name(&mover.owner),
+                    path,
+                    mode,
+                }
             }
         };
-        mover.sources.push(Source {
-            pvc,
-            path: source_dir(&ctx.cluster),
-        });
+        mover.source = Some(source);
         Ok(())
     }
 

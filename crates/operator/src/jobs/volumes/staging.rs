@@ -4,7 +4,8 @@
 //! collector deletes them at the latest. Objects with another owner are never used or deleted.
 
 use crate::context::{Context, Error};
-use crate::jobs::{Owner, StartError, blocked, managed_metadata};
+use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
+use crate::jobs::{Mover, Owner, StartError, blocked, managed_metadata};
 use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, Staging};
 use holdfast_core::reasons::Reason;
@@ -20,8 +21,8 @@ use serde_json::{Value, json};
 const GROUP: &str = "snapshot.storage.k8s.io";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
-/// The default for a VolumeSnapshot that has been cut. The driver uploads its data, while the application runs again.
-const DEFAULT_UPLOAD_TIMEOUT: SignedDuration = SignedDuration::from_hours(24);
+/// The default while the driver uploads a VolumeSnapshot that has been cut, or copies data into the temporary PVC.
+pub(crate) const DEFAULT_TRANSFER_TIMEOUT: SignedDuration = SignedDuration::from_hours(24);
 
 /// A policy's settings for copying a PVC.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub struct CsiCopy {
     pub(crate) snapshot_class: Option<String>,
     pub(crate) options: Staging,
     pub(crate) read_only: bool,
+    /// Whether hooks keep the application paused while the temporary PVC is provisioned.
+    pub(crate) pauses_application: bool,
 }
 
 /// The name of both the VolumeSnapshot and the temporary PVC.
@@ -65,11 +68,34 @@ fn is_owned(object: &DynamicObject, owner: &Owner) -> bool {
 
 impl CsiCopy {
     /// `staging.timeout`; `None` means unlimited.
-    pub(crate) fn timeout(&self) -> Option<SignedDuration> {
+    fn timeout(&self) -> Option<SignedDuration> {
         match &self.options.timeout {
             Some(text) => holdfast_api::shared::duration(text).filter(|timeout| !timeout.is_zero()),
             None => Some(DEFAULT_TIMEOUT),
         }
+    }
+
+    /// The timeout while the driver transfers data and the application runs; `None` means unlimited.
+    fn transfer_timeout(&self) -> Option<SignedDuration> {
+        match self.options.timeout {
+            Some(_) => self.timeout(),
+            None => Some(DEFAULT_TRANSFER_TIMEOUT),
+        }
+    }
+
+    /// The value of [`names::COPY_SECONDS`].
+    pub(crate) fn copy_seconds(&self) -> i64 {
+        self.transfer_timeout()
+            .map_or(i64::MAX, |timeout| timeout.as_secs())
+    }
+
+    /// The startup deadline of a pod that also waits for the temporary PVC.
+    pub(crate) fn startup_seconds(&self, mover: &Mover) -> i64 {
+        let extra = self.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
+        mover
+            .startup_seconds
+            .unwrap_or(DEFAULT_STARTUP_SECONDS)
+            .saturating_add(extra)
     }
 
     fn unsupported(&self, cause: &str) -> StartError {
@@ -147,10 +173,11 @@ impl CsiCopy {
         Err(self.unsupported(&format!("CSI driver {driver} has {problem}")))
     }
 
-    /// Creates the temporary PVC. It may be unbound, because its StorageClass can wait for the backup pod.
-    pub(crate) async fn stage(&self, ctx: &Context, owner: &Owner) -> Result<(), StartError> {
+    /// Creates the temporary PVC and returns its spec. It may be unbound, because its StorageClass can wait for a pod.
+    pub(crate) async fn stage(&self, ctx: &Context, owner: &Owner) -> Result<Value, StartError> {
         let spec = self.claim_spec(ctx, owner).await?;
-        ensure(ctx, owner, &pvcs(), spec).await.map(drop)
+        let mut pvc = ensure(ctx, owner, &pvcs(), spec).await?;
+        Ok(pvc.data["spec"].take())
     }
 
     /// Takes the VolumeSnapshot, if any, and returns the spec of the temporary PVC.
@@ -213,8 +240,8 @@ impl CsiCopy {
         let error = error
             .map(|text| format!(" Last error: {text}"))
             .unwrap_or_default();
-        let timeout = if is_cut(status) && self.options.timeout.is_none() {
-            Some(DEFAULT_UPLOAD_TIMEOUT)
+        let timeout = if is_cut(status) {
+            self.transfer_timeout()
         } else {
             self.timeout()
         };

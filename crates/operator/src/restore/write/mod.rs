@@ -59,6 +59,11 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
             let message = "The checks passed. Nothing was written, because spec.dryRun is set.";
             RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into())
         }
+        _ if let Output::Missing(NoResult::StartupTimeout(seconds, cause)) = &job.output
+            && facts.restore.spec.dry_run =>
+        {
+            unstarted_dry_run(*seconds, cause)
+        }
         _ if let Some(interruption) = &facts.interruption
             && target.is_exclusive(&facts.restore) =>
         {
@@ -74,6 +79,19 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
             RestoreStep::after_failure(job)
         }
     }
+}
+
+/// Fails a dry run whose pod has reached its startup deadline.
+fn unstarted_dry_run(seconds: i64, cause: &NoResult) -> RestoreStep {
+    let reason = if matches!(cause, NoResult::MountFailed(failure) if failure.shared.is_some()) {
+        RestoreReason::TargetNotShareable
+    } else {
+        RestoreReason::RestoreFailed
+    };
+    RestoreStep::Fail(
+        reason,
+        format!("The check did not start within {seconds} s, because {cause}."),
+    )
 }
 
 /// Schedules another attempt on a volume that the Restore has to itself.

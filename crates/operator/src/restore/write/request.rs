@@ -38,6 +38,10 @@ pub fn mover(
     }
     let mut mover = job::mover(ctx, facts, repository, Operation::Restore { item });
     mover.target = target.pvc_to_write(facts);
+    if facts.restore.spec.dry_run {
+        // A user waits for the answer, and the application may keep the pod from ever mounting the volume.
+        mover.startup_seconds.get_or_insert(jobs::DEFAULT_STARTUP_SECONDS);
+    }
     if has_one_pod(&facts.restore) {
         mover.run_once();
     }

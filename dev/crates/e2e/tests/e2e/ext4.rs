@@ -85,6 +85,7 @@ impl App {
             self.scenario.namespace
         );
         self.scenario.shell(&copy).await?;
+        self.exec("sync -f bin").await?;
         Ok("bin/ld-linux* --library-path bin bin/sqlite3")
     }
 

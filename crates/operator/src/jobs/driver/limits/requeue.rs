@@ -7,7 +7,7 @@ use super::{is_contended, waiting_object};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::driver::{output, stuck};
-use crate::jobs::{Blocked, Mover, MoverJob, NoResult, Output};
+use crate::jobs::{Blocked, Mover, MoverJob, NoResult};
 use holdfast_api::names;
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
@@ -51,7 +51,7 @@ impl Requeue {
         let Some(cause) = stuck::startup_obstacle(job) else {
             return Ok(None);
         };
-        let is_creating = job.output == Output::Missing(NoResult::Creating);
+        let is_creating = matches!(cause, NoResult::Creating | NoResult::MountFailed(_));
         let limit = if is_creating { MAX_CREATING } else { MAX_PENDING };
         let now = ctx.clock.now();
         // Pods can only shorten the time, so most reconciles need not list them.

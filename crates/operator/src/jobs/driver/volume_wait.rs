@@ -1,0 +1,299 @@
+//! Finds out from events and PVCs whether a pending pod waits for a slow copy or cannot mount a volume
+//! (`docs/design/backups.md#slow-copies-and-failed-mounts`). The pod's own status shows neither.
+
+use super::output::{NoResult, event_time};
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::jobs::pod::{TARGET_VOLUME, source};
+use crate::jobs::volumes::cache_volume;
+use crate::jobs::{Workloads, central};
+use holdfast_api::names;
+use holdfast_api::policy::CopyMethod;
+use holdfast_runtime::read;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams};
+use serde_json::json;
+
+/// Kubernetes sets this annotation on a PVC when it asks the driver for a volume.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+/// The gRPC codes after which Kubernetes' CSI provisioner assumes that the driver continues in the background.
+const UNFINISHED_CODES: [&str; 4] = ["Aborted", "DeadlineExceeded", "Unavailable", "Canceled"];
+
+const FAILED_MOUNT: &str = "FailedMount";
+const FAILED_ATTACH: &str = "FailedAttachVolume";
+const FAILED_MAP: &str = "FailedMapVolume";
+/// The most characters of an event that a message quotes.
+const MAX_QUOTE: usize = 1024;
+
+/// A volume that Kubernetes cannot attach or mount.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the pod cannot mount a volume ({event}). {remedy}")]
+pub struct MountFailure {
+    event: String,
+    remedy: String,
+    /// Set if the volume is the Job's source or target, and an application's pod uses it too.
+    pub shared: Option<DataVolume>,
+}
+
+/// What a Job does with the PVC that holds an application's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataVolume {
+    /// A backup reads it.
+    Source {
+        /// Whether the node mounts it read-only.
+        read_only: bool,
+    },
+    /// A restore writes or checks it.
+    Target,
+}
+
+/// What the volumes of a pending pod reveal.
+#[derive(Debug, Default)]
+pub(super) struct VolumeWait {
+    /// `None` if no volume is known to delay the pod.
+    pub cause: Option<NoResult>,
+    /// When the driver finished the temporary copy, if the pod has one.
+    pub copied_at: Option<Timestamp>,
+}
+
+/// A pod's source or target.
+struct Claim {
+    role: DataVolume,
+    pvc: PersistentVolumeClaim,
+}
+
+impl Claim {
+    async fn of(ctx: &Context, job: &JobView, pod: &Pod) -> Result<Option<Self>, Error> {
+        let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref());
+        for volume in volumes.unwrap_or_default() {
+            let Some(reference) = &volume.persistent_volume_claim else {
+                continue;
+            };
+            let role = match volume.name.as_str() {
+                source::VOLUME => DataVolume::Source {
+                    read_only: reference.read_only == Some(true),
+                },
+                TARGET_VOLUME => DataVolume::Target,
+                _ => continue,
+            };
+
+            let api = ctx.api::<PersistentVolumeClaim>(&job.key().namespace);
+            let pvc = read::find(&api, &reference.claim_name).await?;
+            return Ok(pvc.map(|pvc| Self { role, pvc }));
+        }
+        Ok(None)
+    }
+
+    fn is_copy(&self) -> bool {
+        self.pvc.name_any().starts_with(names::STAGE_PREFIX)
+    }
+
+    fn volume(&self) -> Option<&str> {
+        self.pvc.spec.as_ref()?.volume_name.as_deref()
+    }
+
+    /// Events have no structured reference to a volume, but quote the name of the PersistentVolume.
+    fn is_subject_of(&self, event: &Event) -> bool {
+        self.volume()
+            .is_some_and(|name| message(event).contains(&format!("\"{name}\"")))
+    }
+
+    /// Some drivers bind a PVC at once, and postpone the attachment until they have copied the data.
+    fn is_postponed_by(&self, event: &Event) -> bool {
+        reason(event) == FAILED_ATTACH && self.is_subject_of(event) && has_code(event, "Aborted")
+    }
+}
+
+/// Reads why the pending `pod` of a Job waits for its volumes. Changes nothing.
+pub(super) async fn observe(ctx: &Context, job: &JobView, pod: &Pod) -> Result<VolumeWait, Error> {
+    let claim = Claim::of(ctx, job, pod).await?;
+    let events = events_about(ctx, job, pod.uid()).await?;
+    let failure = current_failure(&events);
+    let mut wait = VolumeWait::default();
+
+    if let Some(copy) = claim.as_ref().filter(|claim| claim.is_copy()) {
+        let Some(volume) = copy.volume() else {
+            wait.cause = provisioning(ctx, job, &copy.pvc).await?;
+            return Ok(wait);
+        };
+        if let Some(event) = failure.filter(|event| copy.is_postponed_by(event)) {
+            wait.cause = Some(NoResult::Copying(quote(event)));
+            return Ok(wait);
+        }
+
+        let volume = read::find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?;
+        let provisioned_at = volume
+            .and_then(|volume| volume.creation_timestamp())
+            .map(|time| time.0);
+        let last_postponed = events.iter().rfind(|event| copy.is_postponed_by(event));
+        wait.copied_at = provisioned_at.max(last_postponed.and_then(event_time));
+    }
+
+    if let Some(event) = failure {
+        let subject = claim.as_ref().filter(|claim| claim.is_subject_of(event));
+        let failure = explain(ctx, job, event, subject).await?;
+        wait.cause = Some(NoResult::MountFailed(Box::new(failure)));
+    }
+    Ok(wait)
+}
+
+/// The state of a copy that has no volume. `None` if the driver has not been asked yet, as for an unschedulable pod.
+async fn provisioning(
+    ctx: &Context,
+    job: &JobView,
+    pvc: &PersistentVolumeClaim,
+) -> Result<Option<NoResult>, Error> {
+    if !pvc.annotations().contains_key(PROVISIONER) {
+        return Ok(None);
+    }
+
+    let mut errors = events_about(ctx, job, pvc.uid()).await?;
+    errors.retain(|event| reason(event) == "ProvisioningFailed");
+
+    // Any recent sign of progress counts, so that one temporary error does not discard hours of copying.
+    Ok(Some(match errors.last() {
+        None => NoResult::Copying(format!("PVC {} is pending", pvc.name_any())),
+        Some(newest) if errors.iter().any(is_unfinished) => NoResult::Copying(quote(newest)),
+        Some(newest) => NoResult::Pending(quote(newest)),
+    }))
+}
+
+/// The newest failure to attach or mount a volume, unless the pod has overcome it. `events` are sorted by time.
+fn current_failure(events: &[Event]) -> Option<&Event> {
+    // The kubelet turns to the image only after it has mounted every volume.
+    if events
+        .iter()
+        .any(|event| matches!(reason(event), "Pulling" | "Pulled"))
+    {
+        return None;
+    }
+
+    // Prefer a volume's own error to the kubelet's summary, which says only that it timed out.
+    events
+        .iter()
+        .filter(|event| matches!(reason(event), FAILED_MOUNT | FAILED_ATTACH | FAILED_MAP))
+        .max_by_key(|event| message(event).contains("for volume"))
+}
+
+/// Adds the remedy to a failure. `subject` is set if the event is about the Job's source or target.
+async fn explain(
+    ctx: &Context,
+    job: &JobView,
+    event: &Event,
+    subject: Option<&Claim>,
+) -> Result<MountFailure, Error> {
+    let namespace = job.key().namespace;
+    let mut failure = MountFailure {
+        event: quote(event),
+        remedy: "Fix that cause in the volume, its server or its CSI driver".to_owned(),
+        shared: None,
+    };
+
+    let Some(claim) = subject else {
+        if central::is_central(ctx, job) {
+            // The event can describe the repository's storage, which central movers keep from tenants.
+            reason(event).clone_into(&mut failure.event);
+            failure.remedy =
+                format!("An administrator finds the cause with `kubectl get events -n {namespace}`");
+        }
+        return Ok(failure);
+    };
+
+    let pvc = claim.pvc.name_any();
+    let workloads = Workloads::of(&ctx.client, &namespace);
+    if reason(event) == FAILED_MOUNT && !workloads.using(&pvc).await?.is_empty() {
+        failure.remedy = remedy_for_shared(ctx, job, claim);
+        failure.shared = Some(claim.role);
+    }
+    Ok(failure)
+}
+
+/// Each driver words its refusal differently, so the remedy covers every rule that may be the cause.
+fn remedy_for_shared(ctx: &Context, job: &JobView, claim: &Claim) -> String {
+    let pvc = claim.pvc.name_any();
+    let one_pod = format!("If the storage lets only one pod mount PVC {pvc}");
+
+    match claim.role {
+        DataVolume::Target => format!("{one_pod}, stop the application first"),
+        DataVolume::Source { read_only: false } => {
+            format!("{one_pod}, set copyMethod: Snapshot in the SnapshotPolicy and remove readOnly: false")
+        }
+        DataVolume::Source { read_only: true } => {
+            let use_copy = format!("{one_pod}, set copyMethod: Snapshot in the SnapshotPolicy");
+            let Some(command) = writable_source_command(ctx, job, &pvc) else {
+                return use_copy;
+            };
+            format!(
+                "{use_copy}. If it refuses only a second, read-only mount, run `{command}`. Backups still cannot write \
+                 to the volume then, but on nodes with SELinux the mount can relabel the files and lock the application \
+                 out, unless the application sets seLinuxOptions"
+            )
+        }
+    }
+}
+
+/// The command that sets `readOnly: false` for `pvc` in the policy of a backup Job. It also removes the policy's cache if
+/// that needs an `fsGroup`.
+fn writable_source_command(ctx: &Context, job: &JobView, pvc: &str) -> Option<String> {
+    let snapshot = ObjectKey::new(job.key().namespace, job.annotation(names::JOB_OWNER)?);
+    let key = ctx.cache.snapshot(&snapshot)?.policy()?;
+    let policy = ctx.cache.policy(&key)?;
+    if policy.spec.copy_method != CopyMethod::Direct {
+        return None;
+    }
+
+    let mut sources = policy.spec.sources.iter();
+    let named = sources.position(|source| source.pvc.iter().any(|named| named.name == pvc));
+    let index = named.or_else(|| ctx.cache.selector_of(&policy, pvc))?;
+    let mut patch =
+        vec![json!({ "op": "add", "path": format!("/spec/sources/{index}/readOnly"), "value": false })];
+
+    if let Some(mover) = &policy.spec.mover
+        && mover.own.cache.as_ref().is_some_and(cache_volume::is_on_pvc)
+        && !mover.requests_privileges()
+    {
+        patch.push(json!({ "op": "remove", "path": "/spec/mover/cache" }));
+    }
+
+    Some(format!(
+        "kubectl patch kopiasp {} -n {} --field-manager={} --type=json -p '{}'",
+        key.name,
+        key.namespace,
+        names::CLI_FIELD_MANAGER,
+        json!(patch)
+    ))
+}
+
+/// The events about an object in the Job's namespace, oldest first.
+async fn events_about(ctx: &Context, job: &JobView, uid: Option<String>) -> Result<Vec<Event>, Error> {
+    let params = ListParams::default().fields(&format!("involvedObject.uid={}", uid.unwrap_or_default()));
+    let mut events: Vec<Event> = read::list(&ctx.api(&job.key().namespace), &params).await?;
+    events.sort_by_key(event_time);
+    Ok(events)
+}
+
+fn reason(event: &Event) -> &str {
+    event.reason.as_deref().unwrap_or_default()
+}
+
+fn message(event: &Event) -> &str {
+    event.message.as_deref().unwrap_or_default()
+}
+
+fn has_code(event: &Event, grpc_code: &str) -> bool {
+    message(event).contains(&format!("code = {grpc_code}"))
+}
+
+fn is_unfinished(event: &Event) -> bool {
+    UNFINISHED_CODES.iter().any(|code| has_code(event, code))
+}
+
+/// The event's reason and message on one line.
+fn quote(event: &Event) -> String {
+    let words: Vec<&str> = message(event).split_whitespace().collect();
+    let text: String = words.join(" ").chars().take(MAX_QUOTE).collect();
+    format!("{}: {text}", reason(event))
+}

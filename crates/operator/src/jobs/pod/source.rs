@@ -1,0 +1,153 @@
+//! Decides how a backup pod mounts the PVC that it reads (`docs/design/backups.md#source-volumes`).
+//!
+//! `persistentVolumeClaim.readOnly` has two effects. The CSI driver mounts the file system read-only, which can skip its
+//! journal or fail, and the kubelet does not apply the pod's `fsGroup`. The container's own mount is always read-only.
+
+use super::{Groups, Mount, application, openshift, privileged, pvc};
+use crate::context::{Context, Error};
+use crate::jobs::volumes::cache_volume;
+use crate::jobs::volumes::staging::CsiCopy;
+use crate::jobs::{Mover, StartError, Workloads, blocked};
+use holdfast_core::reasons::Reason;
+use k8s_openapi::api::core::v1::{Pod, SELinuxOptions};
+use serde_json::Value;
+
+/// The name of the source's volume in the pod.
+pub(crate) const VOLUME: &str = "source-0";
+
+/// The PVC that a backup reads.
+#[derive(Debug, Clone)]
+pub(crate) struct Source {
+    pub pvc: String,
+    /// The mount path in the container.
+    pub path: String,
+    pub mode: MountMode,
+}
+
+/// How the node mounts a [`Source`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MountMode {
+    ReadOnly,
+    /// Another pod mounts the copy writable first, so that the backup pod can keep its `fsGroup`.
+    ReadOnlyAfterFirstMount,
+    /// The pod has no `fsGroup`, so the files keep their groups and modes.
+    Writable,
+    /// The kubelet may apply the pod's `fsGroup`. Only for a temporary copy.
+    WritableWithFsGroup,
+}
+
+impl Source {
+    pub(super) fn mount(&self) -> Mount {
+        let read_only = match self.mode {
+            MountMode::ReadOnly | MountMode::ReadOnlyAfterFirstMount => true,
+            MountMode::Writable | MountMode::WritableWithFsGroup => false,
+        };
+
+        let mut volume = pvc(&self.pvc);
+        volume.persistent_volume_claim.get_or_insert_default().read_only = Some(read_only);
+        Mount::new(VOLUME, &self.path, volume).read_only()
+    }
+}
+
+/// Chooses the mode that replays the file system journal of a temporary copy. `claim` is the spec of the copy's PVC.
+pub(crate) async fn mode_of_copy(
+    workloads: &Workloads,
+    mover: &Mover,
+    copy: &CsiCopy,
+    claim: &Value,
+) -> Result<MountMode, Error> {
+    if mover.block || claim["accessModes"] == serde_json::json!(["ReadOnlyMany"]) {
+        return Ok(MountMode::ReadOnly);
+    }
+    if !copy.read_only {
+        return Ok(MountMode::WritableWithFsGroup);
+    }
+
+    if mover.openshift {
+        let application = workloads.using(&copy.pvc).await?;
+        if openshift::shares_fs_group(mover, &application) {
+            return Ok(MountMode::WritableWithFsGroup);
+        }
+        return Ok(MountMode::ReadOnlyAfterFirstMount);
+    }
+
+    // Some drivers, such as those for SMB, derive a mount option from the `fsGroup`, so a repository keeps needing it.
+    let has_other_pvc = has_cache_pvc(mover) || mover.repository.storage().pvc_name().is_some();
+    if has_other_pvc && Groups::of(mover).fs_group.is_some() {
+        return Ok(MountMode::ReadOnlyAfterFirstMount);
+    }
+    Ok(MountMode::Writable)
+}
+
+fn has_cache_pvc(mover: &Mover) -> bool {
+    mover.cache().is_some_and(cache_volume::is_on_pvc)
+}
+
+/// Makes sure that a writable mount of the live `pvc` changes no file, and gives the mover the application's SELinux
+/// options. A repository on a PVC needs no `fsGroup` here, because the Job that connected to it has set its group.
+///
+/// # Errors
+/// [`StartError::Blocked`] if the pod would need or get an `fsGroup`, or if the SELinux options are privileges that the
+/// namespace does not allow.
+pub(crate) async fn protect_live_volume(
+    ctx: &Context,
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), StartError> {
+    if let Some(cause) = unavoidable_fs_group(mover) {
+        let message = format!(
+            "Cannot back up PVC {pvc} with copyMethod Direct and readOnly: false, because an fsGroup would change the \
+             groups and modes of the live files. {cause}"
+        );
+        return Err(blocked(Reason::PolicyNotReady, message));
+    }
+
+    let options = match selinux_options(workloads.pods().await?, pvc) {
+        Some(options) => Some(options),
+        None => selinux_options(&workloads.planned_pods(pvc).await?, pvc),
+    };
+    if options.as_ref().is_some_and(grants_privileges) {
+        let owner = &mover.owner;
+        privileged::check(ctx, &owner.kind, &owner.key, Reason::PrivilegedMoverNotPermitted).await?;
+    }
+    mover.selinux_options = options.map(Box::new);
+    Ok(())
+}
+
+/// Why the pod cannot run without an `fsGroup`, and the remedy.
+fn unavoidable_fs_group(mover: &Mover) -> Option<&'static str> {
+    if mover.privileged {
+        None
+    } else if mover.openshift {
+        Some(
+            "OpenShift gives the pod one. Set spec.mover.privilegedMode in the SnapshotPolicy, or use another copyMethod.",
+        )
+    } else if has_cache_pvc(mover) {
+        Some(
+            "A cache on a PVC needs one. Remove mode and storageClassName from spec.mover.cache of the SnapshotPolicy and \
+             from spec.moverDefaults.cache of the repository, or set spec.mover.privilegedMode.",
+        )
+    } else {
+        None
+    }
+}
+
+/// The SELinux options of the most likely application of `pvc` that has any.
+fn selinux_options(pods: &[Pod], pvc: &str) -> Option<SELinuxOptions> {
+    application::consumers(pods, pvc)
+        .into_iter()
+        .find_map(|consumer| {
+            let container = consumer.container.security_context.as_ref();
+            let pod = consumer.pod.spec.as_ref()?.security_context.as_ref();
+            container
+                .and_then(|context| context.se_linux_options.clone())
+                .or_else(|| pod?.se_linux_options.clone())
+        })
+}
+
+/// Whether the options choose more than the level of an ordinary container.
+fn grants_privileges(options: &SELinuxOptions) -> bool {
+    let has_other_type = options.type_.as_deref().is_some_and(|name| name != "container_t");
+    has_other_type || options.user.is_some() || options.role.is_some()
+}
