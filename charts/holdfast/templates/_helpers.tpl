@@ -88,7 +88,7 @@ in the namespaces that have it. Workload identity uses the link-local addresses 
     secretKeyRef: {name: holdfast-proxy, key: {{ upper $name }}, optional: true}
 {{- end }}
 - name: no_proxy
-  value: {{ list "localhost,127.0.0.1,.svc,.cluster.local,169.254.0.0/16,fd00:ec2::23" .noProxy | compact | join "," | quote }}
+  value: {{ list "localhost,127.0.0.1,::1,.svc,.cluster.local,169.254.0.0/16,fd00:ec2::23" .noProxy | compact | join "," | quote }}
 {{- end }}
 
 {{- /* The pod settings that the operator and the CronJobs share. */}}

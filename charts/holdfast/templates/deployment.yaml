@@ -71,10 +71,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            - name: POD_IP
+            - name: POD_IPS
               valueFrom:
                 fieldRef:
-                  fieldPath: status.podIP
+                  fieldPath: status.podIPs
             - name: HOLDFAST_NAMESPACE
               valueFrom:
                 fieldRef:

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::path::Path;
 
 /// Storage location of a repository. Exactly one field must be set.
@@ -178,7 +179,7 @@ pub struct GcsBackend {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SftpBackend {
-    /// Hostname or IP address. Put an IPv6 address in brackets.
+    /// Hostname or IP address.
     #[schemars(length(min = 1, max = 253))]
     pub host: String,
     /// TCP port.
@@ -483,7 +484,9 @@ impl Location<'_> {
     fn contains(self, other: Self) -> bool {
         match (self, other) {
             (Self::Pvc(a), Self::Pvc(b)) => a == b,
-            (Self::Nfs(a), Self::Nfs(b)) => a.server == b.server && Path::new(&b.path).starts_with(&a.path),
+            (Self::Nfs(a), Self::Nfs(b)) => {
+                Host::parse(&a.server) == Host::parse(&b.server) && Path::new(&b.path).starts_with(&a.path)
+            }
             (Self::Remote(a), Self::Remote(b)) => a.relative_prefix(b).is_some(),
             (Self::Pvc(_) | Self::Nfs(_) | Self::Remote(_), _) => false,
         }
@@ -494,7 +497,7 @@ impl fmt::Display for Location<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Pvc(name) => write!(f, "pvc://{name}"),
-            Self::Nfs(nfs) => write!(f, "nfs://{}{}", nfs.server, nfs.path),
+            Self::Nfs(nfs) => write!(f, "nfs://{}{}", Host::parse(&nfs.server), nfs.path),
             Self::Remote(at) => {
                 let port = at.port.map(|port| format!(":{port}")).unwrap_or_default();
                 write!(
@@ -509,12 +512,41 @@ impl fmt::Display for Location<'_> {
     }
 }
 
+/// A server without a port. Displays as in a URL, and all spellings of an IPv6 address are equal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Host<'a> {
+    /// A name or an IPv4 address.
+    Name(&'a str),
+    /// An IPv6 address, which a URL has in brackets.
+    Ipv6(Ipv6Addr),
+}
+
+impl<'a> Host<'a> {
+    /// Accepts an IPv6 address with or without brackets. Any other text is a name.
+    #[must_use]
+    pub fn parse(text: &'a str) -> Self {
+        text.trim_matches(['[', ']'])
+            .parse()
+            .map_or(Self::Name(text), Self::Ipv6)
+    }
+}
+
+impl fmt::Display for Host<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(name) => f.write_str(name),
+            Self::Ipv6(address) => write!(f, "[{address}]"),
+        }
+    }
+}
+
 /// A key prefix in a bucket, or their equivalents in another network service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Remote<'a> {
     scheme: &'static str,
     endpoint: Option<&'a str>,
-    bucket: &'a str,
+    /// The bucket, or the host of a file server.
+    bucket: Host<'a>,
     prefix: &'a str,
     port: Option<u16>,
     /// Whether the prefix is a path, which contains other paths only at a slash.
@@ -526,7 +558,7 @@ impl<'a> Remote<'a> {
         Self {
             scheme,
             endpoint,
-            bucket,
+            bucket: Host::parse(bucket),
             prefix,
             port: None,
             is_directory: false,
@@ -563,5 +595,21 @@ impl<'a> Remote<'a> {
             .prefix
             .strip_prefix(self.prefix)
             .filter(|rest| !self.is_directory || rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_an_ipv6_server_are_one_location() {
+        let [bare, bracketed] = ["fd00::1", "[FD00:0::1]"].map(|server| NfsVolume {
+            server: server.to_owned(),
+            path: "/tank".to_owned(),
+        });
+
+        assert_eq!(Location::Nfs(&bare).to_string(), "nfs://[fd00::1]/tank");
+        assert!(Location::Nfs(&bare).contains(Location::Nfs(&bracketed)));
     }
 }

@@ -55,10 +55,7 @@ enum PostError {
 impl ResultsClient {
     /// Reads the endpoint; errors say which field is wrong.
     pub(crate) fn new(endpoint: &ResultsEndpoint, settings: &Settings) -> Result<Self, String> {
-        let address: SocketAddr = endpoint
-            .address
-            .parse()
-            .map_err(|e| format!("`results.address` is not an address and port: {e}"))?;
+        let address = endpoint.address;
         let certificates: Vec<Certificate<'static>> = parse_pem(endpoint.ca.as_bytes())
             .filter_map(|item| match item {
                 Ok(PemItem::Certificate(certificate)) => Some(Ok(certificate)),

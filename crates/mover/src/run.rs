@@ -190,7 +190,7 @@ fn dispatch(
             address,
             read_only,
             login,
-        } => serve::run(require_kopia(repository)?, address, *read_only, login.as_deref()),
+        } => serve::run(require_kopia(repository)?, *address, *read_only, login.as_deref()),
         Operation::List { measure, size } => {
             list::run(repository, *measure, *size, spec.results.as_ref(), settings)
         }

@@ -5,11 +5,12 @@ use crate::log::log;
 use holdfast_engine::Password;
 use holdfast_engine::kopia::Connection;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
+use std::net::SocketAddr;
 use std::path::Path;
 
 pub(crate) fn run(
     repository: &mut Connection,
-    address: &str,
+    address: SocketAddr,
     read_only: bool,
     login: Option<&str>,
 ) -> Result<OperationResult, Failed> {

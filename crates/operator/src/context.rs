@@ -23,6 +23,7 @@ use kube::runtime::{WatchStreamExt as _, watcher};
 
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeSet, HashMap};
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -164,8 +165,8 @@ impl Context {
 /// The HTTPS endpoint to which Jobs upload results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// `<ip>:<port>` of the Service.
-    pub address: String,
+    /// The address of the Service.
+    pub address: SocketAddr,
     /// The DNS name in the server certificate.
     pub server_name: String,
     /// CA bundle, PEM.

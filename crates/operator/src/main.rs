@@ -293,22 +293,19 @@ fn serve_https(
         let tls = served.ready().await;
         server::serve_https(https, tls, router, leadership, until).await
     });
-    match ctx.settings.pod_ip {
-        Some(pod_ip) => {
-            let replica = Replica {
-                namespace: namespace.clone(),
-                pod_ip,
-                pod: ctx.settings.pod_name.clone(),
-                port: addresses.https_addr.port(),
-            };
-            tasks.service(
-                "EndpointSlice updates",
-                endpoints::run(ctx.client.clone(), replica, ctx.leadership.clone(), end.clone()),
-            );
-        }
-        None => {
-            tracing::warn!("POD_IP is not set, so Jobs cannot upload backup listings to this replica")
-        }
+    if ctx.settings.pod_ips.is_empty() {
+        tracing::warn!("POD_IPS is not set, so Jobs cannot upload backup listings to this replica");
+    } else {
+        let replica = Replica {
+            namespace: namespace.clone(),
+            pod_ips: ctx.settings.pod_ips.clone(),
+            pod: ctx.settings.pod_name.clone(),
+            port: addresses.https_addr.port(),
+        };
+        tasks.service(
+            "EndpointSlice updates",
+            endpoints::run(ctx.client.clone(), replica, ctx.leadership.clone(), end.clone()),
+        );
     }
     tasks.service("Service address lookup", find_endpoint(Arc::clone(ctx), certs));
     Ok(())
@@ -318,17 +315,17 @@ fn serve_https(
 async fn find_endpoint(ctx: Arc<Context>, certs: Certs) {
     let api: Api<Service> = Api::namespaced(ctx.client.clone(), &ctx.settings.namespace);
     loop {
-        let ip = match api.get_opt(SERVICE).await {
-            Ok(service) => service.and_then(|s| s.spec?.cluster_ip),
+        let address = match api.get_opt(SERVICE).await {
+            Ok(service) => service.as_ref().and_then(endpoints::service_address),
             Err(error) => {
                 tracing::debug!(%error, "the Service {SERVICE} cannot be read");
                 None
             }
         };
-        if let (Some(ip), Some(ca)) = (ip, certs.bundle()) {
+        if let (Some(address), Some(ca)) = (address, certs.bundle()) {
             let server_name = certs::names(&ctx.settings.namespace).swap_remove(0);
             let endpoint = Endpoint {
-                address: format!("{ip}:443"),
+                address,
                 server_name,
                 ca: ca.to_string(),
             };

@@ -17,9 +17,9 @@ pub struct Settings {
     /// Name of this pod; part of the leader's identity.
     #[arg(long, env = "POD_NAME", default_value = "holdfast")]
     pub pod_name: String,
-    /// Address of this pod; the leader writes it into the EndpointSlice of its Service.
-    #[arg(long, env = "POD_IP")]
-    pub pod_ip: Option<IpAddr>,
+    /// Addresses of this pod, one for each IP family. The leader writes one into the EndpointSlice of its Service.
+    #[arg(long, env = "POD_IPS", value_delimiter = ',')]
+    pub pod_ips: Vec<IpAddr>,
     /// Runs the backup controllers. Disable to run only the storage quota.
     #[arg(long, env = "HOLDFAST_BACKUP_ENABLED", default_value_t = true, action = clap::ArgAction::Set)]
     pub backup_enabled: bool,

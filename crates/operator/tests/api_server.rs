@@ -165,7 +165,7 @@ async fn leader_replaces_endpoint_slice_address() {
     for ip in ["10.1.2.3", "10.1.2.4", "fd00::7"] {
         let here = Replica {
             namespace: namespace.clone(),
-            pod_ip: ip.parse().expect("an address"),
+            pod_ips: vec![ip.parse().expect("an address")],
             pod: "holdfast-0".into(),
             port: 8443,
         };

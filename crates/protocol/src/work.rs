@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 
 /// The spec of one mover Job, serialized into the annotation [`crate::JOB_SPEC_ANNOTATION`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -254,8 +255,8 @@ pub enum Operation {
     /// Run kopia's web UI until the container is stopped.
     #[serde(rename_all = "camelCase")]
     Serve {
-        /// `host:port` to listen on.
-        address: String,
+        /// The address to listen on.
+        address: SocketAddr,
         /// Open the repository read-only.
         read_only: bool,
         /// Directory with the files `username` and `password`. If absent, no login is required.
@@ -468,8 +469,8 @@ pub fn short_id(id: &str) -> &str {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ResultsEndpoint {
-    /// `<ip>:<port>` of the operator's Service.
-    pub address: String,
+    /// The address of the operator's Service.
+    pub address: SocketAddr,
     /// Name that the serving certificate carries, e.g. `holdfast.holdfast-system.svc`.
     pub server_name: String,
     /// The operator's own CA, PEM.

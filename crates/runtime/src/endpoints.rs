@@ -6,17 +6,20 @@
 
 use super::certs::SERVICE;
 use super::leader::{Leadership, Role};
+use anyhow::Context as _;
 use holdfast_api::names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_LABEL};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Name of the port in Service and slice.
 pub const PORT_NAME: &str = "https";
+/// The port of the Service in the Helm chart.
+const SERVICE_PORT: u16 = 443;
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,8 +29,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Replica {
     /// The operator's namespace.
     pub namespace: String,
-    /// The pod's address (`POD_IP` of the downward API).
-    pub pod_ip: IpAddr,
+    /// The pod's addresses (`status.podIPs` of the downward API).
+    pub pod_ips: Vec<IpAddr>,
     /// The pod's name, shown in the slice.
     pub pod: String,
     /// Port of the HTTPS server.
@@ -44,7 +47,7 @@ pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership,
             match tokio::time::timeout(REQUEST_TIMEOUT, write(&client, &replica, &leadership)).await {
                 Ok(Ok(())) => {
                     if announced != Some(now) {
-                        tracing::info!(address = %replica.pod_ip, service = SERVICE, "the Service now routes to this replica");
+                        tracing::info!(service = SERVICE, "the Service now routes to this replica");
                         announced = Some(now);
                     }
                     RESYNC_INTERVAL
@@ -75,13 +78,9 @@ pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership,
 
 async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership) -> anyhow::Result<()> {
     let services: Api<Service> = Api::namespaced(client.clone(), &replica.namespace);
-    let owner = services
-        .get(SERVICE)
-        .await
-        .ok()
-        .and_then(|service| service.metadata.uid);
+    let service = services.get_opt(SERVICE).await?.unwrap_or_default();
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &replica.namespace);
-    let slice = slice(replica, owner.as_deref());
+    let slice = slice(replica, &service)?;
     if let Some(existing) = slices.get_opt(SERVICE).await?
         && is_current(&serde_json::to_value(existing)?, &slice)
     {
@@ -116,16 +115,36 @@ fn is_current(existing: &Value, desired: &Value) -> bool {
     merged == *existing
 }
 
-fn slice(replica: &Replica, owner: Option<&str>) -> Value {
-    let family = match replica.pod_ip {
+/// The address at which Jobs reach the operator's Service, or `None` if the Service has no cluster IP.
+pub fn service_address(service: &Service) -> Option<SocketAddr> {
+    let ip = service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok()?;
+    Some(SocketAddr::new(ip, SERVICE_PORT))
+}
+
+/// The pod's address in the Service's IP family. In a dual-stack cluster, that need not be the pod's first address.
+fn pod_ip(replica: &Replica, service: &Service) -> Option<IpAddr> {
+    let mut pod_ips = replica.pod_ips.iter().copied();
+    match service_address(service) {
+        Some(address) => pod_ips.find(|ip| ip.is_ipv6() == address.is_ipv6()),
+        None => pod_ips.next(),
+    }
+}
+
+fn slice(replica: &Replica, service: &Service) -> anyhow::Result<Value> {
+    let pod_ip = pod_ip(replica, service).context("the pod has no address in the Service's IP family")?;
+    let family = match pod_ip {
         IpAddr::V4(_) => "IPv4",
         IpAddr::V6(_) => "IPv6",
     };
-    let owners: Vec<Value> = owner
+    let owners: Vec<Value> = service
+        .metadata
+        .uid
+        .as_ref()
         .map(|uid| json!({ "apiVersion": "v1", "kind": "Service", "name": SERVICE, "uid": uid }))
         .into_iter()
         .collect();
-    json!({
+
+    Ok(json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {
@@ -139,30 +158,37 @@ fn slice(replica: &Replica, owner: Option<&str>) -> Value {
         },
         "addressType": family,
         "endpoints": [{
-            "addresses": [replica.pod_ip.to_string()],
+            "addresses": [pod_ip],
             "conditions": { "ready": true },
             "targetRef": { "kind": "Pod", "namespace": replica.namespace, "name": replica.pod },
         }],
         "ports": [{ "name": PORT_NAME, "port": replica.port, "protocol": "TCP" }],
-    })
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn replica(ip: &str) -> Replica {
-        Replica {
+    /// The slice of a pod with these addresses, for a Service with this cluster IP.
+    fn slice_for(pod_ips: &[&str], cluster_ip: &str) -> Value {
+        let replica = Replica {
             namespace: "holdfast-system".into(),
-            pod_ip: ip.parse().expect("an address"),
+            pod_ips: pod_ips.iter().map(|ip| ip.parse().expect("an address")).collect(),
             pod: "holdfast-0".into(),
             port: 8443,
-        }
+        };
+        slice(&replica, &service(cluster_ip)).expect("a slice")
+    }
+
+    fn service(cluster_ip: &str) -> Service {
+        let service = json!({ "metadata": { "uid": "service-uid" }, "spec": { "clusterIP": cluster_ip } });
+        serde_json::from_value(service).expect("a Service")
     }
 
     #[test]
     fn slice_matches_the_service() {
-        let value = slice(&replica("10.1.2.3"), Some("service-uid"));
+        let value = slice_for(&["10.1.2.3"], "10.96.0.9");
         let slice: EndpointSlice = serde_json::from_value(value).expect("an EndpointSlice");
         let labels = slice.metadata.labels.expect("labels");
         assert_eq!(labels["kubernetes.io/service-name"], "holdfast");
@@ -183,7 +209,7 @@ mod tests {
 
     #[test]
     fn slice_is_rewritten_only_if_a_desired_field_differs() {
-        let desired = slice(&replica("10.1.2.3"), Some("service-uid"));
+        let desired = slice_for(&["10.1.2.3"], "10.96.0.9");
         let mut stored: EndpointSlice = serde_json::from_value(desired.clone()).expect("an EndpointSlice");
         stored.metadata.resource_version = Some("7".into());
         assert!(is_current(&json!(stored), &desired));
@@ -192,11 +218,15 @@ mod tests {
     }
 
     #[test]
-    fn address_type_follows_pod_ip() {
-        assert_eq!(slice(&replica("fd00::7"), None)["addressType"], "IPv6");
-        assert_eq!(
-            slice(&replica("fd00::7"), None)["metadata"]["ownerReferences"],
-            json!([])
-        );
+    fn dual_stack_pod_is_listed_in_the_family_of_the_service() {
+        let slice = slice_for(&["10.1.2.3", "fd00::7"], "fd00:96::9");
+
+        assert_eq!(slice["addressType"], "IPv6");
+        assert_eq!(slice["endpoints"][0]["addresses"], json!(["fd00::7"]));
+    }
+
+    #[test]
+    fn ipv6_service_has_an_address_that_jobs_can_parse() {
+        assert_eq!(json!(service_address(&service("fd00:96::9"))), "[fd00:96::9]:443");
     }
 }

@@ -45,7 +45,7 @@ const ONE_BACKEND: &str = "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 
 const ENGINE_HAS_BACKEND: &str = "self.engine == 'Kopia' || !(has(self.backend.azure) || has(self.backend.gcs) || has(self.backend.sftp) || has(self.backend.webDav))";
 const HAS_CREDENTIALS: &str = "has(self.secretRef) || has(self.workloadIdentity)";
 const ONE_CREDENTIAL: &str = "has(self.secretRef) != has(self.workloadIdentity)";
-const ENDPOINT: &str = "!has(self.endpoint) || (self.endpoint.matches('^(https?://)?[^/@]+/?$') && (!has(self.tls) || !self.endpoint.contains('://') || self.endpoint.startsWith('http://') == (has(self.tls.disableTls) && self.tls.disableTls)))";
+const ENDPOINT: &str = "!has(self.endpoint) || (self.endpoint.matches('^(https?://)?([^/@:]+|\\\\[[^/@]+\\\\])(:[0-9]+)?/?$') && (!has(self.tls) || !self.endpoint.contains('://') || self.endpoint.startsWith('http://') == (has(self.tls.disableTls) && self.tls.disableTls)))";
 const CLEAN_PREFIX: &str = "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))";
 const ONE_TLS_OPTION: &str = "(has(self.disableTls) && self.disableTls ? 1 : 0) + (has(self.insecureSkipVerify) && self.insecureSkipVerify ? 1 : 0) + (has(self.caBundleRef) ? 1 : 0) <= 1";
 const PLAIN_URL: &str = "self.url.matches('^https?://[^/@?# ]+(/[^?#]*)?$')";
@@ -219,7 +219,7 @@ pub const REPOSITORY: &[Rule] = rules! {
         ONE_CREDENTIAL => "spec.backend.s3.auth needs exactly one of secretRef and workloadIdentity",
     }
     "spec.backend.s3" {
-        ENDPOINT => "spec.backend.s3.endpoint must be [http:// or https://]host[:port] without a path, and its scheme must agree with tls",
+        ENDPOINT => "spec.backend.s3.endpoint must be [http:// or https://]host[:port] without a path and with an IPv6 host in brackets, and its scheme must agree with tls",
         CLEAN_PREFIX => "spec.backend.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
     }
     "spec.parameters.blobRetention" {
@@ -582,7 +582,7 @@ pub const REPLICATION: &[Rule] = rules! {
         ONE_CREDENTIAL => "spec.destination.s3.auth needs exactly one of secretRef and workloadIdentity",
     }
     "spec.destination.s3" {
-        ENDPOINT => "spec.destination.s3.endpoint must be [http:// or https://]host[:port] without a path, and its scheme must agree with tls",
+        ENDPOINT => "spec.destination.s3.endpoint must be [http:// or https://]host[:port] without a path and with an IPv6 host in brackets, and its scheme must agree with tls",
         CLEAN_PREFIX => "spec.destination.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
     }
     "spec.destination.s3.tls" {

@@ -98,6 +98,12 @@ impl Params {
     }
 }
 
+/// Whether a Host header names this computer.
+fn is_loopback(host: &str) -> bool {
+    let authority = host.parse::<axum::http::uri::Authority>();
+    authority.is_ok_and(|authority| matches!(authority.host(), "localhost" | "127.0.0.1" | "[::1]"))
+}
+
 /// Checks the Host, the Origin and the token, and reads the fields. The error is the text of the refusal.
 pub async fn admit(request: Request, token: &str) -> Result<Params, &'static str> {
     let (head, body) = request.into_parts();
@@ -108,9 +114,8 @@ pub async fn admit(request: Request, token: &str) -> Result<Params, &'static str
     };
     // Any other name may be an attacker's that resolves to loopback. The port differs behind an SSH tunnel.
     let host = text("host").unwrap_or_default();
-    let (name, port) = host.split_once(':').unwrap_or((host, "80"));
-    if !matches!(name, "127.0.0.1" | "localhost") || port.parse::<u16>().is_err() {
-        return Err("The console answers only as 127.0.0.1 or localhost.");
+    if !is_loopback(host) {
+        return Err("The console answers only as localhost, 127.0.0.1 or [::1].");
     }
     let is_allowed = match text("origin") {
         Some(origin) => origin.strip_prefix("http://") == Some(host),

@@ -164,7 +164,7 @@ impl TestEnv {
             )
         });
         *ctx.endpoint.write() = Some(Endpoint {
-            address: "192.0.2.1:443".to_owned(),
+            address: ([192, 0, 2, 1], 443).into(),
             server_name: "holdfast".to_owned(),
             ca: String::new(),
         });

@@ -3,17 +3,18 @@
 use super::Connection;
 use super::command::{Access, Call};
 use crate::{EngineError, Password};
+use std::net::SocketAddr;
 
 const CONTEXT: &str = "cannot run kopia's web UI";
 
 impl Connection {
-    /// Serves plain HTTP on `address` (`host:port`) until kopia exits. `login` is a username and a password.
+    /// Serves plain HTTP on `address` until kopia exits. `login` is a username and a password.
     ///
     /// # Errors
     /// If the repository cannot be opened or kopia fails, for example because the address is in use.
     pub fn serve(
         &mut self,
-        address: &str,
+        address: SocketAddr,
         read_only: bool,
         login: Option<(String, Password)>,
     ) -> Result<(), EngineError> {

@@ -97,7 +97,7 @@ impl Server {
 
     fn endpoint(&self) -> ResultsEndpoint {
         ResultsEndpoint {
-            address: self.address.to_string(),
+            address: self.address,
             server_name: NAME.to_owned(),
             ca: self.ca.clone(),
             scan: "scan-1".to_owned(),
@@ -350,16 +350,9 @@ fn nothing_is_sent_to_untrusted_endpoint() {
         ..server.endpoint()
     });
     run(ResultsEndpoint {
-        address: "127.0.0.1:1".to_owned(),
+        address: ([127, 0, 0, 1], 1).into(),
         ..server.endpoint()
     });
-    assert!(
-        run(ResultsEndpoint {
-            address: "operator".to_owned(),
-            ..server.endpoint()
-        })
-        .contains("address")
-    );
     assert!(
         run(ResultsEndpoint {
             ca: String::new(),
@@ -424,7 +417,7 @@ fn sigterm_exits_immediately() {
     let fixture = Fixture::new();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = ResultsEndpoint {
-        address: silent.local_addr().unwrap().to_string(),
+        address: silent.local_addr().unwrap(),
         ..Server::start(&[]).endpoint()
     };
     let spec = fixture.with_results(

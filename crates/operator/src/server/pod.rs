@@ -12,6 +12,7 @@ use holdfast_protocol::LOGIN_DIR;
 use holdfast_protocol::work::Operation;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use std::net::Ipv4Addr;
 
 /// The container's port, and the default port of the Service.
 pub const PORT: u16 = 51_515;
@@ -28,7 +29,8 @@ pub async fn template(
     let mut versions = check_prerequisites(ctx, repository, namespace).await?;
     let owner = Owner::repository(ctx, repository).in_namespace(namespace);
     let operation = Operation::Serve {
-        address: format!("0.0.0.0:{PORT}"),
+        // Go listens on both IP families for this address.
+        address: (Ipv4Addr::UNSPECIFIED, PORT).into(),
         read_only: server.read_only,
         login: login.map(|_| LOGIN_DIR.to_owned()),
     };

@@ -4,7 +4,8 @@
 use crate::cache::views::RepositoryView;
 use crate::jobs::{BuildError, Mount, pod};
 use holdfast_api::backend::{
-    AzureBackend, GcsBackend, Location, NfsVolume, S3Backend, S3Tls, SftpBackend, Storage, WebDavBackend,
+    AzureBackend, GcsBackend, Host, Location, NfsVolume, S3Backend, S3Tls, SftpBackend, Storage,
+    WebDavBackend,
 };
 use holdfast_api::repository::Engine;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
@@ -119,7 +120,8 @@ fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
             path,
             auth: _,
         }) => BackendAccess::Sftp {
-            host: host.clone(),
+            // kopia appends the port without adding brackets.
+            host: Host::parse(host).to_string(),
             port: *port,
             username: username.clone(),
             path: path.clone(),

@@ -10,7 +10,7 @@ use serde_json::json;
 async fn mover_progress_is_in_the_status_only_while_the_backup_runs() {
     let fixture = projection_fixture();
     *fixture.ctx.endpoint.write() = Some(Endpoint {
-        address: "127.0.0.1:1".to_owned(),
+        address: ([127, 0, 0, 1], 1).into(),
         server_name: "nobody".to_owned(),
         ca: String::new(),
     });

@@ -33,7 +33,7 @@ impl Fixture {
     /// A scan starts only once its Job has an address to post the listing to.
     fn set_results_endpoint(&self) {
         *self.ctx.endpoint.write() = Some(Endpoint {
-            address: "127.0.0.1:1".to_owned(),
+            address: ([127, 0, 0, 1], 1).into(),
             server_name: "nobody".to_owned(),
             ca: String::new(),
         });

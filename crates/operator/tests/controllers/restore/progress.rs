@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 async fn mover_progress_appears_in_restore_status() {
     let fixture = projection_fixture();
     *fixture.ctx.endpoint.write() = Some(Endpoint {
-        address: "127.0.0.1:1".to_owned(),
+        address: ([127, 0, 0, 1], 1).into(),
         server_name: "nobody".to_owned(),
         ca: String::new(),
     });

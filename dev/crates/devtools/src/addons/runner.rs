@@ -250,7 +250,7 @@ impl PodRun {
     fn command(&self, mut spec: MoverJobSpec, mounts: &Mounts, directory: &Path) -> Result<Command> {
         localize(&mut spec, mounts)?;
         if let Some(results) = &mut spec.results {
-            results.address = self.args.operator.to_string();
+            results.address = self.args.operator;
         }
         let work = directory.join("work.json");
         fs::write(&work, serde_json::to_vec(&spec)?)?;
