@@ -120,8 +120,7 @@ fn main() -> Result<ExitCode> {
     }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     client::set_warning_handler(transcript::warn);
-    // Fails only if a provider is already installed.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    client::tls::install_provider();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -16,6 +16,7 @@ pub mod pages;
 pub mod patch;
 mod proxy;
 pub mod text;
+pub mod tls;
 
 use std::sync::OnceLock;
 

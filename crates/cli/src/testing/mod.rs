@@ -123,7 +123,7 @@ impl TestEnv {
     }
 
     fn install(cluster: Cluster) -> Self {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        crate::client::tls::install_provider();
         crate::client::set_warning_handler(crate::terminal::transcript::warn);
         let env = Self {
             cluster,

@@ -285,7 +285,7 @@ mod tests {
 
     #[tokio::test]
     async fn session_is_shared_only_by_one_users_commands() {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        crate::client::tls::install_provider();
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         let connection = Connection {
             client: config.try_into().unwrap(),
