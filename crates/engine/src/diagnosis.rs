@@ -75,6 +75,12 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     ),
     (
         Unreachable,
+        &["causedasendentity"],
+        "the server uses a CA certificate, such as one from `openssl req -x509`, as its own TLS certificate",
+        "Give the server a certificate that a separate CA has signed, and name that CA's certificate in tls.caBundleRef",
+    ),
+    (
+        Unreachable,
         &[
             "certificate is valid for",
             "cannot validate certificate for",

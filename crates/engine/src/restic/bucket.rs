@@ -25,6 +25,9 @@ const CREATION_GRACE: SignedDuration = SignedDuration::from_hours(1);
 /// Maximum total size of the index files that an operation keeps in memory.
 const INDEX_CACHE_BYTES: u64 = 16 << 20;
 
+/// The HTTP status with which some servers answer a conditional write.
+const NOT_IMPLEMENTED: u16 = 501;
+
 /// A blocking client for one bucket and prefix.
 pub(super) struct Client {
     store: Box<dyn ObjectStore>,
@@ -125,11 +128,72 @@ impl Client {
         result
     }
 
-    fn put(&self, key: &Path, payload: PutPayload, mode: PutMode) -> RusticResult<()> {
+    fn put(&self, key: &Path, payload: PutPayload) -> RusticResult<()> {
         self.runtime
-            .block_on(self.store.put_opts(key, payload, PutOptions::from(mode)))
+            .block_on(self.store.put(key, payload))
             .map(drop)
             .map_err(|cause| backend_error("The object `{key}` cannot be written.", key, cause))
+    }
+
+    /// `None` only if the server confirms that the object is absent.
+    fn read(&self, key: &Path) -> RusticResult<Option<Bytes>> {
+        let read = async { self.store.get(key).await?.bytes().await };
+        match self.runtime.block_on(read) {
+            Ok(content) => Ok(Some(content)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(cause) => Err(backend_error("The object `{key}` cannot be read.", key, cause)),
+        }
+    }
+
+    /// The size of an object in bytes. `None` only if the server confirms that the object is absent.
+    fn size(&self, key: &Path) -> RusticResult<Option<u64>> {
+        match self.runtime.block_on(self.store.head(key)) {
+            Ok(meta) => Ok(Some(meta.size)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(cause) => Err(backend_error("Cannot stat the object `{key}`.", key, cause)),
+        }
+    }
+
+    /// Writes `config`, and fails if it exists. Replacing it would make the repository unreadable.
+    fn create_config(&self, payload: PutPayload) -> RusticResult<()> {
+        let key = self.child("config");
+        let write = self
+            .store
+            .put_opts(&key, payload.clone(), PutOptions::from(PutMode::Create));
+
+        match self.runtime.block_on(write) {
+            Ok(_) => Ok(()),
+            Err(cause) if http_status(&cause) == Some(NOT_IMPLEMENTED) => {
+                self.check_and_create(&key, payload)
+            }
+            Err(cause) => Err(backend_error(
+                "The object `{key}` cannot be written.",
+                &key,
+                cause,
+            )),
+        }
+    }
+
+    /// Creates an object on a server without conditional writes. Two simultaneous clients can still both succeed.
+    fn check_and_create(&self, key: &Path, payload: PutPayload) -> RusticResult<()> {
+        let conflict = || {
+            RusticError::new(
+                ErrorKind::Backend,
+                "Another client created `{key}` at the same time.",
+            )
+            .attach_context("key", key.to_string())
+        };
+
+        if self.size(key)?.is_some() {
+            return Err(conflict());
+        }
+
+        self.put(key, payload.clone())?;
+
+        if self.read(key)? != Some(Bytes::from(payload)) {
+            return Err(conflict());
+        }
+        Ok(())
     }
 
     fn delete(&self, key: &Path) -> RusticResult<()> {
@@ -150,17 +214,11 @@ impl Client {
     }
 
     pub(super) fn read_lock(&self, id: &Id) -> RusticResult<Option<Vec<u8>>> {
-        let key = self.lock_key(id);
-        let read = async { self.store.get(&key).await?.bytes().await };
-        match self.runtime.block_on(read) {
-            Ok(content) => Ok(Some(content.into())),
-            Err(Error::NotFound { .. }) => Ok(None),
-            Err(cause) => Err(backend_error("The object `{key}` cannot be read.", &key, cause)),
-        }
+        Ok(self.read(&self.lock_key(id))?.map(Vec::from))
     }
 
     pub(super) fn write_lock(&self, id: &Id, content: Vec<u8>) -> RusticResult<()> {
-        self.put(&self.lock_key(id), content.into(), PutMode::Overwrite)
+        self.put(&self.lock_key(id), content.into())
     }
 
     pub(super) fn remove_lock(&self, id: &Id) -> RusticResult<()> {
@@ -219,11 +277,15 @@ impl Client {
     /// False only if the server confirms that the snapshot file is absent.
     pub(super) fn may_exist(&self, snapshot: &str) -> bool {
         let key = self.child("snapshots").join(snapshot);
-        !matches!(
-            self.runtime.block_on(self.store.head(&key)),
-            Err(Error::NotFound { .. })
-        )
+        !matches!(self.size(&key), Ok(None))
     }
+}
+
+/// The status of the response that caused an error. `object_store` has it only in the text, before the response's body.
+fn http_status(cause: &Error) -> Option<u16> {
+    let text = cause.to_string();
+    let (_, rest) = text.split_once("status code: ")?;
+    rest.get(..3)?.parse().ok()
 }
 
 /// Classifies an S3 error. For listings and HTTP 400 (such as an expired token), only the text reveals the
@@ -234,9 +296,7 @@ pub(super) fn class_of(cause: &Error) -> ErrorClass {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. }
     );
     let text = cause.to_string();
-    let by_status = ["status code: 401", "status code: 403"]
-        .into_iter()
-        .any(|s| text.contains(s));
+    let by_status = matches!(http_status(cause), Some(401 | 403));
     if by_kind || by_status || auth::is_auth_error(&text) {
         ErrorClass::CredentialsRefused
     } else {
@@ -303,12 +363,11 @@ impl ReadBackend for StrictBucket {
         }
         let short = |length| u32::try_from(length).unwrap_or(u32::MAX);
         if tpe == FileType::Config {
-            let key = self.client.child("config");
-            return match self.client.runtime.block_on(self.client.store.head(&key)) {
-                Ok(meta) => Ok(vec![(Id::default(), short(meta.size))]),
-                Err(Error::NotFound { .. }) => Ok(Vec::new()),
-                Err(cause) => Err(backend_error("Cannot stat the object `{key}`.", &key, cause)),
-            };
+            let size = self.client.size(&self.client.child("config"))?;
+            return Ok(size
+                .into_iter()
+                .map(|size| (Id::default(), short(size)))
+                .collect());
         }
         let directory = match tpe {
             FileType::Pack => self.client.child("data"),
@@ -369,14 +428,14 @@ impl WriteBackend for StrictBucket {
     }
 
     fn write_bytes(&self, tpe: FileType, id: &Id, _cacheable: bool, content: BytesList) -> RusticResult<()> {
-        let key = self.client.key(tpe, id);
         let payload: PutPayload = content.into_vec().into_iter().collect();
-        let mode = match tpe {
-            FileType::Config => PutMode::Create,
+        match tpe {
+            FileType::Config => self.client.create_config(payload),
             // Content-addressed, so overwriting is harmless.
-            FileType::Index | FileType::Key | FileType::Snapshot | FileType::Pack => PutMode::Overwrite,
-        };
-        self.client.put(&key, payload, mode)
+            FileType::Index | FileType::Key | FileType::Snapshot | FileType::Pack => {
+                self.client.put(&self.client.key(tpe, id), payload)
+            }
+        }
     }
 
     fn remove(&self, tpe: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
