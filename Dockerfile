@@ -16,6 +16,8 @@ FROM gcr.io/distroless/cc-debian13:nonroot AS operator
 COPY --from=build /holdfast/target/release/holdfast-operator /usr/bin/holdfast-operator
 # The chart's notification CronJob runs the plugin.
 COPY --from=build /holdfast/target/release/kubectl-holdfast /usr/bin/kubectl-holdfast
+# Only user 65532 may enter the base image's working directory, but the pod may run as any user.
+WORKDIR /
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/holdfast-operator"]
 
@@ -26,5 +28,7 @@ COPY --from=kopia /bin/kopia /usr/bin/kopia
 ENV MALLOC_ARENA_MAX=2
 # Otherwise a Restic backup looks for /etc/localtime several times for each file.
 ENV TZ=UTC0
+# Only user 65532 may enter the base image's working directory, but the pod may run as any user.
+WORKDIR /
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/holdfast-mover"]
