@@ -91,8 +91,8 @@ impl Extra {
         self.paths.contains(path)
     }
 
-    /// Keeps a file that the restore does not write, also with [`RestoreOptions::delete_first`].
-    pub(crate) fn keep_unchanged(&mut self, path: &Path) {
+    /// Keeps a file whose contents the restore reuses, also with [`RestoreOptions::delete_first`].
+    pub(crate) fn keep_file(&mut self, path: &Path) {
         self.paths.remove(path);
     }
 

@@ -8,6 +8,11 @@ use std::path::Path;
 
 pub(crate) const CONTEXT: &str = "cannot read the backup's files";
 
+/// The longest name on Linux filesystems (`NAME_MAX`), in bytes.
+pub const MAX_NAME_BYTES: usize = 255;
+/// The longest path that a system call accepts (`PATH_MAX` without the final zero), in bytes.
+pub const MAX_PATH_BYTES: usize = 4095;
+
 /// Receives a path relative to the snapshot's root, and returns whether to enter it if it is a directory.
 pub type Visitor<'a> = &'a mut dyn FnMut(&Path, FileInfo) -> bool;
 

@@ -14,6 +14,7 @@ mod backend;
 pub mod block;
 mod data_check;
 mod diagnosis;
+mod disk_cache;
 mod error;
 mod exclusions;
 mod extra;
@@ -33,7 +34,7 @@ pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, KnownSnapshots, SourceId};
 pub use restore::{
     Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
-    Restored, Skipped,
+    Restored, Skipped, whole_seconds,
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};

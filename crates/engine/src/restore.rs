@@ -31,7 +31,7 @@ impl Attempt {
 }
 
 /// Records that a later attempt can continue the restore: no file that the target had before can be mistaken for a
-/// restored one, and no contents are written yet. An error ends the restore.
+/// restored one. An error ends the restore.
 pub type OnResumable<'a> = &'a dyn Fn() -> Result<(), EngineError>;
 
 /// A restore that has passed the engine's checks, and has not changed the target yet.
@@ -259,7 +259,8 @@ impl Attribute {
 }
 
 /// Seconds as in `st_mtime`: rounded down, also before 1970.
-pub(crate) fn whole_seconds(time: Timestamp) -> i64 {
+#[must_use]
+pub fn whole_seconds(time: Timestamp) -> i64 {
     let seconds = time.as_nanosecond().div_euclid(1_000_000_000);
     i64::try_from(seconds).unwrap_or(time.as_second())
 }

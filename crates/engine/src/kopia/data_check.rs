@@ -15,7 +15,7 @@ use std::io::{self, BufReader};
 /// The most chunks that one process reads, which keeps its arguments short.
 const BATCH_CHUNKS: usize = 5_000;
 /// A process gets no further chunk once it has this many bytes, so that prefetched chunks stay in the cache until it ends.
-const BATCH_BYTES: u64 = 48 << 20;
+pub(super) const BATCH_BYTES: u64 = 48 << 20;
 
 impl Connection {
     /// Implements [`crate::Repository::check_data`].

@@ -1,64 +1,31 @@
-//! Finds the owners, modes and mtimes that a kopia restore could not set.
+//! Describes the entries of a Kopia snapshot, and finds the owners, modes and mtimes that a restore could not set.
 //!
 //! kopia ignores these errors silently, so this module compares the snapshot's directory objects with the
 //! restored files. The comparison is bounded; if it cannot finish, the result is unknown rather than empty.
 
 use super::Connection;
-use super::command::{Access, Call};
 use crate::files::{FileInfo, FileKind, failed};
 use crate::restore::{posix_mode, whole_seconds};
 use crate::selection::Selectable;
 use crate::{Attribute, EngineError, Existing, Mismatch, RestoreOptions};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use serde::Deserialize;
-use std::collections::{HashMap, VecDeque};
 use std::fs::{self, Metadata};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Maximum number of kopia invocations. Each directory level needs at least one.
-const MAX_CALLS: usize = 200;
-/// Maximum directories per invocation.
-const MAX_DIRECTORIES: usize = 500;
-/// Maximum files under the directories of one invocation, to bound memory.
-const MAX_FILES: u64 = 50_000;
-/// Limit for the whole comparison, which delays an otherwise finished restore.
+/// Limit for reading the directories of the comparison, which delays an otherwise finished restore.
 const TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// Maximum bytes in a [`DirectoryCache`].
-const CACHE_BYTES: usize = 4 << 20;
+/// kopia stores a time as 64 bits of nanoseconds, so a time after April 2262 becomes this much earlier.
+const TIME_OVERFLOW: SignedDuration = SignedDuration::new(18_446_744_073, 709_551_616);
+/// The earliest time on ext4 and XFS, in December 1901. Each of their times that overflows ends up before it.
+const EARLIEST_SECOND: i64 = i32::MIN as i64;
 
-/// kopia's output for the first batches of directories that a connection reads, by their object IDs. The checks of a
-/// restore walk the same directories several times, and an ID is a hash of the contents.
-#[derive(Default)]
-pub(super) struct DirectoryCache(Mutex<HashMap<String, Vec<u8>>>);
-
-impl DirectoryCache {
-    fn get_or_read(
-        &self,
-        ids: String,
-        read: impl FnOnce() -> Result<Vec<u8>, EngineError>,
-    ) -> Result<Vec<u8>, EngineError> {
-        let mut batches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(output) = batches.get(&ids) {
-            return Ok(output.clone());
-        }
-        let output = read()?;
-        if batches.values().chain([&output]).map(Vec::len).sum::<usize>() <= CACHE_BYTES {
-            batches.insert(ids, output.clone());
-        }
-        Ok(output)
-    }
-}
-
-/// A kopia directory object.
-#[derive(Debug, Deserialize)]
-struct Directory {
-    /// `None` for an empty directory.
-    entries: Option<Vec<Entry>>,
-}
+const SETUID_AND_SETGID: u32 = 0o6000;
 
 /// kopia omits fields that are zero.
 #[derive(Debug, Clone, Deserialize)]
@@ -70,7 +37,8 @@ pub(super) struct Entry {
     /// Go's `FileMode`, in octal.
     #[serde(default)]
     mode: String,
-    mtime: Option<Timestamp>,
+    #[serde(default)]
+    pub(super) mtime: Timestamp,
     #[serde(default)]
     uid: u32,
     #[serde(default)]
@@ -112,7 +80,7 @@ impl Entry {
                 _ => FileKind::Special,
             },
             access: self.access(),
-            modified: self.mtime,
+            modified: Some(self.mtime),
             hard_link: None,
         }
     }
@@ -140,44 +108,81 @@ impl Entry {
         if !options.skip_permissions && self.kind != "s" && mode != found.mode() & 0o7777 {
             differences.push(Attribute::Mode(mode));
         }
-        let newest = self.summ.as_ref().and_then(|summary| summary.max_time);
-        if !options.skip_times
-            && newest
-                .or(self.mtime)
-                .is_some_and(|time| whole_seconds(time) != found.mtime())
-        {
+        let has_time = |time| whole_seconds(time) == found.mtime();
+        let is_time_restored =
+            has_time(self.restored_time()) || self.time_before_overflow().is_some_and(has_time);
+        if !options.skip_times && !is_time_restored {
             differences.push(Attribute::Time);
         }
         differences
     }
-}
 
-#[derive(Debug)]
-struct PendingDirectory {
-    /// Relative to the target.
-    path: PathBuf,
-    id: String,
-    files: u64,
-}
-
-/// Takes the directories for the next invocation.
-fn next_batch(pending: &mut VecDeque<PendingDirectory>) -> Vec<PendingDirectory> {
-    let mut batch: Vec<PendingDirectory> = Vec::new();
-    let mut files = 0_u64;
-    // An object stored in several chunks has a different prefix and must be fetched alone.
-    let is_single_chunk = |directory: &PendingDirectory| directory.id.starts_with('k');
-    while let Some(directory) = pending.front() {
-        files = files.saturating_add(directory.files);
-        let fits = batch.len() < MAX_DIRECTORIES
-            && files <= MAX_FILES
-            && is_single_chunk(directory)
-            && batch.iter().all(is_single_chunk);
-        if !batch.is_empty() && !fits {
-            break;
-        }
-        batch.extend(pending.pop_front());
+    /// The modification time that kopia sets.
+    fn restored_time(&self) -> Timestamp {
+        let newest = self.summ.as_ref().and_then(|summary| summary.max_time);
+        newest.unwrap_or(self.mtime)
     }
-    batch
+
+    /// The original time, if the stored one looks like the result of [`TIME_OVERFLOW`].
+    pub(super) fn time_before_overflow(&self) -> Option<Timestamp> {
+        let stored = self.restored_time();
+        (whole_seconds(stored) < EARLIEST_SECOND).then(|| stored + TIME_OVERFLOW)
+    }
+
+    /// Gives the regular file at `path` this owner and mode. [`Self::check_restored`] finds a failure.
+    pub(super) fn set_access(&self, path: &Path, found: &Metadata, options: &RestoreOptions) {
+        let differences = self.differences(found, options);
+        if differences.contains(&Attribute::Owner(self.uid, self.gid)) {
+            let _ = lchown(path, Some(self.uid), Some(self.gid));
+        }
+        // Changing the owner clears the setuid and setgid bits.
+        if !differences.is_empty() && !options.skip_permissions {
+            let _ = fs::set_permissions(path, fs::Permissions::from_mode(self.mode()));
+        }
+    }
+
+    /// Corrects the metadata that kopia is known to set wrongly at `path`, and returns what still differs.
+    pub(super) fn check_restored(&self, path: &Path, options: &RestoreOptions) -> io::Result<Vec<Attribute>> {
+        let found = path.symlink_metadata()?;
+        let differences = self.differences(&found, options);
+        if differences.is_empty() {
+            return Ok(differences);
+        }
+
+        // kopia copies the mode of the file that it replaces, and does not notice that setting the owner clears these bits.
+        if found.is_file() && self.mode() & SETUID_AND_SETGID != 0 {
+            self.set_access(path, &found, options);
+        }
+        if differences.contains(&Attribute::Time)
+            && let Some(original) = self.time_before_overflow()
+        {
+            let _ = set_time(path, original);
+        }
+        Ok(self.differences(&path.symlink_metadata()?, options))
+    }
+}
+
+/// Sets the access and modification times as kopia does, without following a symlink.
+pub(super) fn set_time(path: &Path, time: Timestamp) -> io::Result<()> {
+    let time = Timespec {
+        tv_sec: whole_seconds(time),
+        tv_nsec: time.subsec_nanosecond().rem_euclid(1_000_000_000).into(),
+    };
+    set_timespec(path, time)
+}
+
+/// Like [`set_time`], and also accepts `UTIME_NOW`.
+pub(super) fn set_timespec(path: &Path, time: Timespec) -> io::Result<()> {
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(rustix::fs::utimensat(
+        CWD,
+        path,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
 }
 
 impl Connection {
@@ -205,11 +210,11 @@ impl Connection {
             ));
         }
         let mut mismatches = Vec::new();
-        self.walk_within(root, Some((MAX_CALLS, TIMEOUT)), |path, entry| {
-            let found = fs::symlink_metadata(to.join(path))
+        self.walk_until(root, Some(Instant::now() + TIMEOUT), |path, entry| {
+            let differences = entry
+                .check_restored(&to.join(path), options)
                 .map_err(|cause| failed(&format!("{}: {cause}", path.display())))?;
-            let differences = entry.differences(&found, options).into_iter();
-            mismatches.extend(differences.map(|attribute| Mismatch {
+            mismatches.extend(differences.into_iter().map(|attribute| Mismatch {
                 path: path.display().to_string(),
                 attribute,
             }));
@@ -217,103 +222,12 @@ impl Connection {
         })?;
         Ok(mismatches)
     }
-
-    /// Visits a snapshot's entries breadth first, entering the directories for which `visit` returns true.
-    pub(super) fn walk(
-        &self,
-        root: Option<&str>,
-        visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError> {
-        self.walk_within(root, None, visit)
-    }
-
-    /// Like [`Self::walk`], with optional limits on the number of kopia invocations and their total time.
-    fn walk_within(
-        &self,
-        root: Option<&str>,
-        limits: Option<(usize, Duration)>,
-        mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError> {
-        let started = Instant::now();
-        let mut pending = VecDeque::from([PendingDirectory {
-            path: PathBuf::new(),
-            id: root
-                .ok_or_else(|| failed("the backup has no root directory"))?
-                .to_owned(),
-            files: 0,
-        }]);
-        for _ in 0..limits.map_or(usize::MAX, |(calls, _)| calls) {
-            let batch = next_batch(&mut pending);
-            let timeout = limits.map(|(_, total)| total.saturating_sub(started.elapsed()));
-            let records = self.records(&batch, timeout)?;
-            for (directory, record) in batch.iter().zip(records) {
-                for entry in record.entries.into_iter().flatten() {
-                    let path = directory.path.join(&entry.name);
-                    if visit(&path, &entry)? && entry.kind == "d" {
-                        pending.push_back(PendingDirectory {
-                            path,
-                            id: entry.obj,
-                            files: entry.summ.map_or(0, |summary| summary.files),
-                        });
-                    }
-                }
-            }
-            if pending.is_empty() {
-                return Ok(());
-            }
-        }
-        Err(failed(&format!(
-            "reading the backup's directories needs more than {MAX_CALLS} kopia invocations"
-        )))
-    }
-
-    fn records(
-        &self,
-        directories: &[PendingDirectory],
-        timeout: Option<Duration>,
-    ) -> Result<Vec<Directory>, EngineError> {
-        const CONTEXT: &str = "cannot read the backup's directories";
-        let command: &[&str] = match directories {
-            [_] => &["show"],
-            _ => &["content", "show"],
-        };
-        let ids: Vec<_> = directories
-            .iter()
-            .map(|directory| directory.id.as_str())
-            .collect();
-        let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().chain(&ids));
-        call.timeout = timeout;
-        let displayed = self
-            .directories
-            .get_or_read(ids.join(" "), || Ok(self.session.run_checked(&call)?.stdout))?;
-        let records = serde_json::Deserializer::from_slice(&displayed).into_iter();
-        let records: Vec<Directory> = records
-            .collect::<Result<_, _>>()
-            .map_err(|cause| failed(&cause.to_string()))?;
-        if records.len() == directories.len() {
-            return Ok(records);
-        }
-        Err(failed(&format!(
-            "requested {} directories but kopia returned {}",
-            directories.len(),
-            records.len()
-        )))
-    }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use std::os::unix::fs::PermissionsExt as _;
-
-    fn pending(id: &str, files: u64) -> PendingDirectory {
-        PendingDirectory {
-            path: PathBuf::new(),
-            id: id.to_owned(),
-            files,
-        }
-    }
 
     #[test]
     fn reports_differing_metadata() {
@@ -370,26 +284,5 @@ mod tests {
                 differs
             );
         }
-    }
-
-    #[test]
-    fn batches_respect_limits() {
-        let sizes = |directories: &[(&str, u64)]| {
-            let mut all: VecDeque<PendingDirectory> = directories
-                .iter()
-                .map(|(id, files)| pending(id, *files))
-                .collect();
-            let mut sizes = Vec::new();
-            while !all.is_empty() {
-                sizes.push(next_batch(&mut all).len());
-            }
-            sizes
-        };
-        assert_eq!(sizes(&[("k1", 1); 1200]), [500, 500, 200]);
-        assert_eq!(sizes(&[("k1", 30_000), ("k2", 20_000), ("k3", 1)]), [2, 1]);
-        assert_eq!(
-            sizes(&[("k1", 90_000), ("k2", 1), ("Ik3", 1), ("k4", 1)]),
-            [1, 1, 1, 1]
-        );
     }
 }

@@ -14,6 +14,8 @@ mod checks;
 mod classify;
 mod command;
 mod data_check;
+mod direct_write;
+mod directories;
 mod foreign_objects;
 mod format;
 mod format_blob;
@@ -37,6 +39,7 @@ mod restore;
 mod resume;
 mod sandbox;
 mod server;
+mod skip_rule;
 mod source_check;
 mod source_scan;
 #[cfg(test)]
@@ -119,7 +122,7 @@ pub struct Connection {
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
-    directories: metadata_diff::DirectoryCache,
+    directories: directories::DirectoryCache,
 }
 
 impl Engine for Kopia {
@@ -230,7 +233,7 @@ impl Connection {
             backup_progress: None,
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
-            directories: metadata_diff::DirectoryCache::default(),
+            directories: directories::DirectoryCache::default(),
         })
     }
 

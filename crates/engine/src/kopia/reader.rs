@@ -1,20 +1,22 @@
 //! Reads the directories and files of Kopia snapshots, with many objects per kopia process.
 
 use super::command::{Access, Call, Session};
+use super::directories::Directory;
 use super::{metadata_diff, output};
 use crate::files::{CONTEXT, DirectoryVisitor, Entry, Reader, failed};
 use crate::{EngineError, SnapshotInfo};
-use serde::Deserialize;
 use std::io::{self, BufReader, Write};
 
 const OBJECTS_PER_CALL: usize = 1_000;
 
 pub(super) struct Objects<'a>(pub(super) &'a Session);
 
-#[derive(Deserialize)]
-struct Directory {
-    /// `None` for an empty directory.
-    entries: Option<Vec<metadata_diff::Entry>>,
+impl From<metadata_diff::Entry> for Entry {
+    fn from(entry: metadata_diff::Entry) -> Self {
+        let info = entry.info();
+        let size = entry.bytes();
+        Self::new(entry.name.into(), info, size, entry.obj.into())
+    }
 }
 
 /// The object ID, unless kopia could take it for a flag or a path.
@@ -32,13 +34,13 @@ fn is_single_chunk(entry: &Entry) -> bool {
 }
 
 /// Groups the entries, in order, by the kopia process that prints them.
-fn batches<'a>(entries: &'a [&'a Entry]) -> impl Iterator<Item = &'a [&'a Entry]> {
+pub(super) fn batches<'a>(entries: &'a [&'a Entry]) -> impl Iterator<Item = &'a [&'a Entry]> {
     entries
         .chunk_by(|a, b| is_single_chunk(a) && is_single_chunk(b))
         .flat_map(|run| run.chunks(OBJECTS_PER_CALL))
 }
 
-fn show(batch: &[&Entry]) -> Result<Call<'static>, EngineError> {
+pub(super) fn show(batch: &[&Entry]) -> Result<Call<'static>, EngineError> {
     let mut arguments = if batch.len() == 1 {
         vec!["show"]
     } else {
@@ -67,11 +69,7 @@ impl Reader for Objects<'_> {
                         .next()
                         .ok_or_else(|| failed("kopia omitted a directory"))?;
                     let record = record.map_err(|cause| failed(&cause.to_string()))?;
-                    let entries = record.entries.into_iter().flatten().map(|entry| {
-                        let info = entry.info();
-                        let size = entry.bytes();
-                        Entry::new(entry.name.into(), info, size, entry.obj.into())
-                    });
+                    let entries = record.entries.into_iter().flatten().map(Entry::from);
                     visit(index, entries.collect())?;
                     index += 1;
                 }

@@ -4,9 +4,11 @@
 
 use super::classify::{CommandPhase, DAMAGE, SNAPSHOT_READ};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
+use super::direct_write::{SnapshotFile, is_long_name, uses_temporary_names};
 use super::metadata_diff::Entry;
 use super::prefetch::Prefetcher;
-use super::resume::{self, Finished};
+use super::resume::{self, Finished, Prepared};
+use super::skip_rule::is_skipped;
 use super::unchanged::{KnownFiles, is_system_directory};
 use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
@@ -59,12 +61,7 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
         (options.skip_times, "--skip-times"),
         (options.skip_permissions, "--skip-permissions"),
         (options.sparse, "--write-sparse-files"),
-        // Otherwise kopia writes through a symlink that has the name of a restored file.
-        // With `--ignore-errors` it would also leave a partly written file behind.
-        (
-            options.atomic || !options.sparse || options.ignore_errors,
-            "--write-files-atomically",
-        ),
+        (uses_temporary_names(options), "--write-files-atomically"),
         (options.ignore_errors, "--ignore-errors"),
         (options.attempt != Attempt::Single, "--flush-files"),
     ];
@@ -227,6 +224,9 @@ impl<'a> Plan<'a> {
             if !options.sparse {
                 connection.check_symlinks(root, &to, options)?;
             }
+            if let Some(root) = root {
+                connection.check_long_names(root, &to, options)?;
+            }
             if !connection.may_prefetch(source.files)
                 && cache::should_bypass(&connection.session.cache, sizes)
             {
@@ -264,9 +264,9 @@ impl RestorePlan for Plan<'_> {
         } = *self;
         let restored = match changes {
             Changes::Whole(extra) => {
-                let finished = connection.prepare_target(&source, extra, &to, &options)?;
+                let prepared = connection.prepare_target(&source, extra, &to, &options)?;
                 options.become_resumable(&to, on_resumable)?;
-                connection.write(&source, finished, &to, &options, &progress)?
+                connection.write(&source, prepared, &to, &options, &progress)?
             }
             Changes::Selected(entries) => entries.restore(&to, &options, on_resumable, |path, entry| {
                 connection.restore_path(&source.name, path, entry, &to, &options, &progress)
@@ -328,7 +328,7 @@ impl Connection {
         let mut extra = Extra::new(to, is_volume, options)?;
         self.walk_entries(source.root.as_deref(), |path, entry| {
             if source.known.contains(path, entry) {
-                extra.keep_unchanged(path);
+                extra.keep_file(path);
             }
             extra.keep(path, entry.info().kind)
         })?;
@@ -394,7 +394,11 @@ impl Connection {
         });
         walked.map_err(|error| self.explain_walk_error(error))?;
         for (path, entry) in found.iter().filter(|(path, _)| selection.contains(path)) {
-            if entry.is_directory() && to.join(path).is_dir() {
+            if !entry.is_directory() {
+                continue;
+            }
+            self.check_long_names(&entry.obj, &to.join(path), options)?;
+            if to.join(path).is_dir() {
                 self.check_symlinks(Some(&entry.obj), &to.join(path), options)?;
             }
         }
@@ -420,17 +424,29 @@ impl Connection {
             access: Access::ReadOnly,
             known: KnownFiles::default(),
         };
-        let extra = self.find_extra(&source, &target, false, options)?;
-        let finished = self.prepare_target(&source, extra, &target, options)?;
-        let mut restored = self
-            .write(&source, finished, &target, options, progress)?
-            .under(path);
+
+        let mut restored = if uses_temporary_names(options) && is_long_name(&target, entry) {
+            self.write_directly(&[SnapshotFile::new(path, entry)], to, options)?;
+            Restored {
+                files: source.files,
+                bytes: source.bytes,
+                ..Restored::default()
+            }
+        } else {
+            let extra = self.find_extra(&source, &target, false, options)?;
+            let prepared = self.prepare_target(&source, extra, &target, options)?;
+            self.write(&source, prepared, &target, options, progress)?
+                .under(path)
+        };
+
         if source.root.is_none() {
             restored.mismatches = Some(Vec::new());
         }
-        if let (Some(mismatches), Ok(metadata)) = (&mut restored.mismatches, target.symlink_metadata()) {
-            let differences = entry.differences(&metadata, options).into_iter();
-            mismatches.extend(differences.map(|attribute| Mismatch {
+        if restored.skipped.is_empty()
+            && let Some(mismatches) = &mut restored.mismatches
+            && let Ok(differences) = entry.check_restored(&target, options)
+        {
+            mismatches.extend(differences.into_iter().map(|attribute| Mismatch {
                 path: path.display().to_string(),
                 attribute,
             }));
@@ -438,19 +454,19 @@ impl Connection {
         Ok(restored)
     }
 
-    /// Makes the changes to the target that precede kopia's. Returns the files that kopia need not write.
+    /// Makes the changes to the target that precede kopia's.
     fn prepare_target(
         &self,
         source: &RestoreSource,
         extra: Option<Extra>,
         to: &Path,
         options: &RestoreOptions,
-    ) -> Result<Finished, EngineError> {
+    ) -> Result<Prepared, EngineError> {
         extra.map_or(Ok(()), Extra::delete)?;
         let Some(root) = source.root.as_deref() else {
             let parent = to.parent().unwrap_or(to);
             fs::create_dir_all(parent).map_err(|cause| EngineError::target(parent, cause))?;
-            return resume::prepare_file(to, options).map(|()| Finished::default());
+            return resume::prepare_file(to, options).map(|()| Prepared::default());
         };
         if options.existing == Existing::Replace {
             self.unlock_target(Some(root), to, options);
@@ -458,23 +474,35 @@ impl Connection {
         match self.prepare_directory(root, &source.known, to, options) {
             // kopia skips the unreadable directories, and writes all other files again.
             Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => {
-                Ok(Finished::default())
+                Ok(Prepared::default())
             }
             prepared => prepared,
         }
     }
 
-    /// Writes the files of `source` that are not `finished`, and compares the metadata of all with the snapshot.
+    /// Writes the files of `source` that are not finished, and compares the metadata of all with the snapshot.
     fn write(
         &self,
         source: &RestoreSource,
-        finished: Finished,
+        prepared: Prepared,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         let root = source.root.as_deref();
         progress.add_total(source.bytes);
+
+        let Prepared {
+            mut finished,
+            long_names,
+        } = prepared;
+        match self.write_directly(&long_names, to, options) {
+            Ok(()) => long_names.iter().for_each(|file| finished.add(&file.entry)),
+            // kopia fails on these files too, and reports them.
+            Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => {}
+            Err(error) => return Err(error),
+        }
+
         progress.add(finished.bytes);
         if finished.files > 0 {
             eprintln!("{} files need not be written", finished.files);
@@ -542,14 +570,14 @@ impl Connection {
         if let Some(count) = options.parallel.or(self.tuning.restore_parallel) {
             arguments.push(format!("--parallel={count}").into());
         }
-        if finished.files > 0 {
+        if finished.files > 0 && options.existing != Existing::Keep {
             arguments.push("--skip-existing".into());
         }
         let is_needed = |path: &Path, entry: &Entry| {
             let exists = || {
                 to.join(path)
                     .symlink_metadata()
-                    .is_ok_and(|found| resume::is_skipped(&found, entry.info()))
+                    .is_ok_and(|found| is_skipped(&found, entry))
             };
             !((finished.files > 0 || options.existing == Existing::Keep) && exists())
         };

@@ -3,89 +3,45 @@
 //! kopia cannot compare a file with a snapshot. It can only skip the files that have the snapshot's size and modification
 //! time, so this module ensures that every such file is finished, or [known](super::unchanged) to be unchanged:
 //!
-//! 1. The first attempt changes the time of the other existing files that kopia would skip.
+//! 1. The first attempt changes the time of the other existing files that kopia would skip. If it cannot, it replaces them.
 //! 2. kopia flushes each file before it sets the time, so the time never survives a crash without the contents.
 
 use super::Connection;
-use super::metadata_diff::Entry;
+use super::direct_write::{SnapshotFile, is_long_name};
+use super::metadata_diff::{Entry, set_time, set_timespec};
+use super::skip_rule::{has_size_and_time, is_skipped};
 use super::unchanged::KnownFiles;
-use crate::files::{FileInfo, FileKind};
-use crate::{Attempt, Attribute, EngineError, Existing, RestoreOptions};
+use crate::{Attempt, EngineError, Existing, RestoreOptions};
 use jiff::{SignedDuration, Timestamp};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW};
-use std::collections::BTreeMap;
+use rustix::fs::{Timespec, UTIME_NOW};
+use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// kopia considers modification times equal if they differ by less than this.
-const TIME_TOLERANCE: SignedDuration = SignedDuration::from_secs(2);
-/// The precisions, in nanoseconds, with which filesystems store times.
-const TIME_PRECISIONS: [i128; 5] = [1, 100, 1_000, 1_000_000, 1_000_000_000];
-
-/// The files that earlier attempts finished, or that are unchanged.
+/// The files that kopia need not write, because they have the snapshot's contents.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Finished {
     pub(super) files: u64,
     pub(super) bytes: u64,
 }
 
-/// The modification times of an existing regular file and of the snapshot's file, if both have the same size.
-fn times(found: &Metadata, info: FileInfo) -> Option<(Timestamp, Timestamp)> {
-    if !found.is_file() || info.kind != FileKind::File(found.len()) {
-        return None;
+impl Finished {
+    pub(super) fn add(&mut self, entry: &Entry) {
+        self.files += 1;
+        self.bytes += entry.bytes();
     }
-    Some((found.modified().ok()?.try_into().ok()?, info.modified?))
 }
 
-/// Whether `--skip-existing` skips the file.
-pub(super) fn is_skipped(found: &Metadata, info: FileInfo) -> bool {
-    times(found, info).is_some_and(|(found, wanted)| found.duration_since(wanted).abs() < TIME_TOLERANCE)
-}
-
-/// Whether kopia has set the file's time, which it does last.
-fn is_finished(found: &Metadata, info: FileInfo) -> bool {
-    times(found, info).is_some_and(|(found, wanted)| {
-        let wanted = wanted.as_nanosecond();
-        let mut stored = TIME_PRECISIONS
-            .iter()
-            .map(|unit| wanted - wanted.rem_euclid(*unit));
-        stored.any(|stored| stored == found.as_nanosecond())
-    })
-}
-
-/// Keeps kopia from skipping the file. The file keeps its contents, unless the Job's user may not change its time.
-fn invalidate(path: &Path, info: FileInfo) -> io::Result<()> {
-    let now = Timespec {
-        tv_sec: 0,
-        tv_nsec: UTIME_NOW,
-    };
-    let times = Timestamps {
-        last_access: now,
-        last_modification: now,
-    };
-    let _ = rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW);
-    if is_skipped(&path.symlink_metadata()?, info) {
-        fs::remove_file(path)?;
-    }
-    Ok(())
-}
-
-/// Sets the owner and mode of a finished file again, because the kubelet may have applied the pod's `fsGroup` to it.
-/// A failure is found when the restored metadata is compared with the snapshot.
-fn reset_access(path: &Path, found: &Metadata, entry: &Entry, options: &RestoreOptions) {
-    let (uid, gid, mode) = entry.info().access;
-    let differences = entry.differences(found, options);
-    if differences.contains(&Attribute::Owner(uid, gid)) {
-        let _ = lchown(path, Some(uid), Some(gid));
-    }
-    // Changing the owner clears the setuid and setgid bits.
-    if !differences.is_empty() && !options.skip_permissions {
-        let _ = fs::set_permissions(path, fs::Permissions::from_mode(mode));
-    }
+/// A target in which kopia would skip no file wrongly.
+#[derive(Default)]
+pub(super) struct Prepared {
+    pub(super) finished: Finished,
+    /// The files that have to be written [directly](super::direct_write) before kopia runs.
+    pub(super) long_names: Vec<SnapshotFile>,
 }
 
 /// Finds the temporary files of earlier attempts. kopia names each after its file, followed by a random number.
@@ -164,68 +120,184 @@ pub(super) fn prepare_file(path: &Path, options: &RestoreOptions) -> Result<(), 
     Ok(())
 }
 
+/// The state of [`Connection::prepare_directory`].
+struct Preparation<'a> {
+    to: &'a Path,
+    options: &'a RestoreOptions,
+    known: &'a KnownFiles,
+    /// Whether this attempt may pass `--skip-existing`. Otherwise it only prepares for a later one.
+    skips_files: bool,
+    has_long_names: bool,
+    temporary: TemporaryFiles,
+    /// The names of each unproven file that has hard links, by inode.
+    linked: BTreeMap<u64, Vec<SnapshotFile>>,
+    /// The unproven files that kopia would skip, and whose time cannot be changed.
+    wrongly_skipped: Vec<SnapshotFile>,
+    prepared: Prepared,
+}
+
+impl Preparation<'_> {
+    /// Prepares the relative `path` for `entry`. Returns whether the entries below it have to be visited.
+    fn visit(&mut self, path: &Path, entry: &Entry) -> io::Result<bool> {
+        let target = self.to.join(path);
+        self.temporary.visit(&target);
+
+        match target.symlink_metadata() {
+            Err(_) => {}
+            Ok(found) if found.is_dir() => {
+                self.temporary.scan(&target);
+                return Ok(true);
+            }
+            Ok(found) if self.options.existing != Existing::Replace => {
+                if !self.temporary.is_recent(&found) || is_skipped(&found, entry) {
+                    return Ok(false);
+                }
+                // An earlier attempt renamed this file into place and did not set its time.
+                fs::remove_file(&target)?;
+            }
+            Ok(found) => {
+                if self.keep_if_proven(path, entry, &found)? {
+                    return Ok(false);
+                }
+                self.prepare_unproven(path, entry, &found)?;
+            }
+        }
+
+        if self.has_long_names && is_long_name(&target, entry) {
+            self.prepared.long_names.push(SnapshotFile::new(path, entry));
+        }
+        Ok(self.has_long_names)
+    }
+
+    /// If the existing entry is proven to have the snapshot's contents, gives it the snapshot's metadata, which the kubelet
+    /// changes when it applies `fsGroup`. Returns whether the entry is done.
+    fn keep_if_proven(&mut self, path: &Path, entry: &Entry, found: &Metadata) -> io::Result<bool> {
+        let target = self.to.join(path);
+        let is_known = self.known.contains(path, entry);
+        if found.is_symlink() {
+            return Ok(is_known);
+        }
+
+        let is_finished = if is_known && found.modified()? != SystemTime::from(entry.mtime) {
+            set_time(&target, entry.mtime).is_ok() && has_size_and_time(&target.symlink_metadata()?, entry)
+        } else {
+            (is_known || self.options.attempt.is_resumed()) && has_size_and_time(found, entry)
+        };
+        if is_finished {
+            entry.set_access(&target, found, self.options);
+            self.prepared.finished.add(entry);
+        }
+        Ok(is_finished)
+    }
+
+    /// Ensures that the existing entry gets replaced.
+    fn prepare_unproven(&mut self, path: &Path, entry: &Entry, found: &Metadata) -> io::Result<()> {
+        if self.options.sparse || (self.skips_files && found.is_symlink()) {
+            // A sparse restore finds only its own files. kopia would skip a symlink whatever its target.
+            fs::remove_file(self.to.join(path))?;
+        } else if found.nlink() > 1 {
+            // A new time applies to all names of the file, so they are handled together.
+            self.linked
+                .entry(found.ino())
+                .or_default()
+                .push(SnapshotFile::new(path, entry));
+        } else if is_skipped(found, entry) {
+            self.invalidate(vec![SnapshotFile::new(path, entry)])?;
+        }
+        Ok(())
+    }
+
+    /// Changes the time of one existing file, so that kopia skips none of its `names`. The file keeps its contents.
+    fn invalidate(&mut self, names: Vec<SnapshotFile>) -> io::Result<()> {
+        let target = self.to.join(&names[0].path);
+        let is_any_skipped = |found: &Metadata| names.iter().any(|name| is_skipped(found, &name.entry));
+
+        let found = target.symlink_metadata()?;
+        let has_name_outside_restore = found.nlink() > names.len() as u64;
+        if is_any_skipped(&found) && !has_name_outside_restore {
+            // Any user who may write to the file can set the current time, but only its owner can set another.
+            let _ = set_timespec(
+                &target,
+                Timespec {
+                    tv_sec: 0,
+                    tv_nsec: UTIME_NOW,
+                },
+            );
+            if is_any_skipped(&target.symlink_metadata()?) {
+                let _ = set_time(&target, Timestamp::now() - SignedDuration::from_hours(1));
+            }
+        }
+
+        for name in names {
+            if is_skipped(&self.to.join(&name.path).symlink_metadata()?, &name.entry) {
+                self.wrongly_skipped.push(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the files that had to wait for the end of the walk.
+    fn finish(mut self, connection: &Connection) -> Result<Prepared, EngineError> {
+        for names in std::mem::take(&mut self.linked).into_values() {
+            let target = self.to.join(&names[0].path);
+            self.invalidate(names)
+                .map_err(|cause| EngineError::target(&target, cause))?;
+        }
+        self.temporary.remove()?;
+
+        connection.write_directly(&self.wrongly_skipped, self.to, self.options)?;
+        let written: HashSet<_> = self.wrongly_skipped.iter().map(|file| &file.path).collect();
+        self.prepared
+            .long_names
+            .retain(|file| !written.contains(&file.path));
+        if self.skips_files {
+            for file in &self.wrongly_skipped {
+                self.prepared.finished.add(&file.entry);
+            }
+        }
+        Ok(self.prepared)
+    }
+}
+
 impl Connection {
     /// Ensures that kopia skips only the finished and `known` files of the directory `root`, and removes the temporary
     /// files of earlier attempts. The directories under `to` must be writable.
     ///
     /// # Errors
-    /// If the snapshot's directories cannot be read, or a file in the target cannot be removed.
+    /// If the snapshot cannot be read, or a file in the target cannot be removed or replaced.
     pub(super) fn prepare_directory(
         &self,
         root: &str,
         known: &KnownFiles,
         to: &Path,
         options: &RestoreOptions,
-    ) -> Result<Finished, EngineError> {
-        let is_resumed = options.attempt.is_resumed();
-        let skips_files = is_resumed || !known.is_empty();
-        let replaces_files = options.existing == Existing::Replace && !options.delete_first;
-        let mut finished = Finished::default();
-        if options.attempt == Attempt::Single || !(skips_files || replaces_files) {
-            return Ok(finished);
+    ) -> Result<Prepared, EngineError> {
+        let has_long_names = self.has_long_names(root, to, options)?;
+        let skips_files = options.attempt.is_resumed() || !known.is_empty() || has_long_names;
+        let next_attempt_finds_old_files = options.attempt == Attempt::First
+            && options.existing == Existing::Replace
+            && !options.delete_first;
+        if !skips_files && !next_attempt_finds_old_files {
+            return Ok(Prepared::default());
         }
-        let mut temporary = TemporaryFiles::new(options);
-        temporary.scan(to);
+
+        let mut preparation = Preparation {
+            to,
+            options,
+            known,
+            skips_files,
+            has_long_names,
+            temporary: TemporaryFiles::new(options),
+            linked: BTreeMap::new(),
+            wrongly_skipped: Vec::new(),
+            prepared: Prepared::default(),
+        };
+        preparation.temporary.scan(to);
         self.walk_entries(Some(root), |path, entry| {
-            let is_known = known.contains(path, entry);
-            let path = to.join(path);
-            let info = entry.info();
-            temporary.visit(&path);
-            let Ok(found) = path.symlink_metadata() else {
-                return Ok(false);
-            };
-            let prepared = if found.is_dir() {
-                temporary.scan(&path);
-                Ok(())
-            } else if options.existing == Existing::Keep {
-                // An earlier attempt renamed this file into place and did not set its time.
-                if temporary.is_recent(&found) && !is_skipped(&found, info) {
-                    fs::remove_file(&path)
-                } else {
-                    Ok(())
-                }
-            } else if is_known && found.is_symlink() {
-                Ok(())
-            } else if (is_resumed || is_known) && is_finished(&found, info) {
-                reset_access(&path, &found, entry, options);
-                finished.files += 1;
-                finished.bytes += found.len();
-                Ok(())
-            } else if options.sparse || (skips_files && found.is_symlink()) {
-                // A sparse restore finds only its own files. kopia would skip a symlink whatever its target.
-                fs::remove_file(&path)
-            } else if is_skipped(&found, info) && found.nlink() > 1 {
-                // A new time would also apply to the file's other names, which may have been checked already.
-                fs::remove_file(&path)
-            } else if is_skipped(&found, info) {
-                invalidate(&path, info)
-            } else {
-                Ok(())
-            };
-            prepared.map_err(|cause| EngineError::target(&path, cause))?;
-            Ok(found.is_dir())
+            preparation
+                .visit(path, entry)
+                .map_err(|cause| EngineError::target(&to.join(path), cause))
         })?;
-        temporary.remove()?;
-        Ok(finished)
+        preparation.finish(self)
     }
 }

@@ -6,6 +6,7 @@
 use super::Connection;
 use super::metadata_diff::Entry;
 use crate::extra::NeededRoom;
+use crate::files::FileKind;
 use crate::restore::can_set_owner;
 use crate::selection::Selectable as _;
 use crate::{Attempt, BackupRequest, EngineError, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE};
@@ -92,16 +93,21 @@ fn hash(path: &Path, details: impl Display) -> u128 {
 pub(super) struct KnownFiles(HashSet<u128>);
 
 impl KnownFiles {
-    /// Covers the path, the contents, and all metadata that kopia records.
+    /// Covers the path and the contents. The restore sets the metadata of a file that it keeps, but not that of a symlink.
     fn key(path: &Path, entry: &Entry) -> u128 {
-        hash(path, format_args!("{} {:?}", entry.obj, entry.info()))
+        let info = entry.info();
+        if let FileKind::File(size) = info.kind {
+            hash(path, format_args!("{} {size}", entry.obj))
+        } else {
+            hash(path, format_args!("{} {info:?}", entry.obj))
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether the target already has this entry of a snapshot, at the relative `path`.
+    /// Whether the target already has the contents of this entry of a snapshot, at the relative `path`.
     pub(super) fn contains(&self, path: &Path, entry: &Entry) -> bool {
         !self.is_empty() && self.0.contains(&Self::key(path, entry))
     }

@@ -1,6 +1,6 @@
 //! The Restic engine, which reads and writes restic repositories in process with rustic_core.
 //!
-//! Nothing is cached on disk. The unique id is the id in the repository's config file. Operations that
+//! No cache outlasts a Job. The unique id is the id in the repository's config file. Operations that
 //! change the repository hold a restic lock. All others write nothing, so they work on read-only and full storage.
 
 mod backup;
@@ -16,6 +16,7 @@ mod maintenance;
 mod measure;
 mod memory_limit;
 mod outage;
+mod patch;
 mod reader;
 mod restore;
 mod root_dir;

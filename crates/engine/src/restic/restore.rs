@@ -7,6 +7,7 @@
 use super::convert::{self, failed};
 use super::memory_limit::{MemoryBudget, Throttled};
 use super::outage::Outage;
+use super::patch::{PatchError, Patches};
 use super::tree::{Indexed, Root, Walk};
 use super::{Connection, catch_panic, files, panic_text, parse_id, root_dir};
 use crate::error::DAMAGED_ADVICE;
@@ -20,11 +21,11 @@ use crate::{EngineError, ErrorClass};
 use jiff::Timestamp;
 use rustic_core::repofile::{BlobType, IndexId, Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
-    Credentials, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
+    Credentials, ErrorKind, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
     RepositoryOptions, RusticError, RusticProgress, RusticResult,
 };
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -303,7 +304,7 @@ impl<'a> Reader<'a> {
         let nodes = entries(Walk::new(&self.indexed, &root, &unreadable));
         if let Some(mut extra) = extra {
             if options.delete_first {
-                self.keep_unchanged(nodes.clone(), to, &mut extra)?;
+                self.keep_reusable(nodes.clone(), to, &mut extra)?;
             }
             extra.delete()?;
         }
@@ -329,26 +330,34 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Exempts the unchanged files from [`RestoreOptions::delete_first`], if the other entries fit beside them.
-    fn keep_unchanged(
+    /// Exempts the unchanged files, and those that may have unchanged chunks, from [`RestoreOptions::delete_first`], if
+    /// everything that may be written fits beside them.
+    fn keep_reusable(
         &self,
         nodes: impl Iterator<Item = Entry>,
         to: &Path,
         extra: &mut Extra,
     ) -> Result<(), EngineError> {
-        let mut unchanged = Vec::new();
+        let mut reusable = Vec::new();
         let mut needed = NeededRoom::default();
         for entry in nodes {
             let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
-            if extra.contains(&path) && self.has_contents(&node, &to.join(&path)) {
-                unchanged.push(path);
-            } else {
+            let target = to.join(&path);
+            let is_file = extra.contains(&path) && existing(&target)?.is_some_and(|found| found.is_file());
+            let is_unchanged = is_file && self.has_contents(&node, &target);
+            let has_several_chunks = node.content.as_ref().is_some_and(|chunks| chunks.len() > 1);
+
+            if !is_unchanged {
                 needed.add(files::info(&node).kind);
             }
+            if is_unchanged || (is_file && has_several_chunks) {
+                reusable.push(path);
+            }
         }
+
         if needed.is_free(to) {
-            for path in unchanged {
-                extra.keep_unchanged(&path);
+            for path in reusable {
+                extra.keep_file(&path);
             }
         }
         Ok(())
@@ -483,25 +492,6 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Gives `node` the time of the file at `path` if that file has its contents, and another time if it does not.
-    ///
-    /// rustic leaves a file with the right size and time out of its plan, and compares any other file blob by blob. Its
-    /// `verify_existing` would plan every file, and it extends a download over the planned blobs that follow in the pack.
-    fn mark_if_unchanged(&self, node: &mut Node, path: &Path) {
-        let Ok(found) = path.symlink_metadata() else {
-            return;
-        };
-        let modified = found
-            .modified()
-            .ok()
-            .and_then(|time| Timestamp::try_from(time).ok());
-        node.meta.mtime = match modified {
-            _ if self.has_contents(node, path) => modified,
-            Some(_) => None,
-            None => Some(Timestamp::UNIX_EPOCH),
-        };
-    }
-
     /// Classifies a failure to read `path` from the snapshot as damage or a backend error.
     fn error(&self, path: &Path, error: &RusticError) -> EngineError {
         let context = format!("cannot read {} from the backup", path.display());
@@ -541,27 +531,46 @@ impl<'a> Reader<'a> {
         }
         let tree_failed = Cell::new(false);
         let nodes = entries(walk.clone()).inspect(|entry| tree_failed.set(entry.is_err()));
-        let write = || {
-            let destination = LocalDestination::new(target, true, false)?;
+        let explain = |error: Box<RusticError>| {
+            if tree_failed.get() {
+                failed(CONTEXT, &error)
+            } else {
+                EngineError::target(to, convert::reason(&error))
+            }
+        };
+
+        let write = || -> Result<(), EngineError> {
+            let destination = LocalDestination::new(target, true, false).map_err(explain)?;
+            let mut patches = Patches::new(&self.indexed, to, options);
             let marked = nodes.clone().map(|entry| -> Entry {
                 let (path, mut node) = entry?;
-                self.mark_if_unchanged(&mut node, &to.join(&path));
+                plan_existing_file(&mut patches, to, &path, &mut node).map_err(|cause| {
+                    RusticError::with_source(ErrorKind::InputOutput, "Cannot update `{path}`.", cause)
+                        .attach_context("path", path.display().to_string())
+                })?;
                 Ok((path, node))
             });
             let plan = self
                 .indexed
-                .prepare_restore(&settings, marked, &destination, false)?;
-            // rustic counts only the bytes that it writes.
+                .prepare_restore(&settings, marked, &destination, false)
+                .map_err(explain)?;
+
+            // rustic counts only the bytes that it writes, and takes the patched files for matching ones.
             progress.add_total(plan.matched_size);
-            progress.add(plan.matched_size);
-            self.indexed.restore(plan, &settings, nodes.clone(), &destination)
+            progress.add(plan.matched_size.saturating_sub(patches.bytes));
+            patches
+                .write(&self.budget, progress)
+                .map_err(|error| match error {
+                    PatchError::Read { path, cause } => self.error(&path, &cause),
+                    PatchError::Write { path, cause } => EngineError::target(&to.join(path), cause),
+                })?;
+
+            self.indexed
+                .restore(plan, &settings, nodes.clone(), &destination)
+                .map_err(explain)
         };
-        match catch_unwind(AssertUnwindSafe(write)) {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) if tree_failed.get() => Err(failed(CONTEXT, &error)),
-            Ok(Err(error)) => Err(EngineError::target(to, convert::reason(&error))),
-            Err(payload) => Err(self.diagnose(&panic_text(payload.as_ref()), walk, to)),
-        }
+        catch_unwind(AssertUnwindSafe(write))
+            .unwrap_or_else(|payload| Err(self.diagnose(&panic_text(payload.as_ref()), walk, to)))
     }
 
     /// rustic unwraps errors while it copies contents, without naming the file. Repository errors have the
@@ -588,6 +597,26 @@ impl<'a> Reader<'a> {
             "Check the storage backend and the network path to it",
         )
     }
+}
+
+/// Decides whether rustic writes the file at the relative `path`, if it exists.
+///
+/// rustic leaves a file with the node's size and time out of its plan. `node` therefore gets the file's time if the file is
+/// unchanged or gets patched, and another time otherwise.
+fn plan_existing_file(patches: &mut Patches<'_>, to: &Path, path: &Path, node: &mut Node) -> io::Result<()> {
+    let target = to.join(path);
+    if !node.is_file() || !target.symlink_metadata().is_ok_and(|found| found.is_file()) {
+        return Ok(());
+    }
+
+    let is_handled = patches.add(path, node)?;
+    let modified = Timestamp::try_from(target.symlink_metadata()?.modified()?).ok();
+    node.meta.mtime = match modified {
+        _ if is_handled => modified,
+        Some(_) => None,
+        None => Some(Timestamp::UNIX_EPOCH),
+    };
+    Ok(())
 }
 
 /// The snapshot's files that already exist in the target. Fails if a directory's name is taken by something
@@ -627,7 +656,7 @@ fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(
 
 /// Removes entries that cannot be overwritten safely. Checks all entries before removing any.
 ///
-/// `replaces_volume` means that the target has no entries other than `nodes`, so that every name of a file is visited.
+/// `replaces_volume` means that the target has no entries other than `nodes`, so that no symlink leads to a name twice.
 fn remove_conflicts(
     nodes: impl Iterator<Item = Entry> + Clone,
     to: &Path,
@@ -637,7 +666,12 @@ fn remove_conflicts(
 ) -> Result<(), EngineError> {
     prepare_directories(nodes.clone(), to)?;
     let mut linked_files = HashSet::new();
-    let mut kept_inodes = HashSet::new();
+    let mut unclaimed_inodes = if replaces_volume {
+        inodes_with_all_names(nodes.clone(), to)?
+    } else {
+        HashSet::new()
+    };
+
     for entry in nodes {
         let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(path);
@@ -647,28 +681,48 @@ fn remove_conflicts(
         let Some(found) = existing(&path)?.filter(|found| !found.is_dir()) else {
             continue;
         };
-        // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
-        let is_unchanged =
-            || node.meta.mtime.map(whole_seconds) == Some(found.mtime()) && has_contents(&node, &path);
+        let has_time = node.meta.mtime.map(whole_seconds) == Some(found.mtime());
         let is_written_in_place =
             (node.meta.links <= 1 || attempt.is_resumed()) && found.nlink() == 1 && found.mode() & 0o200 != 0;
         let is_kept = if !is_written || !found.is_file() {
             false
         } else if is_written_in_place {
-            fs::OpenOptions::new().write(true).open(&path).is_ok() || is_unchanged()
+            // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
+            fs::OpenOptions::new().write(true).open(&path).is_ok() || (has_time && has_contents(&node, &path))
         } else {
             // Only one name of a file stays, and rustic creates the links that the snapshot has. Linux can refuse a link
             // to another user's file (`fs.protected_hardlinks`).
-            node.access() == (found.uid(), found.gid(), found.mode() & 0o7777)
-                && (node.meta.links <= 1 || can_set_owner(found.uid(), found.gid()))
-                && is_unchanged()
-                && (found.nlink() == 1 || (replaces_volume && kept_inodes.insert(found.ino())))
+            let has_access = node.access() == (found.uid(), found.gid(), found.mode() & 0o7777);
+            let needs_no_change = has_time && has_access && node.meta.links <= 1;
+            (needs_no_change || can_set_owner(found.uid(), found.gid()))
+                && has_contents(&node, &path)
+                && (found.nlink() == 1 || unclaimed_inodes.remove(&found.ino()))
         };
         if !is_kept {
             fs::remove_file(&path).map_err(|cause| EngineError::target(&path, cause))?;
         }
     }
     Ok(())
+}
+
+/// The inodes of the existing files that have hard links, but none outside of `nodes`.
+fn inodes_with_all_names(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<HashSet<u64>, EngineError> {
+    let mut name_counts = HashMap::<u64, u64>::new();
+    let mut inodes = HashSet::new();
+    for entry in nodes {
+        let (path, _) = entry.map_err(|e| failed(CONTEXT, &e))?;
+        if let Some(found) = existing(&to.join(path))?
+            && found.is_file()
+            && found.nlink() > 1
+        {
+            let names = name_counts.entry(found.ino()).or_default();
+            *names += 1;
+            if *names == found.nlink() {
+                inodes.insert(found.ino());
+            }
+        }
+    }
+    Ok(inodes)
 }
 
 /// Makes the existing directories writable. Fails if the snapshot has another kind of entry in the place of one.

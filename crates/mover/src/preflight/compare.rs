@@ -6,18 +6,23 @@ use super::room::Room;
 use crate::access;
 use crate::failure::{Failed, rejected};
 use crate::marker::Marker;
-use holdfast_engine::files::{FileInfo, FileKind};
+use holdfast_engine::files::{FileInfo, FileKind, MAX_PATH_BYTES};
 use holdfast_engine::survey::{BLOCK, dense_size};
+use holdfast_engine::whole_seconds;
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem, WriteOptions};
 use holdfast_protocol::work::EngineKind;
 use rustix::fs::Access;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// The default of `kopia snapshot restore --parallel`.
 const KOPIA_WRITERS: u32 = 8;
+
+/// Every filesystem accepts a name of this many bytes.
+const SHORT_NAME_BYTES: usize = 128;
 
 /// Which entries of a directory the Job's user may not create or remove.
 #[derive(Debug, Clone, Copy)]
@@ -142,6 +147,29 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    /// Fails if the target cannot have an entry at `path`, which the source of the backup had.
+    fn check_length(&self, path: &Path) -> Result<(), Failed> {
+        // Some filesystems count characters instead of bytes, so only a lookup shows whether a name is too long.
+        let name = path.file_name().unwrap_or_default();
+        let is_name_too_long = name.len() > SHORT_NAME_BYTES
+            && self
+                .to
+                .join(name)
+                .symlink_metadata()
+                .is_err_and(|cause| cause.kind() == io::ErrorKind::InvalidFilename);
+        let is_path_too_long = self.to.join(path).as_os_str().len() > MAX_PATH_BYTES;
+        if !is_name_too_long && !is_path_too_long {
+            return Ok(());
+        }
+
+        let message = format!(
+            "a path in the backup is too long for the target volume. Nothing was written. Name the other files with --path \
+             (spec.selection), and read this one with `kubectl holdfast cat SOURCE PATH`: /{}",
+            path.display()
+        );
+        Err(rejected(Rejection::TargetUnsuitable, message))
+    }
+
     fn compare(&mut self, path: &Path, info: FileInfo) -> Result<(), Failed> {
         let size = match info.kind {
             FileKind::File(_) if info.hard_link.is_some_and(|link| !self.hard_links.insert(link)) => {
@@ -154,6 +182,7 @@ impl<'a> Comparison<'a> {
         };
         let listed = self.unmatched.take(path);
         let Some(found) = listed.and_then(|path| self.to.join(path).symlink_metadata().ok()) else {
+            self.check_length(path)?;
             self.room.create(size);
             return self.check_change(path, None);
         };
@@ -229,5 +258,5 @@ impl<'a> Comparison<'a> {
 fn is_unchanged(found: &Metadata, info: FileInfo) -> bool {
     found.is_file()
         && info.kind == FileKind::File(found.len())
-        && info.modified.is_some_and(|at| at.as_second() == found.mtime())
+        && info.modified.is_some_and(|at| whole_seconds(at) == found.mtime())
 }

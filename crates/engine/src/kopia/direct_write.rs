@@ -1,0 +1,215 @@
+//! Replaces the files that `kopia snapshot restore` would fail on or skip wrongly (`docs/design/engines.md#files-that-kopia-cannot-replace`).
+//!
+//! Like kopia, this module writes a temporary file, flushes it, renames it, and sets its time last. kopia then skips the file.
+
+use super::data_check::BATCH_BYTES;
+use super::metadata_diff::{Entry, set_time};
+use super::{Connection, reader};
+use crate::files::{self, FileKind, MAX_NAME_BYTES, MAX_PATH_BYTES, failed};
+use crate::{Attempt, EngineError, ErrorClass, Existing, RestoreOptions};
+use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
+use std::fs::{self, File};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::path::{Component, Path, PathBuf};
+
+/// kopia's temporary name is the file's name followed by a random 32-bit number.
+const TEMPORARY_SUFFIX_BYTES: usize = 10;
+
+/// An entry of a snapshot.
+pub(super) struct SnapshotFile {
+    /// Relative to the target.
+    pub(super) path: PathBuf,
+    pub(super) entry: Entry,
+}
+
+impl SnapshotFile {
+    pub(super) fn new(path: &Path, entry: &Entry) -> Self {
+        Self {
+            path: path.to_owned(),
+            entry: entry.clone(),
+        }
+    }
+}
+
+/// Whether kopia has to write each file under a temporary name. Otherwise it writes through a symlink that has the name of
+/// a restored file, and with `--ignore-errors` it leaves a partly written file behind.
+pub(super) fn uses_temporary_names(options: &RestoreOptions) -> bool {
+    options.atomic || !options.sparse || options.ignore_errors
+}
+
+/// Whether kopia's temporary name for `entry`, at the absolute path `target`, can be too long.
+pub(super) fn is_long_name(target: &Path, entry: &Entry) -> bool {
+    matches!(entry.info().kind, FileKind::File(_))
+        && (entry.name.len() + TEMPORARY_SUFFIX_BYTES > MAX_NAME_BYTES
+            || target.as_os_str().len() + TEMPORARY_SUFFIX_BYTES > MAX_PATH_BYTES)
+}
+
+impl Connection {
+    /// Whether the restore of the directory `root` has to write files directly because of their [names](is_long_name).
+    ///
+    /// # Errors
+    /// If the directories cannot be read, or kopia would not skip such a file because its time cannot be set.
+    pub(super) fn has_long_names(
+        &self,
+        root: &str,
+        to: &Path,
+        options: &RestoreOptions,
+    ) -> Result<bool, EngineError> {
+        // An existing entry may be the only intact copy, so none is prepared for skipping. kopia reports the long names.
+        let salvages_over_data = options.ignore_errors
+            && options.existing == Existing::Replace
+            && options.attempt == Attempt::Single;
+        if !uses_temporary_names(options) || salvages_over_data {
+            return Ok(false);
+        }
+
+        let mut has_any = false;
+        let walked = self.walk_entries(Some(root), |path, entry| {
+            if is_long_name(&to.join(path), entry) {
+                has_any = true;
+                if entry.time_before_overflow().is_some() && !options.ignore_errors {
+                    return Err(EngineError::explained(
+                        ErrorClass::Failed,
+                        "kopia cannot restore the backup over existing files",
+                        format!("{path:?} has both a very long name and a modification time outside the years 1902 to 2261"),
+                        "Nothing was written. Restore into a new PVC",
+                    ));
+                }
+            }
+            Ok(true)
+        });
+        match walked {
+            Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => Ok(false),
+            walked => walked.map(|()| has_any),
+        }
+    }
+
+    /// Fails, before the target is changed, if [`Self::has_long_names`] would.
+    pub(super) fn check_long_names(
+        &self,
+        root: &str,
+        to: &Path,
+        options: &RestoreOptions,
+    ) -> Result<(), EngineError> {
+        self.has_long_names(root, to, options).map(drop)
+    }
+
+    /// Downloads the regular `files` into the directory `to`, and creates their parents.
+    ///
+    /// # Errors
+    /// If the data cannot be read or written. Each file then has either its old or its new contents.
+    pub(super) fn write_directly(
+        &self,
+        files: &[SnapshotFile],
+        to: &Path,
+        options: &RestoreOptions,
+    ) -> Result<(), EngineError> {
+        let objects: Vec<files::Entry> = files.iter().map(|file| file.entry.clone().into()).collect();
+        let objects: Vec<_> = objects.iter().collect();
+        let mut remaining = files.iter();
+
+        for batch in reader::batches(&objects) {
+            let call = reader::show(batch)?.throttled();
+            if batch
+                .iter()
+                .map(|object| object.size)
+                .fold(0, u64::saturating_add)
+                <= BATCH_BYTES
+            {
+                let ids: Vec<_> = batch.iter().filter_map(|object| object.object.to_str()).collect();
+                self.prefetch_contents(&ids);
+            }
+
+            let written = self.session.stream(&call, |mut contents| {
+                for file in remaining.by_ref().take(batch.len()) {
+                    replace(file, &mut contents, to, options)
+                        .map_err(|cause| EngineError::target(&to.join(&file.path), cause))?;
+                }
+                match contents.read(&mut [0]) {
+                    Ok(0) => Ok(()),
+                    Ok(_) | Err(_) => Err(failed("a file is larger than its recorded size")),
+                }
+            });
+            written.map_err(|error| self.explain_walk_error(error))?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes `file` with the next bytes of `contents`.
+fn replace(
+    file: &SnapshotFile,
+    contents: &mut impl Read,
+    to: &Path,
+    options: &RestoreOptions,
+) -> io::Result<()> {
+    let SnapshotFile { path, entry } = file;
+    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+    let directory = create_directory(to, path.parent().unwrap_or(path))?;
+
+    // Each attempt uses the same name, and so removes what an interrupted one has left.
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
+    let temporary = format!(".holdfast-partial-{hash:016x}");
+    let temporary = temporary.as_str();
+    let _ = unlinkat(&directory, temporary, AtFlags::empty());
+
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let created = File::from(openat(&directory, temporary, flags, Mode::RUSR | Mode::WUSR)?);
+    let renamed = copy_exactly(contents, created, entry.bytes())
+        .and_then(|()| Ok(renameat(&directory, temporary, &directory, name)?));
+    if renamed.is_err() {
+        let _ = unlinkat(&directory, temporary, AtFlags::empty());
+        return renamed;
+    }
+
+    let target = to.join(path);
+    entry.set_access(&target, &target.symlink_metadata()?, options);
+    let _ = set_time(&target, entry.mtime);
+    Ok(())
+}
+
+fn copy_exactly(from: &mut impl Read, mut to: File, bytes: u64) -> io::Result<()> {
+    if io::copy(&mut from.take(bytes), &mut to)? != bytes {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    to.sync_all()
+}
+
+/// Creates and opens the directory `path` under `to`. The path is untrusted, so it may have neither `..` nor a symlink.
+fn create_directory(to: &Path, path: &Path) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    fs::create_dir_all(to)?;
+    let mut directory = rustix::fs::open(to, flags, Mode::empty())?;
+
+    for component in path.components() {
+        let Component::Normal(name) = component else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let created = mkdirat(&directory, name, Mode::RWXU);
+        directory = openat(&directory, name, flags | OFlags::NOFOLLOW, Mode::empty())
+            .map_err(|cause| created.err().unwrap_or(cause))?;
+    }
+    Ok(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parents_stay_inside_the_target() -> io::Result<()> {
+        let outside = tempfile::tempdir()?;
+        let to = outside.path().join("target");
+        create_directory(&to, Path::new("a/b"))?;
+        std::os::unix::fs::symlink("..", to.join("link"))?;
+
+        let escaped = outside.path().join("escaped");
+        for path in [Path::new("../escaped"), Path::new("link/escaped"), &escaped] {
+            assert!(create_directory(&to, path).is_err(), "{path:?}");
+        }
+        assert!(!escaped.exists());
+        Ok(())
+    }
+}
