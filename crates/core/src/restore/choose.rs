@@ -43,6 +43,28 @@ impl<T> PolicyRun<'_, T> {
         let is_whole = expected.is_some_and(|count| self.backups.len() >= count);
         volumes.iter().all(has_backup) || (is_whole && volumes.iter().any(has_backup))
     }
+
+    /// Whether the run has a backup of each of `volumes` that `other` has.
+    fn has_all_of(&self, other: &Self, volumes: &[&str]) -> bool {
+        volumes
+            .iter()
+            .all(|volume| self.backups.contains_key(*volume) || !other.backups.contains_key(*volume))
+    }
+}
+
+/// The positions of the `runs` that may be chosen, newest first like `runs`. A run that does not [cover](PolicyRun::covers)
+/// the volumes is still eligible if going back to the previous eligible run would gain no volume.
+fn eligible_runs<T>(runs: &[PolicyRun<'_, T>], volumes: &[&str]) -> Vec<usize> {
+    let mut eligible: Vec<usize> = Vec::new();
+    for (index, run) in runs.iter().enumerate().rev() {
+        let previous = eligible.last().map(|&previous| &runs[previous]);
+        if run.covers(volumes) || previous.is_some_and(|previous| run.has_all_of(previous, volumes)) {
+            eligible.push(index);
+        }
+    }
+
+    eligible.reverse();
+    eligible
 }
 
 /// The backup that was chosen for one volume.
@@ -53,9 +75,9 @@ pub struct Chosen<'a, T> {
     pub newer: Option<Backup<'a, T>>,
 }
 
-/// Chooses the newest run that started by `as_of` and [covers](PolicyRun::covers) the volumes, after skipping `offset` such
-/// runs. Returns its backups in the order of `volumes`, without those that the policy did not have then. `None` if there is
-/// no such run.
+/// Chooses the newest run that started by `as_of` and either [covers](PolicyRun::covers) the volumes or has all those of the
+/// previous choice, after skipping `offset` such runs. Returns its backups in the order of `volumes`, without those that it
+/// lacks. `None` if there is no such run.
 #[must_use]
 pub fn choose<'a, T: Copy>(
     backups: &[Backup<'a, T>],
@@ -64,11 +86,9 @@ pub fn choose<'a, T: Copy>(
     offset: usize,
 ) -> Option<Vec<Chosen<'a, T>>> {
     let runs = group_into_runs(backups, as_of);
-    let (index, run) = runs
-        .iter()
-        .enumerate()
-        .filter(|(_, run)| run.covers(volumes))
-        .nth(offset)?;
+    let index = *eligible_runs(&runs, volumes).get(offset)?;
+    let run = &runs[index];
+
     let chosen = volumes.iter().filter_map(|&volume| {
         let backup = *run.backups.get(volume)?;
         let of_volume = |run: &PolicyRun<'a, T>| run.backups.get(volume).copied();

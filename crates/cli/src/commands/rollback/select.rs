@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
 use holdfast_api::workload::is_block;
 use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_cache::health::PvcState;
 use holdfast_core::command::Command;
 use holdfast_core::restore::{choose, group_into_runs};
 use jiff::Timestamp;
@@ -169,10 +170,11 @@ async fn of_one_run(
     selection: &Selection,
 ) -> Result<Vec<SelectedBackup>> {
     let name = policy.name_any();
-    let pvcs = policy.active_pvcs();
     let all = selection.history(connection, policy).await?;
     let mut backups = policy_runs::candidates(&all);
     backups.retain(|backup| snapshots::policy(backup.item).is_some());
+    let pvcs = pvcs_with_data(connection, policy, &all).await?;
+
     let by = selection.at.map(|at| format!(" by {at:.0}")).unwrap_or_default();
     let mut current = backups.clone();
     current.retain(|backup| pvcs.contains(&backup.volume));
@@ -212,6 +214,26 @@ async fn of_one_run(
         sources.push(SelectedBackup::propose(connection, snapshot).await?);
     }
     Ok(sources)
+}
+
+/// The policy's current PVCs, except those that have neither a volume nor a backup in `history`. No run can have these.
+async fn pvcs_with_data<'a>(
+    connection: &Connection,
+    policy: &'a SnapshotPolicy,
+    history: &[Snapshot],
+) -> Result<Vec<&'a str>> {
+    let backups = policy_runs::candidates(history);
+    let mut pvcs = Vec::new();
+    for pvc in policy.active_pvcs() {
+        if backups.iter().all(|backup| backup.volume != pvc)
+            && let Some(claim) = objects::find::<PersistentVolumeClaim>(connection, pvc).await?
+            && !PvcState::of(&claim).is_bound
+        {
+            continue;
+        }
+        pvcs.push(pvc);
+    }
+    Ok(pvcs)
 }
 
 /// A member of a run can have been delayed past the loss that the user wants to undo, or have missed its hooks.
