@@ -443,7 +443,10 @@ fn count(all: &[Mismatch]) -> Unrestored {
             Attribute::Special => counted.special_files += 1,
         }
     }
-    let examples = all.iter().take(EXAMPLES_LIMIT);
+
+    // The Restore's message quotes the first example, and does not mention times.
+    let (times, others): (Vec<_>, Vec<_>) = all.iter().partition(|entry| entry.attribute == Attribute::Time);
+    let examples = others.into_iter().chain(times).take(EXAMPLES_LIMIT);
     counted.examples = examples
         .map(|entry| example(&entry.path, &entry.attribute.describe()))
         .collect();

@@ -204,15 +204,24 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     )
 }
 
+/// A sentence about the unrestored metadata that can affect the application, or nothing.
+///
+/// Times are only in the status. A non-root Job can never set that of a directory which the kubelet created for a `subPath`.
 fn metadata_caveat(facts: &RestoreFacts, missing: Option<&NotRestored>) -> String {
-    let subject = match missing.map(|n| n.owners + n.modes + n.times + n.xattrs + n.special_files) {
-        None => {
-            return " Owners, modes and times were not verified. Unless skipExisting is set, see the Job's log.".into();
-        }
-        Some(0) => return String::new(),
-        Some(1) => "1 file attribute or special file was".to_owned(),
-        Some(count) => format!("{count} file attributes or special files were"),
+    let Some(missing) = missing else {
+        return " Owners, modes and times were not verified. Unless skipExisting is set, see the Job's log."
+            .into();
     };
+    let subject = match missing.owners + missing.modes + missing.xattrs + missing.special_files {
+        0 => return String::new(),
+        1 => "1 file attribute or special file was".to_owned(),
+        count => format!("{count} file attributes or special files were"),
+    };
+    let example = missing
+        .examples
+        .first()
+        .map_or_else(String::new, |first| format!(" (first: {first})"));
+
     if facts
         .restore
         .spec
@@ -221,9 +230,9 @@ fn metadata_caveat(facts: &RestoreFacts, missing: Option<&NotRestored>) -> Strin
         .any(|options| options.skip_existing == Some(true))
     {
         format!(
-            " At least {subject} not restored (see status.notRestored); skipExisting prevents a full check."
+            " At least {subject} not restored{example}; see status.notRestored. skipExisting prevents a full check."
         )
     } else {
-        format!(" {subject} not restored; see status.notRestored.")
+        format!(" {subject} not restored{example}; see status.notRestored.")
     }
 }

@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
+use holdfast_core::units;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
@@ -86,6 +87,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         planned.check_newest_backup(&args.backup.source)?;
     }
     planned.describe();
+    planned.suggest_single_files();
     let pvcs = execute::pvcs(&planned.plans).join(", ");
     let question = match planned.other_pvcs.as_slice() {
         [] => format!("Roll back {pvcs}?"),
@@ -240,6 +242,17 @@ impl Planned<'_> {
         for workload in workloads {
             tell!("  All pods of {} are stopped meanwhile.", workload.title());
         }
+        match plans
+            .iter()
+            .map(|plan| plan.bytes_to_read.map(i128::from))
+            .sum::<Option<i128>>()
+        {
+            Some(bytes) => tell!(
+                "  The rollback reads all data, about {}, even if little has changed.",
+                units::bytes(bytes)
+            ),
+            None => tell!("  The rollback reads all data, even if little has changed."),
+        }
         for restore in &leftovers.restores {
             tell!(
                 "  The {} of an interrupted rollback is cancelled first.",
@@ -251,6 +264,26 @@ impl Planned<'_> {
         } else {
             tell!("  There is no safety backup, so this cannot be undone.");
         }
+    }
+
+    /// Prints the command that restores single files, for the first volume that allows it while the application runs.
+    fn suggest_single_files(&self) {
+        let Some(plan) = self.plans.iter().find(|plan| !plan.volume.is_exclusive) else {
+            return;
+        };
+
+        let backup = &plan.volume.source.selection;
+        let command = Command::new("restore")
+            .arg(&backup.source)
+            .options("--pvc", &backup.pvc)
+            .options("--repository", &backup.repository)
+            .options("--at", backup.at)
+            .option("--path", "FILE")
+            .namespace(&self.connection.namespace);
+        tell!(
+            "To restore only a few files of PVC {}, without stopping pods: {command}",
+            plan.volume.pvc
+        );
     }
 }
 

@@ -27,6 +27,8 @@ pub struct VolumePlan {
     pub volume: Volume,
     /// Start of the backup to restore.
     pub backup_time: Timestamp,
+    /// About how many bytes are read while the application is stopped, if any backup records its size.
+    pub bytes_to_read: Option<i64>,
     pub safety_backup: Option<Snapshot>,
     pub restore: Restore,
     /// The UID of the dry run that has passed. Its pod may still be ending.
@@ -44,6 +46,7 @@ pub async fn volumes(
     volumes: Vec<Volume>,
     workloads: &[Workload],
 ) -> Result<Vec<VolumePlan>> {
+    let backups = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
     let mut plans = Vec::new();
     for (index, volume) in volumes.into_iter().enumerate() {
         let Volume { pvc, source, .. } = &volume;
@@ -67,6 +70,11 @@ pub async fn volumes(
             source.description
         );
         plans.push(VolumePlan {
+            bytes_to_read: if options.no_safety_backup {
+                None
+            } else {
+                current_size(&backups, pvc)
+            },
             volume,
             // The dry run reports the time.
             backup_time: Timestamp::default(),
@@ -88,6 +96,15 @@ pub async fn volumes(
         plan.accept(connection, check, workloads).await?;
     }
     Ok(plans)
+}
+
+/// The bytes in the newest backup of the PVC, as an estimate of what a safety backup reads.
+fn current_size(backups: &[Snapshot], pvc: &str) -> Option<i64> {
+    backups
+        .iter()
+        .filter(|backup| snapshots::pvc(backup) == Some(pvc) && snapshots::size(backup).is_some())
+        .max_by_key(|backup| snapshots::started(backup))
+        .and_then(snapshots::size)
 }
 
 impl VolumePlan {
@@ -147,6 +164,7 @@ impl VolumePlan {
         let resolved = status.resolved.context("the Restore selected no backup")?;
         choose::review_lookup(source, &resolved)?;
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
+        self.bytes_to_read = self.bytes_to_read.max(resolved.size_bytes);
         if let (Some(snapshot), Some(id)) = (&mut self.safety_backup, &resolved.kopia_snapshot_id) {
             // The safety backup reads back the data that this snapshot lacks.
             snapshot
