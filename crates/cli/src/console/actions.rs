@@ -18,8 +18,8 @@ use super::http::{Params, Reply};
 use super::render::{Page, paged};
 use super::task::Task;
 use crate::backups::deletions::Deletion;
-use crate::backups::runs;
 use crate::backups::selection::Selection;
+use crate::backups::{runs, snapshots};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::{failure, objects};
@@ -248,6 +248,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         json!({
             "pod": pods.first().map(|pod| pod.name_any()), "workloads": workloads, "block": block,
             "source": name, "path": params.path(), "pvc": source.pvc, "started": started,
+            "size": snapshot.as_ref().and_then(snapshots::size),
             "policy": policy.map(|policy| policy.name_any()),
             "has_several_pvcs": policy.is_some_and(|policy| policy.active_pvcs().len() > 1),
             "is_safety_backup": source.is_safety_backup, "excluded": restore_check::excluded_rules(&source),
