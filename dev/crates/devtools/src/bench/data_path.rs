@@ -9,6 +9,7 @@ mod new_pvc;
 pub mod process;
 mod repository;
 mod rollback;
+mod rollback_jobs;
 mod shared_repository;
 
 use std::cell::OnceCell;
@@ -27,6 +28,7 @@ use crate::progress::print_line;
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
 const FILES: u32 = 100_000;
+const DIRECTORIES: u32 = 6_000;
 const LARGE_MEBIBYTES: u32 = 5 * 1024;
 const ENGINES: [(&str, EngineKind); 2] = [("restic", EngineKind::Restic), ("kopia", EngineKind::Kopia)];
 
@@ -40,17 +42,23 @@ pub struct Limits {
     seconds_ratio: f64,
     /// The same multiple for a first Restic backup.
     first_restic_backup_ratio: f64,
+    /// The same multiple for an unchanged Kopia backup. It only detects a regression.
+    unchanged_kopia_backup_ratio: f64,
     /// The S3 requests of a Restic backup or restore beside the snapshots of other PVCs.
     shared_repository_requests: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     prefetched_restore_ratio: f64,
     /// The download of a rollback of one file, in percent of the volume's size.
     rollback_download_percent: f64,
-    /// The S3 requests of that rollback with each engine.
+    /// The S3 requests of that rollback with each engine. They only detect a regression.
     rollback_requests_kopia: f64,
     rollback_requests_restic: f64,
     /// The downtime of a rollback of one small file, relative to one that restores every file.
     rollback_downtime_ratio: f64,
+    /// The download of a Restic restore Job after one change in a large file, in percent of the file's size.
+    changed_chunks_download_percent: f64,
+    /// The kopia processes of a rollback's safety backup and restore, with the default number of directories.
+    rollback_kopia_processes: f64,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -60,6 +68,9 @@ pub struct Args {
     /// For `data-path`: number of small files.
     #[arg(long, default_value_t = FILES)]
     files: u32,
+    /// For `data-path`: number of directories in the part `directories`.
+    #[arg(long, default_value_t = DIRECTORIES)]
+    directories: u32,
     /// For `data-path`: MiB of the large file.
     #[arg(long, default_value_t = LARGE_MEBIBYTES)]
     large: u32,
@@ -93,7 +104,17 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)
         });
+        part(&format!("fs-group-{name}"), engine, &|| {
+            rollback_jobs::fs_group(&fixtures.on_s3(engine)?, runs, limits)
+        });
+        part(&format!("directories-{name}"), engine, &|| {
+            rollback_jobs::directories(fixtures.on_s3(engine)?, args.directories, runs, limits)
+        });
     }
+    part("changed-chunks-restic", EngineKind::Restic, &|| {
+        rollback_jobs::changed_chunks(&fixtures.on_s3(EngineKind::Restic)?, runs, limits)
+    });
+
     let kopia = EngineKind::Kopia;
     part("restore-memory-kopia", kopia, &|| {
         restore_memory(&fixtures.in_scratch(kopia)?, args.files)
@@ -188,9 +209,18 @@ fn small_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Resul
         EngineKind::Kopia => limits.seconds_ratio,
         EngineKind::Restic => limits.first_restic_backup_ratio,
     };
+    let unchanged_backup_ratio = match setup.engine {
+        EngineKind::Kopia => limits.unchanged_kopia_backup_ratio,
+        EngineKind::Restic => limits.seconds_ratio,
+    };
+
     let steps = [
         ("First backup", Operation::Backup, Some(first_backup_ratio)),
-        ("Unchanged backup", Operation::Backup, Some(limits.seconds_ratio)),
+        (
+            "Unchanged backup",
+            Operation::Backup,
+            Some(unchanged_backup_ratio),
+        ),
         ("Restore", Operation::Restore, Some(restore_ratio)),
     ];
     compare_with_cli(setup, &steps, runs, limits)

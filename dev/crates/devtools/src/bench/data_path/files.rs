@@ -1,7 +1,7 @@
 //! Generates incompressible benchmark files and compares directory trees.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
@@ -44,6 +44,14 @@ pub fn write_changing(root: &Path) -> Result<()> {
     let mut contents = [0; 2048];
     File::open(RANDOM)?.read_exact(&mut contents)?;
     Ok(fs::write(root.join("changing"), contents)?)
+}
+
+/// Writes `bytes` of new contents into an existing file at `offset`, which may be its end.
+pub fn overwrite(path: &Path, offset: u64, bytes: u64) -> Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    file.seek(SeekFrom::Start(offset))?;
+    std::io::copy(&mut File::open(RANDOM)?.take(bytes), &mut file)?;
+    Ok(())
 }
 
 /// Writes one file into the directory `root`.

@@ -60,6 +60,14 @@ pub enum Operation {
     Restore,
 }
 
+/// The Jobs of a rollback, in their order.
+#[derive(Clone, Copy)]
+pub enum RollbackJob {
+    DryRun,
+    SafetyBackup,
+    Restore,
+}
+
 /// A repository and the client that currently uses it.
 pub struct Repository<'a> {
     pub setup: &'a Setup,
@@ -109,6 +117,39 @@ impl<'a> Repository<'a> {
             files::compare(&self.setup.source(), &target)?;
         }
         Ok(usage)
+    }
+
+    /// Runs one Job of a rollback of the source to its first backup, with the operator's options.
+    pub fn run_rollback_job(&mut self, job: RollbackJob) -> Result<Usage> {
+        let chosen = self.snapshot_ids.first();
+        let mut operation;
+        match job {
+            RollbackJob::SafetyBackup => {
+                let mut metadata = BackupMetadata::new("data", BackupUser::default(), false);
+                metadata.safety = true;
+                operation = self.mover_operation(Operation::Backup, &self.setup.source());
+                let item = &mut operation["backup"]["items"][0];
+                item["tags"] = [metadata.tag()].into_iter().collect();
+                item["rollbackTo"] = json!(chosen);
+            }
+            RollbackJob::DryRun | RollbackJob::Restore => {
+                operation = self.mover_operation(Operation::Restore, &self.setup.source());
+                let item = &mut operation["restore"]["item"];
+                item["snapshotId"] = json!(chosen);
+                item["options"]["existing"] = json!("replace");
+                item["options"]["deleteExtra"] = json!(true);
+                if matches!(job, RollbackJob::DryRun) {
+                    item["dryRun"] = json!(true);
+                    item["checkSafetyBackup"] = json!(true);
+                } else {
+                    item["dataCheck"] = json!("Exists");
+                    item["safetyBackup"] = json!(self.snapshot_ids.last());
+                }
+            }
+        }
+
+        let home = TempDir::new_in(&self.setup.directory)?;
+        self.run_mover(home.path(), operation)
     }
 
     /// The directory of a repository on the filesystem.
