@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::check::{Check, ErrorKey};
 
 /// Maximum errors to record, so that the state fits in a ConfigMap.
-const MAX_RECORDED: usize = 1000;
+pub const MAX_RECORDED: usize = 1000;
 
 /// The errors that have appeared and disappeared since the last message.
 #[derive(Debug)]

@@ -190,9 +190,14 @@ impl Check {
         self.errors.insert(ErrorKey { namespace, title }, line(cause));
     }
 
+    /// Whether the cluster was checked, even if some namespaces were skipped.
+    pub fn has_completed(&self) -> bool {
+        !self.unchecked.contains(&None)
+    }
+
     /// Whether the check found all errors of the namespace.
     pub fn covers(&self, namespace: &Option<String>) -> bool {
-        !self.unchecked.contains(&None) && !self.unchecked.contains(namespace)
+        self.has_completed() && !self.unchecked.contains(namespace)
     }
 }
 

@@ -66,6 +66,11 @@ impl Endpoints {
         })
     }
 
+    /// Whether [`Self::send`] reaches anyone.
+    pub fn has_webhook(&self) -> bool {
+        self.webhook.is_some() || self.slack.is_some()
+    }
+
     /// Posts the text to each webhook. Fails if neither of two attempts at one of them gets a 2xx status.
     pub async fn send(&self, text: &str) -> Result<()> {
         let mut result = Ok(());

@@ -4,7 +4,7 @@ use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::{SignedDuration, Timestamp};
 
-use super::changes::{Changes, round_robin};
+use super::changes::{Changes, MAX_RECORDED, round_robin};
 use super::check::{Check, ErrorKey};
 use super::state::State;
 
@@ -15,8 +15,13 @@ const REMINDER: SignedDuration = SignedDuration::from_hours(24);
 
 /// The message to send, if one is due. `state` already includes the changes.
 pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) -> Option<String> {
-    // The state lacks the errors that are unconfirmed or exceed its size.
-    let unrecorded = check.errors.len().saturating_sub(state.errors.len());
+    // Unless the state is full, the errors that it lacks are unconfirmed, and the next run decides about them.
+    let unrecorded = if state.errors.len() < MAX_RECORDED {
+        0
+    } else {
+        check.errors.len().saturating_sub(MAX_RECORDED)
+    };
+
     let total = count(state.errors.len() + unrecorded);
     let mut text = match state.sent_at {
         None => format!("Holdfast notifications are set up. The backups have {total}.\n"),
@@ -25,12 +30,14 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
         }
         Some(_) => format!("Holdfast: the backups have {total}.\n"),
     };
+
     let new = round_robin(&changes.new).map(|key| ("NEW", key));
     let resolved = round_robin(&changes.resolved).map(|key| ("RESOLVED", key));
     let ongoing = round_robin(state.errors.difference(&changes.new)).map(|key| ("ONGOING", key));
     let entries: Vec<_> = new.chain(resolved).chain(ongoing).collect();
     text += &list(&entries, unrecorded, changes, check);
-    if !check.errors.is_empty() {
+
+    if !state.errors.is_empty() {
         text += &format!(
             "For details and fixes: {}\n",
             Command::new("doctor").all_namespaces()

@@ -1,5 +1,5 @@
 //! `kubectl holdfast notify`: checks all namespaces once, sends the changes to a webhook, and pings a heartbeat URL if
-//! there is no error (`docs/design/plugin.md#notifications`).
+//! monitoring works (`docs/design/plugin.md#notifications`).
 
 mod changes;
 mod check;
@@ -55,6 +55,7 @@ async fn notify(connection: &Connection, args: &Args, endpoints: &Endpoints) -> 
             return Err(error);
         }
     };
+
     let stored = state.errors.clone();
     let mut check = Check::run(connection).await;
     check.follow_losses(&mut state.errors);
@@ -65,6 +66,7 @@ async fn notify(connection: &Connection, args: &Args, endpoints: &Endpoints) -> 
         check.follow_losses(&mut state.errors);
         changes.confirm(&Changes::between(&state.errors, &check));
     }
+
     let now = clock::now();
     changes.apply(&mut state.errors);
     if let Some(text) = message::compose(&state, &changes, &check, now) {
@@ -76,11 +78,22 @@ async fn notify(connection: &Connection, args: &Args, endpoints: &Endpoints) -> 
     } else if state.errors != stored {
         state.write(connection).await?;
     }
-    if check.errors.is_empty() {
+
+    if is_heartbeat_due(&check, endpoints) {
         endpoints.ping().await?;
     }
     Ok(format!(
         "The check found {}.\n",
         message::count(check.errors.len())
     ))
+}
+
+/// Whether a run that has delivered its message sends the heartbeat. Without a webhook, only a missing heartbeat can
+/// report an error.
+fn is_heartbeat_due(check: &Check, endpoints: &Endpoints) -> bool {
+    if endpoints.has_webhook() {
+        check.has_completed()
+    } else {
+        check.errors.is_empty()
+    }
 }

@@ -88,22 +88,17 @@ async fn fail_a_backup(reader: &Reader) -> Result<()> {
     check(reader).await?;
     let received = requests(reader).await?;
     ensure!(
-        received.matches(&new).count() == 1 && !has_heartbeat(&received),
+        received.matches(&new).count() == 1 && has_heartbeat(&received),
         "{received}"
     );
 
     pods::run_on_pvc(lab, namespace, DATA_PVC, "rm -f locked").await?;
     reader.scenario.back_up("repaired", POLICY).await?;
-    let log = check(reader).await?;
+    check(reader).await?;
     let received = requests(reader).await?;
     ensure!(
         received.contains(&format!("RESOLVED [{namespace}]")),
         "{received}"
-    );
-    // Other namespaces of the cluster may have errors.
-    ensure!(
-        has_heartbeat(&received) == log.contains("found no errors"),
-        "{log}{received}"
     );
     Ok(())
 }
@@ -124,7 +119,7 @@ async fn stop_the_operator(reader: &Reader) -> Result<()> {
     checked??;
     let received = requests(reader).await?;
     ensure!(
-        received.contains("NEW OperatorUnavailable") && !has_heartbeat(&received),
+        received.contains("NEW OperatorUnavailable") && has_heartbeat(&received),
         "{received}"
     );
     Ok(())
