@@ -21,13 +21,13 @@ pub fn of(pvc: &PersistentVolumeClaim, volume: Option<&PersistentVolume>) -> Pro
             volume_uid: volume_uid.or(record.volume_uid),
             ..record
         },
-        None if has_data_source(pvc) => Provenance {
+        None if is_filled_by_restore(pvc) => Provenance {
             pvc_uid,
             volume_uid,
             ..Provenance::default()
         },
         None => Provenance {
-            is_preexisting: volume_name(pvc).is_some() && !workload::was_provisioned_directly(pvc),
+            is_preexisting: may_have_begun_with_data(pvc),
             ..of_empty(pvc, volume)
         },
     }
@@ -60,13 +60,18 @@ fn annotation<K: kube::Resource>(object: &K) -> Option<Provenance> {
     Provenance::parse(object.annotations().get(names::PROVENANCE)?)
 }
 
-fn has_data_source(pvc: &PersistentVolumeClaim) -> bool {
-    if workload::populator(pvc).is_some() || workload::created_by_restore(pvc).is_some() {
-        // Some provisioners ignore a populator, and a manifest can be a copy of a restored PVC.
-        !workload::was_provisioned_directly(pvc)
-    } else {
-        pvc.spec
-            .as_ref()
-            .is_some_and(|spec| spec.data_source_ref.is_some())
-    }
+/// Whether a Restore provides the volume, and records its lineage when it completes.
+fn is_filled_by_restore(pvc: &PersistentVolumeClaim) -> bool {
+    let names_restore = workload::populator(pvc).is_some() || workload::created_by_restore(pvc).is_some();
+
+    // Some provisioners ignore a populator, and a manifest can be a copy of a restored PVC.
+    names_restore && !workload::was_provisioned_directly(pvc)
+}
+
+/// Whether the volume existed before the PVC, or has a data source other than a Restore, such as a VolumeSnapshot.
+fn may_have_begun_with_data(pvc: &PersistentVolumeClaim) -> bool {
+    let is_existing_volume = volume_name(pvc).is_some() && !workload::was_provisioned_directly(pvc);
+    let has_data_source = pvc.spec.iter().any(|spec| spec.data_source_ref.is_some());
+
+    is_existing_volume || (has_data_source && workload::populator(pvc).is_none())
 }

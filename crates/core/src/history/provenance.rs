@@ -54,9 +54,9 @@ pub struct Provenance {
     pub pvc_uid: String,
     /// The UID of its PersistentVolume, unless the PVC was unbound or the PersistentVolume was not read.
     pub volume_uid: Option<String>,
-    /// `None` if the data is of unknown origin, because a data source such as a VolumeSnapshot filled the volume.
+    /// `None` if the data is of unknown origin, because the Restore that fills the volume has recorded none.
     pub lineage: Option<Lineage>,
-    /// The volume was not provisioned for the PVC, so it may have had data before its lineage began.
+    /// The volume was not provisioned empty for the PVC, so it may have had data before its lineage began.
     #[serde(rename = "preexisting", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_preexisting: bool,
     /// The last restore into the volume.

@@ -160,7 +160,7 @@ reasons! {
         SourceShrank: Error, NoCommand,
             "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. The problem lasts until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
         PvcRecreated: Error, NoCommand, "The PVC was created again without the data of its backups. The problem lasts until you restore the PVC or accept the loss.";
-        LineageUnknown: Error, NoCommand, "A re-created PVC may still have its data: it is bound to a PersistentVolume that no backup records, or another tool took its backups. Compare its files with the last good backup, and then roll back or accept the PVC as it is.";
+        LineageUnknown: Error, NoCommand, "A re-created PVC may still have its data: it has a data source such as a VolumeSnapshot, it is bound to a PersistentVolume that no backup records, or another tool took its backups. Compare its files with the last good backup, and then roll back or accept the PVC as it is.";
         PvcMissing: Error, NoCommand, "A PVC does not exist, but it has backups. Restore it, or accept the loss. If no policy names the PVC, the error becomes a warning after a week.";
         NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";
         RestoreIncomplete: Error, NoCommand, "A restore into the PVC failed, was deleted or is being retried, so files may be missing or partly written. Let the Restore finish, or roll the PVC back again.";

@@ -15,7 +15,7 @@ pub enum Event {
     Foreign(u64),
     Delete,
     Recreate,
-    /// The PVC is created from a data source.
+    /// The PVC is created for a Restore that has recorded no lineage.
     Populate,
     /// A new PVC is bound to the volume that was created on this day.
     Rebind(u8),
