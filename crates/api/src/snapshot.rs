@@ -220,6 +220,9 @@ pub struct Discovered {
     /// The settings in `protection` include a schedule.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
+    /// The backup was pinned in the repository when it was found.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pinned: bool,
 }
 
 /// Start and end of a backup or restore.

@@ -150,6 +150,15 @@ pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
     snapshot.annotations().contains_key(names::SAFETY_BACKUP)
 }
 
+/// Whether a pin exempts the backup from retention, or will do so once a policy adopts the backup.
+pub fn is_pinned(snapshot: &Snapshot) -> bool {
+    let is_pinned_in_repository = match policy(snapshot) {
+        Some(_) => snapshot.status.iter().any(|status| status.pinned == Some(true)),
+        None => discovered(snapshot).is_some_and(|found| found.pinned),
+    };
+    snapshot.spec.pin || is_pinned_in_repository
+}
+
 /// Whether a user has accepted that the PVC of the backup is gone.
 pub fn is_retired(snapshot: &Snapshot) -> bool {
     // The backups of a PVC that still exists can have an acceptance that covers only earlier ones.

@@ -460,6 +460,6 @@ pub async fn quota(console: &Console, params: &Params) -> Result<Page> {
     Ok(Page::new(
         "quota.html",
         json!({ "namespaces": paged(&all, params, Value::clone), "notes": report["notes"],
-            "enforced": report["enforced"], "advice": report["advice"] }),
+            "enforced": report["enforced"] }),
     ))
 }

@@ -137,7 +137,7 @@ pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item =
             (snapshots::repository(snapshot), snapshots::identity(snapshot))
         ),
         ended_at: started(snapshot),
-        pinned: snapshot.spec.pin,
+        pinned: snapshots::is_pinned(snapshot),
         supplementary: snapshots::is_safety_backup(snapshot),
         vanished: false,
     });

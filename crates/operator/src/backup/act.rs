@@ -437,12 +437,8 @@ fn set_running(
     job: JobStatus,
     now: Timestamp,
 ) {
-    let namespace = job.namespace.clone().unwrap_or(view.key().namespace);
-    let message = format!(
-        "Job {namespace}/{} is backing up PVC {}.",
-        job.name,
-        inputs.source.pvc()
-    );
+    // The hooks, the VolumeSnapshot and the Job are still to come.
+    let message = format!("The backup of PVC {} has started.", inputs.source.pvc());
     status.phase = Some(SnapshotPhase::Running);
     status.job = Some(job);
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);

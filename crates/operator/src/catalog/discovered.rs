@@ -176,6 +176,7 @@ pub fn ready_patch(
         protection: listed.metadata.protection.clone(),
         inconsistent: listed.metadata.inconsistent,
         scheduled,
+        pinned: listed.pinned,
     });
     if listed.metadata.restore_needs_root {
         patch["stats"]["restoreNeedsRoot"] = json!(true);

@@ -226,7 +226,14 @@ async fn report(
         }
         if repository.outcome() != Some(true) {
             let quotas = objects::list(connection, Some(&connection.namespace), None).await;
-            bail!("{}", failure(&repository, &quotas.unwrap_or_default()));
+            bail!(
+                "{}",
+                failure(
+                    &repository,
+                    args.password_file.as_deref(),
+                    &quotas.unwrap_or_default()
+                )
+            );
         }
         repository = target.wait_for_scan(connection, repository, deadline).await?;
     }
@@ -613,14 +620,17 @@ fn correction(current: &Repository, wanted: &Repository) -> MergePatch {
     })
 }
 
-fn failure(repository: &Repository, quotas: &[ResourceQuota]) -> String {
+fn failure(repository: &Repository, password_file: Option<&Path>, quotas: &[ResourceQuota]) -> String {
     let name = repository.name_any();
     let reason = runs::obstacle(repository.conditions()).and_then(|ready| Reason::parse(&ready.reason));
     let at = address(&repository.spec);
     if reason == Some(Reason::InvalidPassword) {
-        let secret = &repository.spec.encryption.password_secret_ref.name;
+        let source = match password_file {
+            Some(file) => format!("--password-file {}", file.display()),
+            None => format!("Secret {}", repository.spec.encryption.password_secret_ref.name),
+        };
         return format!(
-            "{at} holds a repository that the password in Secret {secret} does not open. To use its backups, run init \
+            "{at} holds a repository that the password in {source} does not open. To use its backups, run init \
              again with --existing --password-file FILE, where FILE has that repository's password. For a new \
              repository, choose another URL."
         );
@@ -869,7 +879,7 @@ mod tests {
 
     #[test]
     fn failure_suggests_an_endpoint_only_for_s3_without_one() {
-        let suggests = |line| failure(&repository(line), &[]).contains("--endpoint");
+        let suggests = |line| failure(&repository(line), None, &[]).contains("--endpoint");
         assert!(suggests("init s3://b/shop"));
         assert!(!suggests("init s3://b/shop --endpoint s3.example.org"));
         assert!(!suggests("init pvc://vault"));
