@@ -107,6 +107,7 @@ impl Layout {
             ("STATUS", true),
             ("LAST GOOD", true),
             ("SIZE", true),
+            ("COPY METHOD", self.wide),
             ("VERIFIED", self.wide),
             ("TEST PASSED", all.iter().any(|row| row.test.is_some())),
             ("NEXT", true),
@@ -126,6 +127,7 @@ impl Layout {
                 row.state.label.clone(),
                 self.when(row.last_good),
                 cell(row.size_bytes.map(bytes)),
+                cell(row.copy_method.map(|method| format!("{method:?}"))),
                 self.when(row.last_verified),
                 cell(row.test.as_ref().map(|test| match &test.last_passed {
                     Some(passed) => age_and_duration(passed, self.now),

@@ -23,7 +23,7 @@ use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
 use crate::commands::{protect, undelete};
 use crate::diagnosis::health::{self, Tone};
-use crate::diagnosis::report::PvcRow;
+use crate::diagnosis::report::{PvcRow, Report};
 use crate::diagnosis::{Finding, Severity};
 use crate::protection::schedule;
 use crate::terminal::findings;
@@ -159,6 +159,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         "namespace": namespace, "pvc": pvc, "policy": policy, "state": volume.state, "count": good.len(),
         "last": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
         "next": row.and_then(|row| row.next), "test": row.and_then(|row| row.test.as_ref()),
+        "copy_method": row.and_then(|row| row.copy_method),
         "capacity": data.capacities.get(&format!("{namespace}/{pvc}")),
         "joins": data.policies_to_join.get(&format!("{namespace}/{pvc}")),
         "days": plot::timeline(good, failed, data.read_at),
@@ -202,16 +203,29 @@ fn repository_rows(data: &Data) -> Vec<Value> {
     rows.collect()
 }
 
+/// The number of PVCs in each state. A PVC with several policies or repositories counts once, with its worst state.
+fn totals(status: &Report) -> Value {
+    let pvcs_where = |matches: fn(&PvcRow) -> bool| {
+        let rows = status.pvcs.iter().filter(|row| matches(row));
+        rows.map(|row| (&row.namespace, &row.pvc))
+            .collect::<BTreeSet<_>>()
+    };
+    let healthy = pvcs_where(|row| row.state.tone == Tone::Good);
+    let failing = pvcs_where(|row| matches!(row.state.tone, Tone::Bad | Tone::Warn));
+
+    json!({
+        "healthy": healthy.difference(&failing).count(),
+        "failing": failing.len(),
+        "missing": pvcs_where(is_missing).len(),
+        "unprotected": status.uncovered_pvcs.len(),
+    })
+}
+
 /// Every PVC with its timeline, those that need attention first.
 pub fn overview(data: &Data, params: &Params) -> Page {
     let status = &data.status;
     let mut rows = volumes(data);
-    let count = |tone| status.pvcs.iter().filter(|row| row.state.tone == tone).count();
-    let counts = json!({
-        "healthy": count(Tone::Good), "failing": count(Tone::Bad) + count(Tone::Warn),
-        "missing": status.pvcs.iter().filter(|row| is_missing(row)).count(),
-        "unprotected": status.uncovered_pvcs.len(),
-    });
+    let counts = totals(status);
     let search = params.get("q").unwrap_or_default().to_lowercase();
     rows.retain(|row| {
         [row.namespace, row.pvc, row.policy.unwrap_or_default()]
@@ -326,6 +340,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         json!({
             "repositories": policy.spec.repository_refs().map(|reference| &reference.name).collect::<Vec<_>>(),
             "schedules": schedules.collect::<Vec<_>>(),
+            "copy_method": policy.spec.copy_method,
             "keep": policy.spec.retention.as_ref().map(retention::describe),
             "next": row.and_then(|row| row.next),
             "last_good": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),

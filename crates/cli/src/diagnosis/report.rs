@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_api::health::Problem;
+use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::restore_test::TestStatus;
 use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
@@ -141,6 +142,8 @@ pub struct PvcRow {
     pub pvc: String,
     pub policy: Option<String>,
     pub repository: String,
+    /// How the policy reads the PVC. `Direct` copies the live volume.
+    pub copy_method: Option<CopyMethod>,
     #[serde(flatten)]
     pub state: State,
     /// The open problems, as the operator last published them.
@@ -172,6 +175,7 @@ impl PvcRow {
         let last_good = health.last_good_backup.as_ref();
         Self {
             policy: policy.map(|policy| policy.name_any()),
+            copy_method: policy.map(|policy| policy.spec.copy_method),
             state,
             last_good: last_good.map(|backup| backup.start_time),
             size_bytes: last_good.and_then(|backup| backup.size_bytes),

@@ -1,17 +1,25 @@
-//! Finds what automatic protection has failed to do (`docs/design/plugin.md#automatic-protection`).
+//! Finds what automatic protection has failed to do, and the policies that it no longer needs
+//! (`docs/design/plugin.md#automatic-protection`).
 
-use holdfast_api::{ClusterRepository, names};
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::protection::Manager;
+use holdfast_api::shared::CascadePolicy;
+use holdfast_api::{ClusterRepository, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_cache::views::allows;
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::client::object_name::ObjectName;
+use crate::diagnosis::health::Volume;
 use crate::diagnosis::inventory::{self, Inventory};
 use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Severity, Step};
 use crate::protection::auto::AutoProtect;
+use crate::protection::schedule::schedules;
 
 /// Three runs of the chart's CronJob.
 const MAX_WITHOUT_SUCCESS: SignedDuration = SignedDuration::from_mins(15);
@@ -68,4 +76,123 @@ pub fn overdue(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestam
         && allows(&repository.spec.allowed_namespaces, namespace, labels)
         && pvc.spec.as_ref()?.volume_name.is_some();
     is_overdue.then_some(settings)
+}
+
+/// A warning for each automatic policy whose PVCs a user's own policy also backs up. `volumes` is sorted by PVC.
+pub fn redundant(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
+    let mut successors = BTreeMap::<ObjectName, Vec<&Volume<'_>>>::new();
+    for of_pvc in volumes.chunk_by(|a, b| a.pvc() == b.pvc()) {
+        // A PVC that has lost data may still need the automatic policy for a restore.
+        if of_pvc.iter().any(|volume| {
+            volume
+                .health
+                .problems
+                .iter()
+                .any(|problem| problem.accept_with.is_some())
+        }) {
+            continue;
+        }
+
+        for automatic in of_pvc
+            .iter()
+            .filter_map(|volume| volume.policy)
+            .filter(|policy| is_automatic(policy))
+        {
+            if let Some(successor) = of_pvc.iter().find(|volume| can_take_over(inventory, volume)) {
+                successors
+                    .entry(ObjectName::of(automatic))
+                    .or_default()
+                    .push(successor);
+            }
+        }
+    }
+
+    let findings = inventory.iter::<SnapshotPolicy>().filter_map(|policy| {
+        let successors = successors.get(&ObjectName::of(policy))?;
+        Some(redundant_policy(inventory, policy, successors))
+    });
+    findings.collect()
+}
+
+/// Whether the CronJob created the policy, and no deployment tool has taken it over.
+fn is_automatic(policy: &SnapshotPolicy) -> bool {
+    policy.labels().contains_key(names::AUTO_PROTECTED_LABEL) && Manager::of(&policy.metadata).is_none()
+}
+
+/// Whether a user's own policy backs up the volume on a schedule, without problems.
+fn can_take_over(inventory: &Inventory, volume: &Volume<'_>) -> bool {
+    let is_working = volume.health.problems.is_empty() && volume.health.stopped_since.is_none();
+    let is_own_and_scheduled = volume.policy.is_some_and(|policy| {
+        !is_automatic(policy) && inventory.iter().any(|schedule| schedules(schedule, policy))
+    });
+    is_working && is_own_and_scheduled
+}
+
+fn redundant_policy(inventory: &Inventory, policy: &SnapshotPolicy, successors: &[&Volume<'_>]) -> Finding {
+    let object = ObjectName::of(policy);
+    let pvcs: Vec<_> = successors
+        .iter()
+        .map(|volume| volume.health.pvc.as_str())
+        .collect();
+    let message = format!(
+        "Policy {} was created automatically, and another policy now also backs up PVC {}.",
+        object.name,
+        pvcs.join(", ")
+    );
+    let finding = Finding::new(Severity::Warning, &object, Reason::PolicyRedundant, &message);
+
+    let untried: BTreeSet<_> = successors
+        .iter()
+        .filter(|volume| volume.health.last_good_backup.is_none())
+        .filter_map(|volume| volume.policy.map(ObjectName::of))
+        .collect();
+    let first_backups = untried.iter().map(|other| {
+        Step::new(
+            Command::new("backup").object(other),
+            "shows that the other policy works",
+        )
+    });
+
+    let removal = if policy.active_pvcs().iter().all(|pvc| pvcs.contains(pvc)) {
+        remove(inventory, policy)
+    } else {
+        kubectl::edit(&object, "remove these PVCs from spec.sources; their backups stay")
+    };
+    finding.with(first_backups).with([removal])
+}
+
+/// The command that deletes the policy and its own schedules, unless that would delete their backups.
+fn remove(inventory: &Inventory, policy: &SnapshotPolicy) -> Step {
+    let own: Vec<_> = inventory
+        .iter::<SnapshotSchedule>()
+        .filter(|schedule| schedule.spec.policy_ref.is_some() && schedules(schedule, policy))
+        .collect();
+    let mut objects: Vec<_> = own
+        .iter()
+        .map(|schedule| format!("kopiasched/{}", schedule.name_any()))
+        .collect();
+    objects.push(format!("kopiasp/{}", policy.name_any()));
+    let arguments = format!(
+        "{} -n {}",
+        objects.join(" "),
+        policy.namespace().unwrap_or_default()
+    );
+
+    let mut cascades = own
+        .iter()
+        .filter_map(|schedule| Some(schedule.spec.deletion.as_ref()?.on_schedule_delete))
+        .chain(
+            policy
+                .spec
+                .deletion
+                .iter()
+                .map(|deletion| deletion.on_policy_delete),
+        );
+    if cascades.any(|cascade| cascade == CascadePolicy::Delete) {
+        return Step::new(
+            format!("kubectl edit {arguments}"),
+            "remove spec.deletion before you delete them",
+        );
+    }
+    kubectl::delete(arguments, "keeps their backups")
 }

@@ -101,7 +101,9 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
             .into()
     };
     let severity = if overdue.is_some() { Error } else { Warning };
-    let cause = overdue.map(|_| "It was not protected automatically, for example because it may need root or hooks, or has earlier backups.");
+    let cause = overdue.map(
+        |_| "It was not protected automatically, for example because it needs hooks or has earlier backups.",
+    );
     let hooks = policy
         .filter(|policy| !has_policy && policy.spec.hooks.is_some())
         .map(|policy| {

@@ -36,6 +36,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         conditions::findings(&index, &volumes, now),
         restore_tests::findings(inventory, now),
         auto_protect::failing(inventory, now).into_iter().collect(),
+        auto_protect::redundant(inventory, &volumes),
         coverage::findings(inventory, &volumes, now),
         quota::findings(inventory),
     ];

@@ -1,9 +1,10 @@
 //! The commands for a problem that needs a user's decision, because a way to end it deletes data or widens access.
 
 use holdfast_api::approval::Approval;
-use holdfast_api::{Maintenance, Restore, Snapshot};
+use holdfast_api::{Maintenance, Restore, Snapshot, SnapshotPolicy};
 use holdfast_core::command::{Command, Operand as _};
 use holdfast_core::reasons::Target;
+use kube::ResourceExt as _;
 
 use super::kubectl::{self, delete, describe, edit};
 use super::{Context, word_or};
@@ -149,8 +150,31 @@ impl Context<'_> {
     }
 
     pub(super) fn decide_empty_restore(&self) -> Vec<Step> {
-        let correct = edit(&self.policy, "set spec.identity to the identity in the message");
+        let correct = match self.other_policy_with_backups() {
+            // Two policies cannot share an identity.
+            Some(other) => self.edit(
+                Target::This,
+                &format!("set spec.source.fromPolicy.name to {other}"),
+            ),
+            None => edit(&self.policy, "set spec.identity to the identity in the message"),
+        };
         vec![correct, self.approve(Approval::EmptyRestore)]
+    }
+
+    /// The name of another policy that has backups of a PVC of this one.
+    fn other_policy_with_backups(&self) -> Option<String> {
+        let pvcs = self.policy_object()?.reported_pvcs();
+        let mut others = self.index.inventory.iter::<SnapshotPolicy>().filter(|other| {
+            other.metadata.namespace == self.policy.namespace && other.name_any() != self.policy.name
+        });
+
+        let found = others.find(|other| {
+            let health = other.status.iter().flat_map(|status| &status.health);
+            health
+                .flat_map(|health| &health.pvcs)
+                .any(|entry| entry.last_good_backup.is_some() && pvcs.contains(&entry.pvc.as_str()))
+        });
+        found.map(|other| other.name_any())
     }
 
     pub(super) fn decide_deletions(&self) -> Vec<Step> {

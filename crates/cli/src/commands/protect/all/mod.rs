@@ -163,7 +163,10 @@ fn by_message<'a>(all: impl Iterator<Item = (&'a str, &'a Vec<String>)>) -> Stri
 }
 
 async fn read(connection: &Connection, args: &Args) -> Result<NamespacePlan> {
-    let state = NamespaceState::read(connection).await?;
+    let mut state = NamespaceState::read(connection).await?;
+    // The CronJob cannot ask for root. A backup without it fails if it cannot read a file.
+    state.avoids_root = args.unattended.is_some() && !state.allows_root;
+
     let workloads = pvc_group::of_workloads(connection, &state.inventory.pvcs).await?;
     Ok(NamespacePlan::new(state, workloads, args))
 }

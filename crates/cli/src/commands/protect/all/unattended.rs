@@ -183,10 +183,7 @@ fn check(state: &NamespaceState, planned: &PolicyPlan, settings: &AutoProtect, n
         !has_earlier_backups(state, planned),
         "it has earlier backups, which a user may want to restore first"
     );
-    ensure!(
-        !planned.requests_root || state.allows_root,
-        "its backups may need root, which the namespace does not allow"
-    );
+
     let mut policies_of_workload = planned.pvcs.iter().filter_map(|pvc| {
         let workload = state.inventory.workload_of(&state.namespace, pvc)?;
         state
