@@ -210,6 +210,17 @@ pub struct ScheduledBackups {
     pub repository: crate::shared::RepositoryRef,
     /// Set while the lack of a schedule or policy is a problem.
     pub stop: Option<RecordedStop>,
+    /// The first known use of the PVC. It stays when the workload moves to another PVC.
+    pub mount: Option<RecordedMount>,
+}
+
+/// Where a workload used a PVC.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedMount {
+    /// Name of the Deployment or StatefulSet.
+    pub workload: String,
+    /// Path in its container.
+    pub path: String,
 }
 
 /// The state of a PVC's problem `BackupsStopped`.

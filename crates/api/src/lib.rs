@@ -9,6 +9,7 @@
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod application;
 pub mod approval;
 pub mod backend;
 pub mod backups;

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
+use holdfast_api::application::Application;
+use holdfast_api::health::ScheduledBackups;
 use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::protection::Manager;
 use holdfast_api::shared::RepositoryKind;
@@ -33,7 +35,6 @@ use crate::client::text::{printable, word};
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::protection::schedule::schedules;
 use crate::rollbacks::rollback_state::{self, Unfinished};
-use crate::workloads::application::Application;
 use crate::workloads::namespaces;
 
 /// Maximum concurrent requests for password Secrets.
@@ -507,7 +508,8 @@ impl Inventory {
         if users.next().is_some() { None } else { first }
     }
 
-    /// The policy that has the workload's name, or else one that backs up a PVC of this workload alone.
+    /// The policy that has the workload's name, or else one that backs up a PVC of this workload alone, or a PVC that
+    /// the workload has left.
     pub fn policy_of_workload(&self, namespace: &str, workload: &str) -> Option<&SnapshotPolicy> {
         let mut policies: Vec<&SnapshotPolicy> = self.iter().collect();
         policies.retain(|policy| {
@@ -526,6 +528,28 @@ impl Inventory {
                     .find(|policy| policy.reported_pvcs().into_iter().any(belongs))
             })
             .copied()
+            .or_else(|| self.policy_of_former_pvc(namespace, workload))
+    }
+
+    fn policy_of_former_pvc(&self, namespace: &str, workload: &str) -> Option<&SnapshotPolicy> {
+        let application = self.application(namespace, workload)?;
+        let mut pvcs = self
+            .pvcs
+            .iter()
+            .filter(|pvc| pvc.metadata.namespace == application.namespace);
+        pvcs.find_map(|pvc| {
+            let mount = ScheduledBackups::of(&pvc.metadata)?.mount?;
+            if mount.workload != workload || application.pod_with(&pvc.name_any()).is_some() {
+                return None;
+            }
+            self.policy_of(namespace, &pvc.name_any())
+        })
+    }
+
+    /// The Deployment or StatefulSet with this name.
+    pub fn application(&self, namespace: &str, name: &str) -> Option<&Application> {
+        let mut all = self.applications.iter();
+        all.find(|workload| workload.name == name && workload.namespace.as_deref() == Some(namespace))
     }
 
     /// The [`Self::policy_of_workload`], if it would back up a new PVC on a schedule and no deployment tool manages it.

@@ -1,6 +1,7 @@
 //! Chooses how a policy reads its PVCs, from what their storage supports.
 
 use anyhow::{Result, ensure};
+use holdfast_api::SnapshotPolicySpec;
 use holdfast_api::names::STORAGE_PROVISIONER;
 use holdfast_api::policy::CopyMethod;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -59,6 +60,27 @@ pub fn choose(
         }
     }
     Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
+}
+
+/// Whether the policy's copy method can read the PVCs. True if that depends on classes that the user may not list.
+pub fn can_read(
+    policy: &SnapshotPolicySpec,
+    pvcs: &[&PersistentVolumeClaim],
+    classes: Option<&[DynamicObject]>,
+) -> bool {
+    match policy.copy_method {
+        CopyMethod::Direct | CopyMethod::Unknown => true,
+        CopyMethod::Clone => pvcs.iter().all(|pvc| may_be_csi(pvc)),
+        CopyMethod::Snapshot => {
+            let mut usable = classes.map(<[_]>::to_vec);
+            if let Some(usable) = &mut usable
+                && let Some(name) = &policy.volume_snapshot_class_name
+            {
+                usable.retain(|class| class.name_any() == *name);
+            }
+            !matches!(choose(pvcs, usable.as_deref()), Ok((CopyMethod::Direct, _)))
+        }
+    }
 }
 
 /// Whether a CSI driver may have provisioned the PVC. Its name has no slash, unlike that of most other provisioners.

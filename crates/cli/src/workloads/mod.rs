@@ -1,6 +1,5 @@
 //! Finds applications, their pods and their PVCs.
 
-pub mod application;
 pub mod namespaces;
 pub mod pods;
 pub mod pvc_group;

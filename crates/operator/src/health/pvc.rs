@@ -14,10 +14,13 @@ use holdfast_core::health::evaluate;
 use holdfast_core::health::stopped::{Cause, Stop};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::Patch;
 use serde_json::json;
+
+/// How long after a backup the operator looks for the workload of a PVC that has none on record. It does not watch workloads.
+const WORKLOAD_LOOKUP_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 
 /// Updates the PVC's annotation [`names::SCHEDULED_BACKUPS`] and its gauge, and returns when time alone can change them.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
@@ -46,7 +49,16 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             .filter_map(|policy| cache.policy(policy))
             .find_map(|policy| from_policy(&policy, &key.name, &state))
             .or(record.map(|record| ScheduledBackups { stop: None, ..record }));
+
+        if let Some(record) = &mut record
+            && record.mount.is_none()
+            && (state.scheduled_backups.is_none()
+                || policies.iter().any(|policy| has_just_run(cache, policy, now)))
+        {
+            record.mount = stopped::Checker::new(ctx, now).mount(key).await;
+        }
     }
+
     // The alert must not depend on the write.
     metrics::export_pvc(ctx, key, entry.as_ref());
     if record != state.scheduled_backups {
@@ -59,6 +71,13 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             .await?;
     }
     Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
+}
+
+fn has_just_run(cache: &Cache, policy: &ObjectKey, now: Timestamp) -> bool {
+    let finished_at = cache
+        .policy(policy)
+        .and_then(|policy| policy.status.as_ref()?.last_successful_snapshot);
+    finished_at.is_some_and(|time| now.duration_since(time) < WORKLOAD_LOOKUP_PERIOD)
 }
 
 /// The record for the PVC named `pvc`, if it has a backup and its policy has or has had a schedule.
@@ -78,6 +97,10 @@ fn from_policy(policy: &SnapshotPolicy, pvc: &str, state: &PvcState) -> Option<S
             .problem(Reason::BackupsStopped)
             .filter(|problem| problem.cause.as_deref() == Some(Reason::NoSchedule.as_str()))
             .map(recorded_stop),
+        mount: state
+            .scheduled_backups
+            .as_ref()
+            .and_then(|record| record.mount.clone()),
     })
 }
 
@@ -97,6 +120,7 @@ fn from_snapshots(cache: &Cache, pvc: &Pvc, state: &PvcState) -> Option<Schedule
         policy: newest.policy().map(|policy| policy.name),
         repository: keys::reference_to(&newest.recorded_repository()?),
         stop: None,
+        mount: None,
     })
 }
 

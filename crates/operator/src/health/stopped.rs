@@ -6,9 +6,10 @@ use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::stopped::{is_reportable, was_scheduled};
 use crate::context::Context;
-use holdfast_api::health::{PolicyHealth, Problem, PvcHealth};
+use holdfast_api::application::Application;
+use holdfast_api::health::{PolicyHealth, Problem, PvcHealth, RecordedMount};
 use holdfast_api::protection::{RecordedSchedule, SCHEDULES_LIMIT};
-use holdfast_api::workload::{is_from_claim_template, uses_pvc};
+use holdfast_api::workload::uses_pvc;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::health::stopped::{Cause, Stop};
 use holdfast_core::reasons::Reason;
@@ -171,6 +172,30 @@ impl<'a> Checker<'a> {
 
     /// True if the workloads cannot be listed, so that a failure hides no error.
     async fn is_used(&self, pvc: &ObjectKey) -> bool {
+        let listing = self.listing(pvc).await;
+        listing
+            .workloads
+            .as_ref()
+            .is_none_or(|workloads| workloads.use_pvc(&pvc.name))
+    }
+
+    /// Where a Deployment or StatefulSet uses the PVC. `None` if none does, or if they cannot be listed.
+    pub async fn mount(&self, pvc: &ObjectKey) -> Option<RecordedMount> {
+        let listing = self.listing(pvc).await;
+        listing
+            .workloads
+            .as_ref()?
+            .applications
+            .iter()
+            .find_map(|application| {
+                Some(RecordedMount {
+                    path: application.path_of(&pvc.name)?,
+                    workload: application.name.clone(),
+                })
+            })
+    }
+
+    async fn listing(&self, pvc: &ObjectKey) -> Arc<WorkloadListing> {
         let last = self.ctx.last_workloads.lock().clone();
         let listing = match last {
             Some(last) if last.namespace == pvc.namespace && self.now < last.time + LISTING_LIFETIME => last,
@@ -187,17 +212,14 @@ impl<'a> Checker<'a> {
         };
         *self.ctx.last_workloads.lock() = Some(Arc::clone(&listing));
         listing
-            .workloads
-            .as_ref()
-            .is_none_or(|workloads| workloads.use_pvc(&pvc.name))
     }
 }
 
 /// The applications of a namespace. Finished pods count, because they stand for their CronJob.
 struct Workloads {
-    /// The pods, and the pod templates of the Deployments.
     pods: Vec<PodSpec>,
-    stateful_sets: Vec<StatefulSet>,
+    /// The Deployments and StatefulSets.
+    applications: Vec<Application>,
 }
 
 impl Workloads {
@@ -206,28 +228,21 @@ impl Workloads {
         let without_movers = all.clone().labels(&format!("!{}", names::OP_LABEL));
         let pods = read::list(&ctx.api::<Pod>(namespace), &without_movers).await?;
         let deployments = read::list(&ctx.api::<Deployment>(namespace), &all).await?;
-        let stateful_sets = read::list(&ctx.api(namespace), &all).await?;
-        let templates = deployments
-            .into_iter()
-            .filter_map(|deployment| deployment.spec?.template.spec);
+        let stateful_sets = read::list(&ctx.api::<StatefulSet>(namespace), &all).await?;
+
+        let mut applications: Vec<_> = deployments.into_iter().map(Application::from).collect();
+        applications.extend(stateful_sets.into_iter().map(Application::from));
         Ok(Self {
-            pods: pods
-                .into_iter()
-                .filter_map(|pod| pod.spec)
-                .chain(templates)
-                .collect(),
-            stateful_sets,
+            pods: pods.into_iter().filter_map(|pod| pod.spec).collect(),
+            applications,
         })
     }
 
     fn use_pvc(&self, pvc: &str) -> bool {
-        let is_of_set = |set: &StatefulSet| {
-            set.spec.iter().any(|spec| {
-                let mut claims = spec.volume_claim_templates.iter().flatten();
-                claims.any(|claim| is_from_claim_template(pvc, &claim.name_any(), &set.name_any()))
-                    || spec.template.spec.iter().any(|pod| uses_pvc(pod, pvc))
-            })
-        };
-        self.pods.iter().any(|pod| uses_pvc(pod, pvc)) || self.stateful_sets.iter().any(is_of_set)
+        self.pods.iter().any(|pod| uses_pvc(pod, pvc))
+            || self
+                .applications
+                .iter()
+                .any(|application| application.pod_with(pvc).is_some())
     }
 }

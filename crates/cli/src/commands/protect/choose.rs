@@ -1,6 +1,7 @@
 //! Chooses a new policy's user, schedule and retention. Performs no I/O.
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_api::application::Application;
 use holdfast_api::policy::Retention;
 use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::workload::file_access;
@@ -10,7 +11,6 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 
 pub use crate::backups::retention::describe as describe_retention;
 use crate::protection::schedule::is_more_than_daily;
-use crate::workloads::application::Application;
 
 /// Whether the containers that write to the PVC may run as root, or run as several users. `None` if neither a pod nor a
 /// workload's template has such a container.

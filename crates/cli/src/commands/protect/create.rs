@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use holdfast_api::policy::CopyMethod;
-use holdfast_api::shared::{LabelSelector, RepositoryKind};
+use holdfast_api::shared::{LabelSelector, RepositoryKind, RepositoryRef};
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -17,6 +17,9 @@ use crate::protection::copy_method;
 use crate::protection::new_policy::{fixed_settings, sources};
 use crate::protection::{persistent_cache, schedule};
 use crate::workloads::pvc_group::Group;
+
+pub const LIVE_COPY_WARNING: &str =
+    "Files that change during a backup can be inconsistent. A database needs a snapshot or a dump.";
 
 /// Plans the policy for the group's unprotected `pvcs`.
 pub fn plan(
@@ -41,16 +44,8 @@ pub fn plan(
         None => copy_method::choose(pvcs, state.classes.as_deref())?,
     };
     let (reference, repository) = state.repository(args.repository.as_deref())?;
-    let is_central = reference.kind == RepositoryKind::ClusterRepository
-        && state.inventory.central_repositories().contains(&reference.name);
-    ensure!(
-        method == CopyMethod::Snapshot || !is_central,
-        "repository {} has central movers, which read only VolumeSnapshots, but a backup of PVC {} would read {reads}. \
-         Have an administrator install a VolumeSnapshotClass, or give the namespace its own repository:\n    {}",
-        reference.name,
-        pvc_names.join(", "),
-        Command::new("init s3://BUCKET/PREFIX").namespace(&state.namespace)
-    );
+    check_central_movers(state, &reference, &pvc_names, method, &reads)?;
+
     let selector = group.labels.clone().map(|match_labels| LabelSelector {
         match_labels,
         ..LabelSelector::default()
@@ -62,7 +57,7 @@ pub fn plan(
         retention: Some(retention),
         ..fixed_settings()
     };
-    let (requests_root, user) = user(state, args, &pvc_names, is_central);
+    let (requests_root, user) = user(state, args, &pvc_names, &reference);
     if requests_root {
         spec.mover.get_or_insert_default().privileged_mode = Some(true);
     }
@@ -101,6 +96,30 @@ pub fn plan(
     })
 }
 
+fn has_central_movers(state: &NamespaceState, repository: &RepositoryRef) -> bool {
+    repository.kind == RepositoryKind::ClusterRepository
+        && state.inventory.central_repositories().contains(&repository.name)
+}
+
+/// Fails if the repository has central movers, which cannot use the copy method. `reads` says what that method reads.
+pub fn check_central_movers(
+    state: &NamespaceState,
+    repository: &RepositoryRef,
+    pvcs: &[String],
+    method: CopyMethod,
+    reads: &str,
+) -> Result<()> {
+    ensure!(
+        method == CopyMethod::Snapshot || !has_central_movers(state, repository),
+        "repository {} has central movers, which read only VolumeSnapshots, but a backup of PVC {} would read {reads}. \
+         Have an administrator install a VolumeSnapshotClass, or give the namespace its own repository:\n    {}",
+        repository.name,
+        pvcs.join(", "),
+        Command::new("init s3://BUCKET/PREFIX").namespace(&state.namespace)
+    );
+    Ok(())
+}
+
 /// Chooses the policy's cache, and returns the line to append to a summary.
 pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &str) -> String {
     let choice = persistent_cache::choose(
@@ -116,7 +135,12 @@ pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &
 }
 
 /// Whether to back up as root, and the description of the user.
-fn user(state: &NamespaceState, args: &Args, pvcs: &[String], is_central: bool) -> (bool, &'static str) {
+fn user(
+    state: &NamespaceState,
+    args: &Args,
+    pvcs: &[String],
+    repository: &RepositoryRef,
+) -> (bool, &'static str) {
     let needs: Vec<Option<bool>> = pvcs.iter().map(|pvc| state.may_need_root(pvc)).collect();
     let may_need_root = needs.contains(&Some(true));
     let is_unknown = needs.contains(&None);
@@ -125,7 +149,7 @@ fn user(state: &NamespaceState, args: &Args, pvcs: &[String], is_central: bool) 
     // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
     let requests_root = args
         .privileged
-        .unwrap_or(prefers_root && !is_central && !state.avoids_root);
+        .unwrap_or(prefers_root && !has_central_movers(state, repository) && !state.avoids_root);
     let description = if requests_root {
         "root"
     } else if may_need_root {
@@ -156,9 +180,8 @@ pub fn schedule(
 fn consistency_notes(method: CopyMethod, volumes: usize) -> String {
     let mut notes = String::new();
     if method == CopyMethod::Direct {
-        notes.push_str(
-            "Files that change during a backup can be inconsistent. A database needs a snapshot or a dump.\n",
-        );
+        notes.push_str(LIVE_COPY_WARNING);
+        notes.push('\n');
     }
     if volumes > 1 {
         notes.push_str(&format!(

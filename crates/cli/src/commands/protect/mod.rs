@@ -356,7 +356,7 @@ fn confirm_new_sources(plans: &[PolicyPlan], groups: &[Group], args: &Args) -> R
     let names_workload = groups.iter().any(|group| group.is_workload);
     let adds_pvcs = plans.iter().any(|plan| !plan.sources.added.is_empty());
     if names_workload && adds_pvcs {
-        prompt::confirm("Change the policy's PVCs, and keep its other settings?", args.yes)?;
+        prompt::confirm("Make these changes, and keep the other settings?", args.yes)?;
     }
     Ok(())
 }

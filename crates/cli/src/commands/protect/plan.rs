@@ -70,7 +70,7 @@ pub struct PolicyPlan {
     /// `None` if the policy has several schedules, or shares one with other policies.
     pub schedule: Option<PlannedObject<SnapshotSchedule>>,
     pub pvcs: Vec<String>,
-    /// Empty for a new policy.
+    /// Empty for a new policy, unless it is a copy of another.
     pub sources: SourceChanges,
     /// Whether the command takes a backup after it has written the policy.
     pub takes_backup: bool,
@@ -159,18 +159,47 @@ pub fn for_groups(
                 .follow(state, args, policy, group, new);
         }
     }
+
     for policy in state.inventory.iter::<SnapshotPolicy>() {
-        let Some(sources) = updates.remove(&policy.name_any()) else {
-            continue;
-        };
-        notes.extend(sources.describe(policy, &state.namespace));
-        let plan = update::plan(state, args, policy, sources)?;
+        if let Some(sources) = updates.remove(&policy.name_any()) {
+            plans.extend(for_existing_policy(state, args, policy, sources, &mut notes)?);
+        }
+    }
+    Ok((plans, notes))
+}
+
+/// Plans the update of a policy, and a second policy if the first cannot take the new PVCs.
+fn for_existing_policy(
+    state: &NamespaceState,
+    args: &Args,
+    policy: &SnapshotPolicy,
+    mut sources: SourceChanges,
+    notes: &mut Vec<String>,
+) -> Result<Vec<PolicyPlan>> {
+    let mut plans = Vec::new();
+    notes.extend(sources.adapt_copy_method(state, args, &policy.spec)?);
+    if let Some(separate) = sources.split_off(state, args, policy) {
+        let second = update::plan_copy(state, args, policy, separate)?;
+        notes.push(format!(
+            "Policy {} keeps its copy method. PVC {} gets the new policy {}, with the same hooks, schedule and retention.",
+            policy.name_any(),
+            second.pvcs.join(", "),
+            second.name()
+        ));
+        plans.push(second);
+    }
+
+    notes.extend(sources.describe(policy, &state.namespace));
+    if plans.is_empty() || !args.all {
+        plans.push(update::plan(state, args, policy, sources)?);
+    }
+
+    for plan in &plans {
         if args.copy_method.is_some() || !plan.sources.added.is_empty() {
             plan.check_readable(state)?;
         }
-        plans.push(plan);
     }
-    Ok((plans, notes))
+    Ok(plans)
 }
 
 /// The repository that will get the backups of the groups' first unprotected PVC. `None` if there is no such PVC, or if

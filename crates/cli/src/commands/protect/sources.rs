@@ -1,14 +1,15 @@
 //! Decides which PVCs an existing policy gains and loses when `protect` is repeated for a workload. Performs no I/O.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 
-use super::Args;
 use super::state::NamespaceState;
+use super::{Args, create};
 use crate::protection::{copy_method, new_policy};
+use crate::workloads::pods;
 use crate::workloads::pvc_group::Group;
 
 /// The changes to a policy's `spec.sources`, as names of PVCs.
@@ -18,6 +19,19 @@ pub struct SourceChanges {
     dropped: Vec<String>,
     /// Replaced or deleted PVCs that no workload uses. They remain in the policy until the user removes or retires them.
     unused: Vec<String>,
+    /// Set if the policy's copy method cannot read the added PVCs.
+    copy_method: Option<CopyMethod>,
+}
+
+/// Whether a workload or a pod that is not ending has the PVC.
+fn is_in_use(state: &NamespaceState, pvc: &str) -> bool {
+    let mut applications = state.inventory.applications.iter();
+    let mut remaining = state
+        .pods
+        .iter()
+        .filter(|pod| pod.metadata.deletion_timestamp.is_none());
+    applications.any(|application| application.pod_with(pvc).is_some())
+        || remaining.any(|pod| pods::is_using(pod, &[pvc]))
 }
 
 impl SourceChanges {
@@ -31,10 +45,7 @@ impl SourceChanges {
         group: &Group,
         new: Vec<String>,
     ) {
-        let is_used = |pvc: &String| {
-            let mut applications = state.inventory.applications.iter();
-            group.pvcs.contains(pvc) || applications.any(|application| application.pod_with(pvc).is_some())
-        };
+        let is_used = |pvc: &String| group.pvcs.contains(pvc) || is_in_use(state, pvc);
         if group.is_workload {
             for pvc in policy
                 .spec
@@ -63,20 +74,81 @@ impl SourceChanges {
         self.added.is_empty() && self.dropped.is_empty()
     }
 
-    /// Changes the sources. Fails if the policy reads VolumeSnapshots, which the storage of a new PVC lacks.
-    pub fn apply(&self, state: &NamespaceState, args: &Args, spec: &mut SnapshotPolicySpec) -> Result<()> {
+    /// Chooses another copy method if that of the policy cannot read the added PVCs, and returns a note that says so.
+    ///
+    /// # Errors
+    /// If the policy's repository has central movers, which cannot use the other method.
+    pub fn adapt_copy_method(
+        &mut self,
+        state: &NamespaceState,
+        args: &Args,
+        policy: &SnapshotPolicySpec,
+    ) -> Result<Option<String>> {
         let added: Vec<_> = self.added.iter().filter_map(|name| state.pvc(name)).collect();
-        if spec.copy_method == CopyMethod::Snapshot
-            && spec.volume_snapshot_class_name.is_none()
-            && args.copy_method.is_none()
-            && let Ok((CopyMethod::Direct, reads)) = copy_method::choose(&added, state.classes.as_deref())
-        {
-            bail!(
-                "the policy reads VolumeSnapshots, but a backup of PVC {} must read {reads}. Nothing was changed. Add \
-                 --copy-method direct, or create a second policy with --name",
-                self.added.join(", ")
-            );
+        let classes = state.classes.as_deref();
+        if args.copy_method.is_some() || copy_method::can_read(policy, &added, classes) {
+            return Ok(None);
         }
+
+        let (method, reads) = copy_method::choose(&added, classes)?;
+        for repository in policy.repository_refs() {
+            create::check_central_movers(state, repository, &self.added, method, &reads)?;
+        }
+        self.copy_method = Some(method);
+
+        let pvcs = self.added.join(", ");
+        if method == policy.copy_method {
+            return Ok(Some(format!(
+                "PVC {pvcs} uses the VolumeSnapshotClass of its own driver."
+            )));
+        }
+        let mut note = format!(
+            "For PVC {pvcs}, the copy method changes from {:?} to {method:?}: backups read {reads}. {}",
+            policy.copy_method,
+            create::LIVE_COPY_WARNING
+        );
+        if policy.hooks.iter().any(|hooks| !hooks.after_snapshot.is_empty()) {
+            note.push_str(" The afterSnapshot hooks then wait for the whole backup.");
+        }
+        Ok(Some(note))
+    }
+
+    /// Takes out the added PVCs if they need a second policy: their copy method must not apply to another PVC that is
+    /// in use, and `--all` changes no setting of a policy.
+    pub fn split_off(
+        &mut self,
+        state: &NamespaceState,
+        args: &Args,
+        policy: &SnapshotPolicy,
+    ) -> Option<Self> {
+        let method = self.copy_method?;
+        if !args.all
+            && !policy
+                .reported_pvcs()
+                .into_iter()
+                .any(|pvc| is_in_use(state, pvc))
+        {
+            return None;
+        }
+
+        self.copy_method = None;
+        Some(Self {
+            added: std::mem::take(&mut self.added),
+            copy_method: Some(method),
+            ..Self::default()
+        })
+    }
+
+    /// Changes the sources, and the copy method if they need that.
+    pub fn apply(&self, state: &NamespaceState, spec: &mut SnapshotPolicySpec) {
+        if let Some(method) = self.copy_method {
+            spec.copy_method = method;
+            // These settings describe the former storage.
+            spec.volume_snapshot_class_name = None;
+            spec.staging = None;
+        }
+
+        let added: Vec<_> = self.added.iter().filter_map(|name| state.pvc(name)).collect();
         spec.sources.retain(|source| {
             source
                 .pvc
@@ -84,7 +156,6 @@ impl SourceChanges {
                 .is_none_or(|pvc| !self.dropped.contains(&pvc.name))
         });
         spec.sources.extend(new_policy::sources(None, &added, &[]));
-        Ok(())
     }
 
     /// One line for each change, and for each PVC that stays although no workload uses it.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
-use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
+use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::DynamicObject;
@@ -171,6 +171,20 @@ impl NamespaceState {
     pub fn has<K: Resource<DynamicType = ()>>(&self, name: &str) -> bool {
         let mut all = self.inventory.objects.iter();
         all.any(|object| object.kind.is::<K>() && object.name_any() == name)
+    }
+
+    /// `base`, or else `base-2` and so on: the first name that no policy or schedule has, and that is not `taken`.
+    pub fn free_name(&self, base: &str, taken: &BTreeSet<String>) -> String {
+        let mut name = base.to_owned();
+        let mut number = 1;
+        while self.has::<SnapshotPolicy>(&name)
+            || self.has::<SnapshotSchedule>(&name)
+            || taken.contains(&name)
+        {
+            number += 1;
+            name = format!("{base}-{number}");
+        }
+        name
     }
 
     /// The reference for the value of `--repository`, or to the only repository. Also returns the repository, if it

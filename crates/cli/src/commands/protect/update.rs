@@ -1,5 +1,7 @@
 //! Plans the changes that the flags of `protect` make to an existing policy and its schedule.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail, ensure};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::protection::Manager;
@@ -15,7 +17,7 @@ use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create, describe_schedule};
 use crate::backups::retention;
 use crate::client::clock;
-use crate::client::objects::Object;
+use crate::client::objects::{self, Object};
 use crate::client::patch::MergePatch;
 use crate::protection::schedule;
 
@@ -32,7 +34,7 @@ pub fn plan(
         .as_ref()
         .map_or(NIGHTLY, |schedule| &schedule.object.spec.schedule.cron);
     let mut policy = with_flags(state, args, current)?;
-    sources.apply(state, args, &mut policy.spec)?;
+    sources.apply(state, &mut policy.spec);
     let cache = if args.schedule.is_some() || args.repository.is_some() {
         create::cache_line(state, &mut policy.spec, cron)
     } else {
@@ -102,6 +104,46 @@ pub fn plan(
         policy,
         schedule,
         pvcs,
+    })
+}
+
+/// Plans a copy of the `first` policy and its schedule, for added PVCs that need another copy method.
+pub fn plan_copy(
+    state: &NamespaceState,
+    args: &Args,
+    first: &SnapshotPolicy,
+    sources: SourceChanges,
+) -> Result<PolicyPlan> {
+    let name = state.free_name(&first.name_any(), &BTreeSet::new());
+    let mut spec = with_flags(state, args, first)?.spec;
+    spec.sources.clear();
+    sources.apply(state, &mut spec);
+
+    let mut new_schedule = schedule::nightly(&state.namespace, &name);
+    let mut schedules = state.inventory.iter::<SnapshotSchedule>();
+    if let Some(existing) = schedules.find(|existing| schedule::schedules(existing, first)) {
+        new_schedule.spec.schedule.clone_from(&existing.spec.schedule);
+    }
+    choose::set_times(
+        &mut new_schedule.spec.schedule,
+        args.schedule.as_deref(),
+        args.timezone.as_deref(),
+    )?;
+
+    Ok(PolicyPlan {
+        summary: format!("Policy {name} backs up PVC {}.", sources.added.join(", ")),
+        remarks: String::new(),
+        takes_backup: !spec.suspend,
+        requests_root: args.privileged == Some(true),
+        pruning_warning: create::adoption_warning(state, args, &sources.added),
+        policy: PlannedObject::new(SnapshotPolicy {
+            metadata: objects::metadata(&state.namespace, &name),
+            spec,
+            status: None,
+        })?,
+        schedule: Some(PlannedObject::new(new_schedule)?),
+        pvcs: sources.added.clone(),
+        sources,
     })
 }
 

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_api::SnapshotPolicy;
+use holdfast_api::{SnapshotPolicy, provenance};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::{Resource as _, ResourceExt as _};
 
-use super::auto_protect;
+use super::{auto_protect, moves};
 use crate::client::object_name::ObjectName;
 use crate::client::text::some_of;
 use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::health::{self, Volume};
+use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::{Finding, Step};
 use crate::protection::new_policy::keep_arguments;
@@ -22,13 +23,15 @@ use crate::protection::schedule;
 /// Maximum PVCs that a message names.
 const NAMED: usize = 4;
 
-pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
+pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
+    let inventory = index.inventory;
     let schedules: Vec<_> = inventory.iter().collect();
     let unscheduled = inventory.iter().filter(|policy| {
         !schedules
             .iter()
             .any(|schedule| schedule::schedules(schedule, policy))
     });
+
     // Protecting a PVC that has lost its data is the wrong advice, until it is restored or the loss is accepted.
     let namespace = |name: &str| ObjectName::new::<Namespace>(None, name);
     let mut troubled: BTreeSet<_> = volumes.iter().map(Volume::pvc).collect();
@@ -36,12 +39,17 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -
         troubled.extend(inventory.namespace.as_deref().map(namespace));
     }
     troubled.extend(health::missing_namespaces(inventory).map(|(_, missing)| namespace(&missing.name)));
+
+    let mut findings = replacements(index);
+    findings.retain(|finding| !troubled.contains(&finding.object));
+    troubled.extend(findings.iter().map(|finding| finding.object.clone()));
+
     let mut pvcs = inventory.unprotected_pvcs();
     pvcs.retain(|pvc| {
         !troubled.contains(&ObjectName::of(*pvc))
             && !troubled.contains(&namespace(&pvc.namespace().unwrap_or_default()))
     });
-    let mut findings = Vec::new();
+
     let mut others = Vec::new();
     for pvc in pvcs {
         match separate_finding(inventory, pvc, now) {
@@ -49,11 +57,27 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -
             None => others.push(pvc),
         }
     }
+
     unscheduled
         .map(no_schedule)
         .chain(findings)
         .chain(unprotected(inventory, &others))
         .collect()
+}
+
+/// An error for each unprotected PVC that has replaced a protected one, even in a namespace that is labelled as unprotected.
+fn replacements(index: &Index<'_>) -> Vec<Finding> {
+    let former_pvcs = moves::former_pvcs(index);
+    let unprotected = index.inventory.pvcs_without_policy().into_iter();
+    let bound = unprotected.filter(|pvc| provenance::volume_name(pvc).is_some());
+
+    let findings = bound.map(ObjectName::of).filter_map(|pvc| {
+        let former = former_pvcs
+            .iter()
+            .find(|former| former.is_replaced_by(index, &pvc))?;
+        Some(former.finding(&pvc).with([accept(&pvc)]))
+    });
+    findings.collect()
 }
 
 fn no_schedule(policy: &SnapshotPolicy) -> Finding {

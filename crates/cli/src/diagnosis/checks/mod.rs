@@ -3,6 +3,7 @@
 mod auto_protect;
 mod conditions;
 mod coverage;
+mod moves;
 mod operator;
 mod pvcs;
 mod quota;
@@ -37,7 +38,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         restore_tests::findings(inventory, now),
         auto_protect::failing(inventory, now).into_iter().collect(),
         auto_protect::redundant(inventory, &volumes),
-        coverage::findings(inventory, &volumes, now),
+        coverage::findings(&index, &volumes, now),
         quota::findings(inventory),
     ];
     let mut findings: Vec<_> = checks.into_iter().flatten().collect();

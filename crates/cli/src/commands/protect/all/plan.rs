@@ -249,15 +249,9 @@ fn new_policy(
         );
     }
     check_repository(state, &args)?;
-    let mut name = group.name.clone();
-    let mut number = 1;
-    while state.has::<SnapshotPolicy>(&name)
-        || state.has::<SnapshotSchedule>(&name)
-        || !taken.insert(name.clone())
-    {
-        number += 1;
-        name = format!("{}-{number}", group.name);
-    }
+
+    let name = state.free_name(&group.name, taken);
+    taken.insert(name.clone());
     args.flags.name = Some(name);
     let (mut policies, notes) = plan::for_groups(state, &args, &[group])?;
     for policy in &mut policies {

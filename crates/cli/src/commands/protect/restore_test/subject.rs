@@ -1,12 +1,12 @@
 //! Finds the pods and containers from which a policy's restore tests are derived.
 
 use anyhow::{Result, ensure};
+use holdfast_api::application::Application;
 use kube::ResourceExt as _;
 
 use crate::commands::protect::plan::PolicyPlan;
 use crate::commands::protect::state::NamespaceState;
 use crate::protection::restore_test::subject::Subject;
-use crate::workloads::application::Application;
 use crate::workloads::pods::has_volume;
 
 /// Returns pods that together mount the policy's PVCs, such as each replica of a StatefulSet. Prefers the workloads that

@@ -1,12 +1,10 @@
 //! Describes the pods that Deployments and StatefulSets create, also while they are scaled to zero.
 
-use holdfast_api::workload::is_from_claim_template;
+use crate::workload::{is_from_claim_template, uses_pvc, volumes_of};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodTemplateSpec, Volume};
 use kube::ResourceExt as _;
-use kube::api::ObjectMeta;
-
-use crate::workloads::pods::has_volume;
+use kube::core::ObjectMeta;
 
 /// The annotation with which a pod tells kubectl its main container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -16,7 +14,9 @@ const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 pub struct Application {
     /// In lower case, as on a command line.
     pub kind: &'static str,
+    /// Namespace of the object.
     pub namespace: Option<String>,
+    /// Name of the object.
     pub name: String,
     /// The name of the main container, if the pod declares one.
     pub default_container: Option<String>,
@@ -40,12 +40,13 @@ impl Application {
     }
 
     /// The application's pod that has `pvc` as a volume. A replica of a StatefulSet has its hostname and all its PVCs.
+    #[must_use]
     pub fn pod_with(&self, pvc: &str) -> Option<PodSpec> {
         let mut templates = self.claim_templates.iter();
         let Some(claim_template) =
             templates.find(|template| is_from_claim_template(pvc, template, &self.name))
         else {
-            return has_volume(&self.pod, &[pvc]).then(|| self.pod.clone());
+            return uses_pvc(&self.pod, pvc).then(|| self.pod.clone());
         };
         let replica = pvc.strip_prefix(&format!("{claim_template}-"))?;
         let mut pod = self.pod.clone();
@@ -61,6 +62,22 @@ impl Application {
             ..Volume::default()
         }));
         Some(pod)
+    }
+
+    /// The first path at which a container has `pvc`, as a directory or a device. Init containers do not count.
+    #[must_use]
+    pub fn path_of(&self, pvc: &str) -> Option<String> {
+        let pod = self.pod_with(pvc)?;
+        let volume = &volumes_of(&pod, pvc).next()?.name;
+
+        pod.containers.iter().find_map(|container| {
+            let mut mounts = container.volume_mounts.iter().flatten();
+            let mut devices = container.volume_devices.iter().flatten();
+            match mounts.find(|mount| mount.name == *volume) {
+                Some(mount) => Some(mount.mount_path.clone()),
+                None => Some(devices.find(|device| device.name == *volume)?.device_path.clone()),
+            }
+        })
     }
 }
 
