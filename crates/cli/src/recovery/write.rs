@@ -45,7 +45,8 @@ pub async fn write(
         restore_test::note(connection, stored, lost.record.test.as_ref()).await?;
     }
     for test in lost.tests(policy, pvcs)? {
-        test.write(connection, stored.as_ref(), RequestMode::DryRun).await?;
+        test.write(connection, stored.as_ref(), RequestMode::DryRun)
+            .await?;
         test.write(connection, stored.as_ref(), RequestMode::Persist)
             .await?;
     }
