@@ -111,6 +111,7 @@ async fn move_stays_an_error_when_the_old_pvc_is_retired() {
 async fn move_of_a_workload_that_was_deployed_after_the_first_backup_is_an_error() {
     let env = TestEnv::unprotected(&[], &[]).await;
     create_pvc(&env, "data", json!({}));
+    env.set_files("data", &[("v1", 1 << 30)]);
     env.ok("protect data").await;
     env.advance("10m").await;
     env.add_application("shop", "wiki", &["data"]).await;

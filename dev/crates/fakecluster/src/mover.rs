@@ -7,7 +7,7 @@ use axum::http::Request;
 use futures::FutureExt as _;
 use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_core::history::Provenance;
-use holdfast_core::restore::{Candidate, Choice, Wanted, search};
+use holdfast_core::restore::{Candidate, Choice, SearchScope, Wanted, other_names, search};
 use holdfast_protocol::chunks::{self, ListedMetadata};
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
@@ -349,11 +349,21 @@ impl Mover<'_> {
             as_of: query.as_of,
             cluster: self.spec.cluster.clone(),
         };
-        let result = match search(&candidates.collect::<Vec<_>>(), &wanted) {
+        let scope = query.others.as_ref().map(|others| SearchScope {
+            namespace: others.namespace.clone(),
+            cluster: others.cluster.clone(),
+            pvc: others.pvc.clone(),
+        });
+
+        let candidates: Vec<_> = candidates.collect();
+        let result = match search(&candidates, &wanted) {
             Choice::Found { snapshot, earlier } => found(&snapshot.id, earlier),
             Choice::Nothing { of_identity: 0, .. } if !query.binned.is_empty() => json!("onlyBinned"),
             Choice::Nothing { of_identity, oldest } => {
-                json!({ "resolved": { "of_identity": of_identity, "oldest": oldest } })
+                let others = scope
+                    .map(|scope| other_names(&candidates, &wanted, &scope))
+                    .unwrap_or_default();
+                json!({ "resolved": { "of_identity": of_identity, "oldest": oldest, "others": others } })
             }
             Choice::Ambiguous(paths) => json!({ "resolved": { "of_identity": paths.len(), "paths": paths } }),
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::protection::Manager;
 use holdfast_api::shared::CascadePolicy;
-use holdfast_api::{ClusterRepository, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_api::{ClusterRepository, SnapshotPolicy, SnapshotSchedule, names, provenance};
 use holdfast_cache::views::allows;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
@@ -82,23 +82,14 @@ pub fn overdue(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestam
 pub fn redundant(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> {
     let mut successors = BTreeMap::<ObjectName, Vec<&Volume<'_>>>::new();
     for of_pvc in volumes.chunk_by(|a, b| a.pvc() == b.pvc()) {
-        // A PVC that has lost data may still need the automatic policy for a restore.
-        if of_pvc.iter().any(|volume| {
-            volume
-                .health
-                .problems
-                .iter()
-                .any(|problem| problem.accept_with.is_some())
-        }) {
-            continue;
-        }
-
         for automatic in of_pvc
             .iter()
             .filter_map(|volume| volume.policy)
             .filter(|policy| is_automatic(policy))
         {
-            if let Some(successor) = of_pvc.iter().find(|volume| can_take_over(inventory, volume)) {
+            if let Some(successor) = of_pvc.iter().find(|volume| can_take_over(inventory, volume))
+                && !may_need_restore(inventory, of_pvc)
+            {
                 successors
                     .entry(ObjectName::of(automatic))
                     .or_default()
@@ -117,6 +108,20 @@ pub fn redundant(inventory: &Inventory, volumes: &[Volume<'_>]) -> Vec<Finding> 
 /// Whether the CronJob created the policy, and no deployment tool has taken it over.
 fn is_automatic(policy: &SnapshotPolicy) -> bool {
     policy.labels().contains_key(names::AUTO_PROTECTED_LABEL) && Manager::of(&policy.metadata).is_none()
+}
+
+/// Whether the PVC of these volumes has lost data or awaits a populator. A Restore may then name the automatic policy.
+fn may_need_restore(inventory: &Inventory, of_pvc: &[Volume<'_>]) -> bool {
+    of_pvc.iter().any(|volume| {
+        let name = volume.pvc();
+        let pvc = inventory.pvcs.iter().find(|pvc| ObjectName::of(*pvc) == name);
+        let has_loss = volume
+            .health
+            .problems
+            .iter()
+            .any(|problem| problem.accept_with.is_some());
+        has_loss || pvc.and_then(provenance::volume_name).is_none()
+    })
 }
 
 /// Whether a user's own policy backs up the volume on a schedule, without problems.

@@ -154,7 +154,7 @@ impl Context<'_> {
             // Two policies cannot share an identity.
             Some(other) => self.edit(
                 Target::This,
-                &format!("set spec.source.fromPolicy.name to {other}"),
+                &format!("set spec.source.fromPolicy.name to {other} for this restore"),
             ),
             None => edit(&self.policy, "set spec.identity to the identity in the message"),
         };
