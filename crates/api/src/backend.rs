@@ -460,6 +460,12 @@ impl<'a> Storage<'a> {
         self.remote()?.endpoint
     }
 
+    /// Whether the repository is a directory on a PVC or an NFS export, where file permissions apply.
+    #[must_use]
+    pub fn is_on_volume(self) -> bool {
+        matches!(self.location(), Some(Location::Pvc(_) | Location::Nfs(_)))
+    }
+
     /// Whether both use the same PVC, or one's NFS export or key prefix contains the other's. PVC names are assumed
     /// to be in the same namespace.
     #[must_use]

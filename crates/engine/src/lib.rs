@@ -10,6 +10,7 @@
 //! Calls block and may use every CPU ([`init_thread_pool`]), so keep them off async executors.
 
 pub mod activity;
+mod attributes;
 mod backend;
 pub mod block;
 mod data_check;

@@ -3,9 +3,9 @@
 use crate::failure::{Failed, failure, rejected};
 use holdfast_engine::SYSTEM_DIRECTORIES;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::Rejection;
+use holdfast_protocol::restore::{Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::BackupItem;
-use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::fs::{Access, AtFlags, CWD, NFS_SUPER_MAGIC, accessat, statfs};
 use rustix::thread::{CapabilitySet, capabilities};
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -15,6 +15,16 @@ use std::path::{Path, PathBuf};
 
 /// The permissions to list a directory and to look at its entries.
 pub(crate) const LIST: Access = Access::READ_OK.union(Access::EXEC_OK);
+pub(crate) const READ_WRITE: Access = Access::READ_OK.union(Access::WRITE_OK);
+
+/// The command that lets every Job read a repository, whichever groups its file server accepts.
+pub(crate) const MAKE_READABLE: &str = "chmod -R a+rX .";
+
+/// Whether an NFS server decides about access to `path`, which the Job's user may be unable to reach.
+pub(crate) fn is_on_nfs(path: &Path) -> bool {
+    let filesystem = path.ancestors().find_map(|path| statfs(path).ok());
+    filesystem.is_some_and(|found| found.f_type == NFS_SUPER_MAGIC)
+}
 
 /// Other errors are left to the engine, which reports them with more context. The kernel checks permissions before
 /// it notices a read-only mount, so a dry run gets the same answer as the restore.
@@ -47,8 +57,8 @@ pub(crate) fn is_system_directory(name: &OsStr) -> bool {
     SYSTEM_DIRECTORIES.iter().any(|system| name == *system)
 }
 
-/// The files under `root` that the Job's user cannot read, and the directories for which it lacks `of_directory`.
-pub(crate) fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+/// `root` and the files and directories under it that the Job's user can reach, except the system directories.
+pub(crate) fn entries(root: &Path) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
     // Only the root may be a symlink.
     let mut pending = vec![(root.to_owned(), root.metadata())];
     std::iter::from_fn(move || {
@@ -57,44 +67,74 @@ pub(crate) fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = 
                 Ok(found) if found.is_dir() || found.is_file() => found,
                 Ok(_) | Err(_) => continue,
             };
-            if is_denied(
-                &path,
-                if found.is_dir() {
-                    of_directory
-                } else {
-                    Access::READ_OK
-                },
-            ) {
-                return Some((path, found));
-            }
+
             if found.is_dir() {
                 let entries = fs::read_dir(&path).into_iter().flatten().flatten();
                 let entries = entries.filter(|entry| !is_system_directory(&entry.file_name()));
                 pending.extend(entries.map(|entry| (entry.path(), entry.metadata())));
             }
+            return Some((path, found));
         }
         None
     })
 }
 
+/// The files under `root` that the Job's user cannot read, and the directories for which it lacks `of_directory`.
+pub(crate) fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+    entries(root).filter(move |(path, found)| {
+        let needed = if found.is_dir() {
+            of_directory
+        } else {
+            Access::READ_OK
+        };
+        is_denied(path, needed)
+    })
+}
+
 /// The first result of [`denied`], or `root` if the Job's user cannot reach it.
-fn first_denied(root: &Path, of_directory: Access) -> Option<PathBuf> {
+pub(crate) fn first_denied(root: &Path, of_directory: Access) -> Option<PathBuf> {
     if is_denied(root, of_directory) {
         return Some(root.to_owned());
     }
     denied(root, of_directory).next().map(|(path, _)| path)
 }
 
-/// Fails if any file under `root` is unreadable. Finding that out while restoring would leave a partly written target.
-pub(crate) fn check_repository(root: &Path) -> Result<(), Failed> {
+/// Checks that the repository at `root` is readable. Finding out while restoring would leave a partly written target.
+///
+/// # Errors
+/// With [`RestoreResult::NeedsGroup`] if another primary group would help. Otherwise with a rejection, if
+/// [`RestoreItem::check_repository`] is set.
+pub(crate) fn check_repository(root: &Path, item: &RestoreItem) -> Result<(), Failed> {
+    let may_lack_group = item.repository_group.is_some() && is_on_nfs(root);
+    if !item.check_repository && !may_lack_group {
+        return Ok(());
+    }
     let Some(path) = first_denied(root, LIST) else {
         return Ok(());
     };
-    let message = format!(
-        "user {} cannot read the repository's {}. Nothing was written. Run `chmod -R g+rX` on the repository, or \
-         restore as its owner with --user (spec.mover.securityContext.runAsUser)",
+
+    let problem = format!(
+        "user {} cannot read the repository's {}. Nothing was written",
         rustix::process::geteuid().as_raw(),
         path.display()
+    );
+    if let Some(gid) = item.repository_group
+        && let Some(found) = path.ancestors().find_map(|path| path.metadata().ok())
+        && found.gid() == gid
+        && found.mode() & 0o040 != 0
+    {
+        return Err(Failed {
+            failure: failure(FailureClass::OperationFailed, problem),
+            result: Box::new(OperationResult::Restore(RestoreResult::NeedsGroup { gid })),
+        });
+    }
+
+    if !item.check_repository {
+        return Ok(());
+    }
+    let message = format!(
+        "{problem}. Run `{MAKE_READABLE}` in the repository's directory, whose files are encrypted, or restore as its \
+         owner with --user (spec.mover.securityContext.runAsUser)"
     );
     Err(rejected(Rejection::SourceUnusable, message))
 }
@@ -164,7 +204,7 @@ pub(crate) fn list_target(to: &Path) -> Result<Vec<OsString>, Failed> {
     })
 }
 
-/// The rejection for `path`, which is relative to the target `to`. The operator adds the remedy.
+/// The rejection for `path`, which is relative to the target `to`. The remedy is added later.
 pub(crate) fn unwritable(to: &Path, path: &Path) -> Failed {
     let found = match to.join(path).symlink_metadata() {
         Ok(found) => found,

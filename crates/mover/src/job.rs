@@ -53,8 +53,9 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     };
     let is_final = matches!(
         outcome.result,
-        OperationResult::Restore(RestoreResult::Restored { .. } | RestoreResult::Incomplete)
-            | OperationResult::Verified(_)
+        OperationResult::Restore(
+            RestoreResult::Restored { .. } | RestoreResult::Incomplete | RestoreResult::NeedsGroup { .. }
+        ) | OperationResult::Verified(_)
             | OperationResult::NeedsUser { .. }
     );
     let class = outcome.error.as_ref().map(|error| error.class);

@@ -10,6 +10,7 @@ mod block;
 mod bootstrap;
 mod browse;
 mod checked_backup;
+mod credentials;
 mod delete;
 mod failure;
 mod job;
@@ -19,6 +20,7 @@ mod log;
 mod maintain;
 mod marker;
 mod method;
+mod ownership;
 mod pin;
 mod plan;
 mod post;
@@ -128,8 +130,9 @@ fn work() -> ExitCode {
     // Backups and deletions may run as different users that share only a group.
     rustix::process::umask(rustix::fs::Mode::WOTH);
     let settings = Settings::from_environment();
-    let switched = privileged::switch_user(&settings);
+    // Choosing the user reads the volumes, which can stall.
     watchdog::start(&settings);
+    let switched = privileged::switch_user(&settings);
     holdfast_engine::init_thread_pool();
     let outcome = catch_unwind(|| match switched {
         Ok(()) => run::perform(&settings),

@@ -209,6 +209,11 @@ impl Marker {
         self.root.join(self.relative_path())
     }
 
+    /// The directory that holds the file.
+    pub(crate) fn parent(&self) -> PathBuf {
+        self.root.join(&self.directory)
+    }
+
     pub(crate) fn name(&self) -> &OsStr {
         &self.name
     }
@@ -349,7 +354,7 @@ impl Marker {
                 ));
             }
             // Some network file systems cannot sync a directory, and need not.
-            let _ = File::open(self.root.join(&self.directory)).and_then(|directory| directory.sync_all());
+            let _ = File::open(self.parent()).and_then(|directory| directory.sync_all());
             Ok(())
         });
         created.map_err(|cause| {
@@ -361,7 +366,7 @@ impl Marker {
 
     /// Removes the file if it exists. A failure is logged, and the next backup names the file.
     pub(crate) fn remove(&self) {
-        let directory = self.root.join(&self.directory);
+        let directory = self.parent();
         let restored_time = directory.metadata().and_then(|found| found.modified());
         if let Err(cause) = self.change(|path| fs::remove_file(path))
             && cause.kind() != io::ErrorKind::NotFound
@@ -377,7 +382,7 @@ impl Marker {
 
     /// Runs `action` on the marker's path, with a read-only directory made writable meanwhile.
     fn change(&self, action: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-        let directory = self.root.join(&self.directory);
+        let directory = self.parent();
         let mode = directory.metadata().map(|found| found.permissions().mode());
         let read_only = mode.ok().filter(|mode| mode & 0o200 == 0);
         let set_mode = |mode| _ = fs::set_permissions(&directory, fs::Permissions::from_mode(mode));

@@ -1,55 +1,151 @@
-//! Switches a process that started as root to the UID that owns the repository's files.
+//! Decides whether a Job that started as root switches to the user of a repository on a volume
+//! (`docs/design/backups.md#file-servers`).
 //!
-//! The process and its children keep the container's capabilities except `SETUID`, so they can still access
-//! every file on the volume. This must run before other threads start, because Linux tracks credentials per
-//! thread.
+//! The switch suits every repository, and costs nothing on a local volume, because the process keeps its capabilities. An
+//! NFS server sees only the user, so the Job stays root if its volume needs that and the repository allows it.
 
+use crate::access::{self, LIST, READ_WRITE};
+use crate::credentials::{self, Switch, as_user};
 use crate::failure::failure;
 use crate::job::read_spec;
+use crate::location;
 use crate::log::log;
+use crate::ownership::{self, Probe};
 use crate::settings::Settings;
+use holdfast_protocol::REPOSITORY_DIR;
 use holdfast_protocol::outcome::{Failure, FailureClass};
-use rustix::io;
-use rustix::process::Uid;
-use rustix::thread::{
-    CapabilitySet, CapabilitySets, capabilities, configure_capability_in_ambient_set, set_capabilities,
-    set_keep_capabilities, set_thread_res_uid,
-};
+use holdfast_protocol::restore::RestoreItem;
+use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation};
+use rustix::fs::Access;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
-/// Switches to the job spec's `repository.user`, if set.
+/// Who a Job runs as, and why.
+enum Choice {
+    Root,
+    /// Root has no advantage on the volume.
+    RepositoryUser,
+    /// The volume needs root, but root cannot use the repository until the user runs `command` there.
+    RootDenied {
+        command: String,
+    },
+}
+
+/// Switches to the job spec's `repository.user`, if it is set and the Job need not stay root. Call this before the
+/// engines start threads.
 pub(crate) fn switch_user(settings: &Settings) -> Result<(), Failure> {
     // An invalid job spec is reported later, when the operation reads it.
-    let configured = read_spec(&settings.work).ok().and_then(|d| d.repository.user);
-    let Some(user) = configured else {
+    let Ok(spec) = read_spec(&settings.work) else {
         return Ok(());
     };
-    become_user(user).map_err(|cause| {
+    let Some(user) = spec.repository.user else {
+        return Ok(());
+    };
+
+    let obstacle = match choose(&spec, user, settings) {
+        Choice::Root => return Ok(()),
+        Choice::RepositoryUser => None,
+        Choice::RootDenied { command } => Some(format!(
+            "This NFS volume needs root, but the repository's permissions made the Job switch to user {user}. To let it \
+             stay root, run `{command}` in the repository's directory"
+        )),
+    };
+
+    credentials::switch(Switch { user, obstacle }).map_err(|cause| {
         let message = format!(
             "cannot switch to user {user}, the owner of the repository's files: {cause}. The Job's \
              container must start as root with the SETUID capability"
         );
         failure(FailureClass::OperationFailed, message)
-    })
-}
-
-fn become_user(user: u32) -> io::Result<()> {
-    let retained = capabilities(None)?.permitted - CapabilitySet::SETUID;
-    // Otherwise changing the UID drops all capabilities.
-    set_keep_capabilities(true)?;
-    let id = Uid::from_raw(user);
-    set_thread_res_uid(id, id, id)?;
-    set_capabilities(
-        None,
-        CapabilitySets {
-            effective: retained,
-            permitted: retained,
-            inheritable: retained,
-        },
-    )?;
-    // Child processes inherit only ambient capabilities.
-    for capability in retained.iter() {
-        configure_capability_in_ambient_set(capability, true)?;
-    }
+    })?;
     log(&format!("switched from root to user {user}"));
     Ok(())
+}
+
+fn choose(spec: &MoverJobSpec, user: u32, settings: &Settings) -> Choice {
+    let location = location::resolve(
+        &spec.repository.backend,
+        spec.repository.engine,
+        Path::new(REPOSITORY_DIR),
+        &settings.backend,
+    );
+    let Some(repository) = location.as_ref().ok().and_then(|at| at.directory()) else {
+        return Choice::RepositoryUser;
+    };
+
+    if let Operation::Restore { item } = &spec.operation {
+        choose_for_restore(item, repository, user)
+    } else if let Operation::Backup { items } = &spec.operation {
+        choose_for_backup(items, repository, user)
+    } else {
+        Choice::RepositoryUser
+    }
+}
+
+fn choose_for_backup(items: &[BackupItem], repository: &Path, user: u32) -> Choice {
+    let Some(item) = items.iter().find(|item| source_needs_root(item, user)) else {
+        return Choice::RepositoryUser;
+    };
+
+    // The other Jobs must be able to change what root adds, through the group that the storage gives it.
+    let is_shared = Probe::create(repository, &item.uid, 0o660).is_ok_and(|probe| probe.is_usable_by(user));
+    if is_shared && access::first_denied(repository, LIST | Access::WRITE_OK).is_none() {
+        return Choice::Root;
+    }
+
+    let group = rustix::process::getegid().as_raw();
+    Choice::RootDenied {
+        command: format!("chgrp -R {group} . && chmod -R g+rwX ."),
+    }
+}
+
+fn choose_for_restore(item: &RestoreItem, repository: &Path, user: u32) -> Choice {
+    // A restore only reads the repository, which root can do on any other storage.
+    if !access::is_on_nfs(repository) {
+        return Choice::Root;
+    }
+    if !target_needs_root(item, user) {
+        return Choice::RepositoryUser;
+    }
+
+    match access::first_denied(repository, LIST) {
+        None => Choice::Root,
+        Some(_) => Choice::RootDenied {
+            command: access::MAKE_READABLE.to_owned(),
+        },
+    }
+}
+
+fn source_needs_root(item: &BackupItem, user: u32) -> bool {
+    let source = Path::new(&item.read_from);
+    access::is_on_nfs(source) && root_has_more_access(source, user, Access::READ_OK)
+}
+
+fn target_needs_root(item: &RestoreItem, user: u32) -> bool {
+    let target = Path::new(&item.to);
+    if item.skip_target || !access::is_on_nfs(target) {
+        return false;
+    }
+
+    if !item.dry_run
+        && let Ok(locked_out) = ownership::find_locked_out(target, item)
+    {
+        return locked_out.is_none();
+    }
+    root_has_more_access(target, user, READ_WRITE)
+}
+
+/// Whether root has the `needed` access to the first entry of `volume` for which `user` lacks it.
+fn root_has_more_access(volume: &Path, user: u32, needed: Access) -> bool {
+    let denied = as_user(user, || {
+        // Each check is a request to the server. The bits of an access are those of the mode for other users.
+        let mut restricted = access::entries(volume).filter(|(_, found)| {
+            found.is_dir() || !Access::from_bits_truncate(found.mode() as _).contains(needed)
+        });
+        restricted.find(|(path, _)| access::is_denied(path, needed))
+    });
+
+    denied
+        .flatten()
+        .is_some_and(|(path, _)| !access::is_denied(&path, needed))
 }

@@ -8,10 +8,12 @@
 
 use crate::access;
 use crate::block;
+use crate::credentials;
 use crate::failure::{Failed, failure, failure_of, incomplete, reject_if_permanent, rejected};
 use crate::log::log;
 use crate::marker::Marker;
 use crate::method::Method;
+use crate::ownership;
 use crate::post::ResultsClient;
 use crate::preflight;
 use crate::progress::with_progress;
@@ -36,9 +38,6 @@ use std::path::Path;
 const MAX_LOG_LINES: usize = 10_000;
 /// The exit code of a container that ran out of memory.
 const KILLED: i32 = 137;
-/// Directories where file servers expose volume snapshots. On some servers, deleting an entry destroys the
-/// snapshot.
-const SERVER_SNAPSHOTS: [&str; 2] = [".snapshot", ".zfs"];
 /// Name prefix of a Kopia repository's format file.
 const KOPIA_FORMAT: &str = "kopia.repository";
 /// Entries that every Restic repository has.
@@ -112,6 +111,9 @@ fn plan_files<'a>(
     let to = Path::new(&item.to);
     let renames = engine == EngineKind::Kopia;
     let target = prepare(to, item, renames)?;
+    if item.dry_run {
+        ownership::predict(item)?;
+    }
     if item.dry_run && item.check_safety_backup {
         crate::backup::check_safety_backup(repository, &item.source, to)?;
     }
@@ -178,6 +180,13 @@ impl FilePlan<'_> {
             marker
                 .create()
                 .map_err(|error| before_writing(error.into(), item))?;
+
+            if let Err(refusal) = ownership::check(&marker.parent(), item) {
+                if target.earlier.is_none() {
+                    marker.remove();
+                }
+                return Err(before_writing(refusal, item));
+            }
         }
         // From here on, a stall is retried only if any other failure would be.
         let stalled = item.clone();
@@ -243,6 +252,15 @@ fn choose_method(
 /// Classifies a failure before this attempt's first write. It is a rejection unless the repository is unavailable, or an
 /// earlier attempt has written.
 fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
+    // For any other user, the operator adds how to allow root.
+    let why = Rejection::TargetDenied;
+    if *failed.result == OperationResult::Restore(RestoreResult::Rejected { why })
+        && credentials::started_as_root()
+    {
+        let remedy = ownership::remedy_for_root(item);
+        failed.failure = failed.failure.map(|problem| format!("{problem}. {remedy}"));
+    }
+
     if reject_if_permanent(&mut failed) && Marker::of(item).exists() {
         return incomplete(
             failed
@@ -522,19 +540,6 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
          or empty the volume if the repository is no longer needed";
         return Err(rejected(Rejection::TargetIsRepository, message.to_owned()));
     }
-    let servers = SERVER_SNAPSHOTS
-        .iter()
-        .find(|system_dir| names.iter().any(|name| name == *system_dir));
-    if item.options.delete_extra
-        && let Some(name) = servers
-    {
-        let message = format!(
-            "spec.options.enableFileDeletion would delete the file server's snapshots in the target's \
-             {name:?} directory. Nothing was written. Hide that directory on the server, or use \
-             overwriteFiles instead"
-        );
-        return Err(rejected(Rejection::TargetNotEmpty, message));
-    }
     let mut unfinished = others.iter().chain(
         earlier
             .iter()
@@ -595,6 +600,8 @@ mod tests {
     fn item(id: &str, start: Option<i64>) -> RestoreItem {
         RestoreItem {
             check_repository: false,
+            repository_group: None,
+            users: Vec::new(),
             dry_run: false,
             check_safety_backup: false,
             skip_target: false,

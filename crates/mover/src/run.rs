@@ -67,10 +67,8 @@ fn try_perform(
         let fingerprint = engine.fingerprint(&at);
         return Ok(OperationResult::Probed { fingerprint });
     }
-    if let (Operation::Restore { item }, Location::Directory(directory)) = (&spec.operation, &at)
-        && item.check_repository
-    {
-        access::check_repository(directory)?;
+    if let (Operation::Restore { item }, Location::Directory(directory)) = (&spec.operation, &at) {
+        access::check_repository(directory, item)?;
     }
     let mut run = || -> Result<OperationResult, Failed> {
         let (mut repository, created) = match engine.open(&at, &password) {

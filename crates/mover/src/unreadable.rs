@@ -1,6 +1,7 @@
 //! Explains a backup that file permissions made fail: who owns the files, and which setting lets the Job read them.
 
 use crate::access;
+use crate::credentials;
 use crate::failure::{failure, failure_of};
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{EngineError, ErrorClass};
@@ -38,12 +39,19 @@ pub(crate) fn explain(error: &EngineError, items: &[BackupItem], engine: EngineK
         return reported;
     }
     let user = rustix::process::geteuid().as_raw();
+    if credentials::started_as_root() {
+        return failure(reported.class, message(&denied, user, &remedy_for_root(&denied)));
+    }
+
     let owns_files = Survey::of(root, &item.options, engine)
         .owners
         .most_common()
         .iter()
         .any(|owner| owner.uid.is_some_and(|uid| uid.unsigned_abs() == user));
-    failure(reported.class, message(&denied, user, owns_files))
+    failure(
+        reported.class,
+        message(&denied, user, &remedy(&denied, owns_files)),
+    )
 }
 
 /// The unreadable entries that the engine's `report` mentions. Other unreadable entries may be excluded from the backup.
@@ -63,26 +71,56 @@ fn find_denied(root: &Path, report: &str) -> Vec<Denied> {
     found
 }
 
-/// `denied` must not be empty. If the user `owns_files` too, only root can read them all.
-fn message(denied: &[Denied], user: u32, owns_files: bool) -> String {
+fn message(denied: &[Denied], user: u32, remedy: &str) -> String {
     let files: Vec<_> = denied
         .iter()
         .take(NAMED)
         .map(|Denied { path, uid, gid, mode }| format!("/{path} (owner {uid}:{gid}, mode {mode:04o})"))
         .collect();
-    let owner = denied[0].uid;
-    let owner_can_read = denied
+    format!(
+        "The backup ran as user {user}, who may not read {} in the volume. No backup was saved. {remedy}.",
+        files.join(", ")
+    )
+}
+
+/// The non-root user who owns all of these files and may read them.
+fn common_owner(denied: &[Denied]) -> Option<u32> {
+    let owner = denied.first()?.uid;
+    let can_read = denied
         .iter()
         .all(|file| file.uid == owner && file.mode & 0o400 != 0);
-    let fix = if owner_can_read && owner != 0 && !owns_files {
-        format!("To back up as the owner, set spec.mover.securityContext.runAsUser: {owner}")
-    } else {
-        "To back up as root, set spec.mover.privilegedMode: true".to_owned()
+    (can_read && owner != 0).then_some(owner)
+}
+
+/// If the Job's user `owns_files` too, only root can read them all.
+fn remedy(denied: &[Denied], owns_files: bool) -> String {
+    match common_owner(denied) {
+        Some(owner) if !owns_files => {
+            format!(
+                "To back up as the owner, set spec.mover.securityContext.runAsUser: {owner} in the SnapshotPolicy"
+            )
+        }
+        Some(_) | None => {
+            "To back up as root, set spec.mover.privilegedMode: true in the SnapshotPolicy".to_owned()
+        }
+    }
+}
+
+fn remedy_for_root(denied: &[Denied]) -> String {
+    if let Some(obstacle) = credentials::obstacle_to_root() {
+        return obstacle.to_owned();
+    }
+
+    let alternative = match common_owner(denied) {
+        Some(owner) => format!(
+            "To back up as the owner, set spec.mover.privilegedMode: false and \
+             spec.mover.securityContext.runAsUser: {owner}"
+        ),
+        None => "To leave the files out, add them to spec.files.ignoreRules".to_owned(),
     };
     format!(
-        "The backup ran as user {user}, who may not read {} in the volume. No backup was saved. {fix} in the \
-         SnapshotPolicy.",
-        files.join(", ")
+        "The storage restricts root, as NFS does with root_squash. {alternative} in the SnapshotPolicy. To read the \
+         files of every user, export the volume with no_root_squash"
     )
 }
 
@@ -98,19 +136,20 @@ mod tests {
             gid: 70,
             mode,
         };
+        let private = [file(999, 0o700)];
         assert_eq!(
-            message(&[file(999, 0o700)], 65532, false),
+            message(&private, 65532, &remedy(&private, false)),
             "The backup ran as user 65532, who may not read /pgdata (owner 999:70, mode 0700) in the volume. No \
              backup was saved. To back up as the owner, set spec.mover.securityContext.runAsUser: 999 in the \
              SnapshotPolicy."
         );
-        assert!(message(&[file(999, 0o700)], 1000, true).contains("privilegedMode"));
+        assert!(remedy(&private, true).contains("privilegedMode"));
         for files in [
             vec![file(0, 0o600)],
             vec![file(999, 0o200)],
             vec![file(999, 0o600), file(1000, 0o600)],
         ] {
-            let text = message(&files, 65532, false);
+            let text = remedy(&files, false);
             assert!(
                 text.contains("privilegedMode") && !text.contains("runAsUser"),
                 "{text}"

@@ -47,7 +47,11 @@ pub(crate) fn start(settings: &Settings) {
     let settings = settings.clone();
     thread::spawn(move || {
         let mut monitor = Monitor::new(deadline);
-        wait_for_stall(deadline, &settings.heartbeat, || monitor.has_progressed());
+        wait_for_stall(deadline, &settings.heartbeat, || {
+            // Only kopia's own user may measure and kill it.
+            crate::credentials::follow_switch()?;
+            monitor.has_progressed()
+        });
         let message = format!(
             "the Job made no progress for {:#}: it transferred no data and scanned no files. Check that the \
              repository's storage, the network path to it and the Job's volumes respond",

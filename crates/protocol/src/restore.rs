@@ -85,6 +85,14 @@ pub struct RestoreItem {
     /// Require every file of a repository on a volume to be readable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_repository: bool,
+    /// The GID of a repository on a volume, if it is only a supplemental group of the Job. See
+    /// [`RestoreResult::NeedsGroup`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository_group: Option<u32>,
+    /// In a Job that runs as root: the UIDs that must keep access to their files, the most important first. If the
+    /// storage cannot provide that, the result is [`Rejection::TargetDenied`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub users: Vec<u32>,
     /// Stop before the first write. The result is [`RestoreResult::Checked`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -202,6 +210,11 @@ pub enum RestoreResult {
     Incomplete,
     /// A dry run passed all checks.
     Checked,
+    /// Nothing was written, because the repository's file server ignores the Job's supplemental groups.
+    NeedsGroup {
+        /// [`RestoreItem::repository_group`], which the next Job needs as its primary group.
+        gid: u32,
+    },
     /// Nothing was written.
     Rejected {
         /// The reason for the rejection.

@@ -121,9 +121,10 @@ impl Location {
                 arguments: vec![
                     "filesystem".into(),
                     path_flag("--path=", root),
-                    // kopia's default modes exclude the group, which would lock out movers that run as other users.
-                    "--file-mode=0660".into(),
-                    "--dir-mode=0770".into(),
+                    // Movers run as several users, and a file server may ignore the supplemental group of one that reads.
+                    // The files are encrypted, and Restic's have the same modes.
+                    "--file-mode=0664".into(),
+                    "--dir-mode=0775".into(),
                 ],
                 ..KopiaStorage::default()
             }),

@@ -217,8 +217,7 @@ impl Scan<'_> {
     }
 
     fn attributes(&self, path: &Path, found: &mut Findings) {
-        // The container runtime assigns SELinux labels when it mounts the volume.
-        if xattr::list(path).is_ok_and(|mut names| names.any(|name| name != "security.selinux")) {
+        if crate::attributes::has_own(path).unwrap_or(false) {
             found.note("extended attributes and ACLs", self.root, path);
         }
     }

@@ -179,7 +179,7 @@ fn equals_restored_file(path: &Path, entry: &Entry, options: &RestoreOptions) ->
             && can_set_owner(found.uid(), found.gid())
     });
     is_plain
-        && !may_have_attribute(path, |name| name != "security.selinux")
+        && !crate::attributes::has_own(path).unwrap_or(true)
         && !may_have_attribute(path.parent().unwrap_or(path), |name| {
             name == "system.posix_acl_default"
         })

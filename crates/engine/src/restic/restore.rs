@@ -834,6 +834,9 @@ fn compare_attributes(
     }
     for attribute in &meta.extended_attributes {
         let value = attribute.value.clone().unwrap_or_default();
+        if crate::attributes::is_added_by_nfs(attribute.name.as_ref(), &value) {
+            continue;
+        }
         let existing = xattr::get(path, &attribute.name).ok().flatten();
         if existing.as_ref() != Some(&value) {
             report(Attribute::Xattr(attribute.name.clone()));

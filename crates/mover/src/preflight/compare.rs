@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 /// The default of `kopia snapshot restore --parallel`.
 const KOPIA_WRITERS: u32 = 8;
+/// Directories where file servers expose volume snapshots. On some servers, deleting an entry destroys the snapshot.
+const SERVER_SNAPSHOTS: [&str; 2] = [".snapshot", ".zfs"];
 
 /// Every filesystem accepts a name of this many bytes.
 const SHORT_NAME_BYTES: usize = 128;
@@ -76,6 +78,9 @@ impl<'a> Comparison<'a> {
 
     /// Compares an entry of the snapshot, after its parent. Returns whether its contents have to be visited.
     pub(super) fn visit(&mut self, path: &Path, info: FileInfo) -> bool {
+        if self.problem.is_none() && self.scope.overlaps(path) {
+            self.problem = self.check_server_snapshots(path).err();
+        }
         if self.problem.is_some() || !self.is_affected(path) {
             return false;
         }
@@ -97,6 +102,7 @@ impl<'a> Comparison<'a> {
             let Ok(found) = self.to.join(&path).symlink_metadata() else {
                 continue;
             };
+            self.check_server_snapshots(&path)?;
             self.check_change(&path, Some(&found))?;
             self.room.delete(&found);
             if found.is_dir() {
@@ -105,6 +111,30 @@ impl<'a> Comparison<'a> {
             }
         }
         Ok((self.room, self.can_delete_files))
+    }
+
+    /// Fails if `path`, which the restore writes or deletes, holds a file server's snapshots. The engines leave such a
+    /// directory alone only in the volume's root, and only if the backup lacks it.
+    fn check_server_snapshots(&self, path: &Path) -> Result<(), Failed> {
+        // A server that shows the directory anywhere also shows it in the root.
+        let holds_snapshots = SERVER_SNAPSHOTS
+            .iter()
+            .any(|name| path.ends_with(name) && self.root_lists(name));
+        if !self.options.delete_extra || !holds_snapshots {
+            return Ok(());
+        }
+
+        let message = format!(
+            "spec.options.enableFileDeletion would change the file server's snapshots in the target's /{}. Nothing was \
+             written. Hide that directory on the server, or name the other paths with --path (spec.selection)",
+            path.display()
+        );
+        Err(rejected(Rejection::TargetNotEmpty, message))
+    }
+
+    /// A hidden snapshot directory is not listed, but can still be opened.
+    fn root_lists(&self, name: &str) -> bool {
+        access::list_target(self.to).is_ok_and(|names| names.iter().any(|listed| listed == name))
     }
 
     fn is_affected(&self, path: &Path) -> bool {

@@ -8,6 +8,7 @@ mod bucket;
 mod central;
 mod data_check;
 mod failed_backups;
+mod file_servers;
 mod known_damage;
 mod kopia;
 mod kopia_commands;

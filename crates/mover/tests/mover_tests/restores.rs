@@ -47,6 +47,8 @@ impl Fixture {
 pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
     RestoreItem {
         check_repository: false,
+        repository_group: None,
+        users: Vec::new(),
         dry_run: false,
         check_safety_backup: false,
         skip_target: false,
@@ -253,7 +255,7 @@ pub fn assert_reports_unrestored_owner(fixture: &Fixture) {
     let taken = fixture.back_up(0..1).remove(0);
     fs::create_dir(fixture.path("target")).unwrap();
     let spec = fixture.spec(restore_operation(fixture, &taken, Existing::Reject));
-    let run = fixture.finish(fixture.command_without_chown(&spec));
+    let run = fixture.finish(fixture.command_with_capabilities("-chown", &spec));
     let expected = RestoreResult::Restored {
         snapshot_id: taken.snapshot_id,
         files: 2,
@@ -283,7 +285,7 @@ fn strict_restore_fails_on_metadata_with_skip_existing() {
     let mut item = restore_item(&fixture, &taken, Existing::Keep);
     item.options.strict_metadata = true;
     let spec = fixture.spec(Operation::Restore { item });
-    let run = fixture.finish(fixture.command_without_chown(&spec));
+    let run = fixture.finish(fixture.command_with_capabilities("-chown", &spec));
     let failure = run.outcome().error.as_ref().expect("it fails");
     assert!(failure.message.contains("sub: owner 1000:2000"), "{failure:?}");
 }

@@ -208,10 +208,10 @@ impl Fixture {
         self.prepared(spec, command)
     }
 
-    /// Drops `CAP_CHOWN`.
-    pub fn command_without_chown(&self, spec: &MoverJobSpec) -> Command {
+    /// Changes the capabilities as setpriv(1) does, for example with `-chown`.
+    pub fn command_with_capabilities(&self, change: &str, spec: &MoverJobSpec) -> Command {
         let mut command = Command::new("setpriv");
-        command.args(["--bounding-set=-chown", env!("CARGO_BIN_EXE_holdfast-mover")]);
+        command.args(["--bounding-set", change, env!("CARGO_BIN_EXE_holdfast-mover")]);
         self.prepared(spec, command)
     }
 

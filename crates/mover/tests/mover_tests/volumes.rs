@@ -314,13 +314,19 @@ fn skip_existing_is_completed_after_the_volume_filled_up(fixture: &Fixture, _: &
 
 fn file_server_snapshots_are_never_deleted(fixture: &Fixture, taken: &TakenSnapshot) {
     fixture.directory("target/.zfs/snapshot/hourly", 0o755);
-    let run = fixture.run(replacing(fixture, taken, true));
-    assert!(
-        run.code == Some(1) && run.message.contains("enableFileDeletion"),
-        "{}",
-        run.message
-    );
+    succeed(fixture, rollback(fixture, taken));
     assert!(fixture.path("target/.zfs/snapshot/hourly").exists());
+
+    fixture.directory("source/.zfs/snapshot/daily", 0o755);
+    let with_snapshots = fixture.back_up(0..1).remove(0);
+    assert_refused(
+        fixture,
+        rollback(fixture, &with_snapshots),
+        Rejection::TargetNotEmpty,
+    );
+
+    fixture.directory("target/sub/.zfs/snapshot/hourly", 0o755);
+    assert_refused(fixture, rollback(fixture, taken), Rejection::TargetNotEmpty);
 }
 
 fn overwrites_read_only_directories(fixture: &Fixture, _: &TakenSnapshot) {

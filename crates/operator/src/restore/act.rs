@@ -7,6 +7,7 @@ use super::facts::RestoreFacts;
 use super::pvcs::Pvc;
 use super::stage::Stage;
 use super::step::{PROGRESS_INTERVAL, RestoreStep};
+use super::write::user::set_primary_group;
 use super::{finish, job, record, start, status};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
@@ -85,6 +86,7 @@ pub async fn apply(
             )
             .await
         }
+        RestoreStep::RetryWithGroup(gid) => Box::pin(retry_with_group(ctx, facts, gid, now)).await,
         RestoreStep::CreatePrime => {
             let create = async { prime::create(ctx, facts, &target.admitted_pvc(ctx, facts).await?).await };
             create_pvc(ctx, facts, Box::pin(create), now).await
@@ -340,6 +342,31 @@ async fn retry(
         record::wrote_nothing(ctx, facts).await?;
     }
     Ok(next.duration_since(now).into())
+}
+
+/// Starts another attempt at once, and records its primary group in `status.user`.
+async fn retry_with_group(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    gid: u32,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    record::wrote_nothing(ctx, facts).await?;
+
+    let cause =
+        format!("The repository's file server ignores supplemental groups. Starting a Job with group {gid}.");
+    let record_group =
+        |status: &mut RestoreStatus| set_primary_group(status.user.get_or_insert_default(), gid.into());
+    retry(
+        ctx,
+        facts,
+        RestoreReason::Restoring,
+        &cause,
+        Some(now),
+        now,
+        record_group,
+    )
+    .await
 }
 
 /// Runs `create` and reports a rejection. The PVC watch requeues the Restore when the PVC appears and when it is bound.

@@ -47,6 +47,8 @@ pub enum RestoreStep {
     Retry(RestoreReason, String, Option<Timestamp>),
     /// Like `Retry`, and record how many pods have crashed so far.
     RetryAfterCrash(u32, String),
+    /// Replace a Job that has written nothing with one that has this primary group.
+    RetryWithGroup(u32),
     /// Create the temporary ("prime") PVC that receives the data on behalf of the target PVC.
     CreatePrime,
     /// Create the PVC of `spec.target.pvc`.

@@ -225,7 +225,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     }
     let mut context = container_security_context(&mover.settings);
     if mover.privileged {
-        privileged::elevate(mover, &mut context);
+        privileged::elevate(mover, &mut pod_context, &mut context);
     } else if mover.openshift {
         openshift::omit_ids(mover, &mut pod_context, &mut context);
     }

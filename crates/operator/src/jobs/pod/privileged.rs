@@ -2,20 +2,18 @@
 //! that.
 //!
 //! The permission is a Namespace annotation, read uncached just before the Job is created, so neither tenants
-//! nor the operator can grant it. Repository files keep their
-//! usual owner.
+//! nor the operator can grant it.
 
 use crate::cache::NamespaceView;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::mover::MOVER_UID;
 use crate::jobs::{Mover, StartError, blocked};
-use holdfast_api::backend::Location;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::read::find;
-use k8s_openapi::api::core::v1::{Namespace, SecurityContext};
+use k8s_openapi::api::core::v1::{Namespace, PodSecurityContext, SecurityContext};
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
 
@@ -67,23 +65,38 @@ fn configured_user(mover: &Mover) -> i64 {
     mover.settings.user().unwrap_or(MOVER_UID)
 }
 
-/// The UID that a privileged mover switches to before it opens the repository. Other movers could not delete files
-/// written by root, and NFS servers squash root.
+/// The UID that a privileged mover can switch to before it opens a repository on a volume. Only the mover sees whether it
+/// has to (`docs/design/backups.md#file-servers`).
 pub(crate) fn repository_user(mover: &Mover) -> Option<i64> {
-    let switches = match mover.repository.storage().location()? {
-        Location::Pvc(_) => mover.target.is_none(),
-        Location::Nfs(_) => true,
-        Location::Remote(_) => false,
-    };
-    (mover.privileged && switches).then(|| configured_user(mover))
+    (mover.privileged && mover.repository.storage().is_on_volume()).then(|| configured_user(mover))
 }
 
-pub(crate) fn elevate(mover: &Mover, container: &mut SecurityContext) {
+/// Makes the repository's group the primary one, so that other Jobs can change the files of a backup that stays root.
+fn use_repository_group(mover: &Mover, pod: &mut PodSecurityContext, container: &mut SecurityContext) {
+    let of_repository = mover.repository.mover_defaults().group().unwrap_or(MOVER_UID);
+    if let Some(configured) = mover.settings.group()
+        && configured != of_repository
+    {
+        container.run_as_group = Some(of_repository);
+        pod.supplemental_groups.get_or_insert_default().push(configured);
+    }
+}
+
+pub(crate) fn elevate(mover: &Mover, pod: &mut PodSecurityContext, container: &mut SecurityContext) {
+    let restores = mover.target.is_some();
+    let can_switch = repository_user(mover).is_some();
+    if can_switch && !restores {
+        use_repository_group(mover, pod, container);
+    }
+
     let mut capabilities = match mover.target {
         None => BACKUP_CAPABILITIES.to_vec(),
         Some(_) => RESTORE_CAPABILITIES.to_vec(),
     };
-    capabilities.extend(repository_user(mover).map(|_| "SETUID"));
+    // A restore also checks, as the application's users, that they keep access.
+    if can_switch || restores {
+        capabilities.push("SETUID");
+    }
     let added = &mut container.capabilities.get_or_insert_default().add;
     for capability in added.iter().flatten() {
         if !capabilities.contains(&capability.as_str()) {
@@ -91,6 +104,7 @@ pub(crate) fn elevate(mover: &Mover, container: &mut SecurityContext) {
         }
     }
     *added = Some(capabilities.into_iter().map(str::to_owned).collect());
+
     // An invalid UID is kept so that the API server rejects the Job.
     let user = configured_user(mover);
     let valid = (0..=i64::from(i32::MAX)).contains(&user);
@@ -139,15 +153,14 @@ mod tests {
     #[test]
     fn privileged_mover_gets_only_the_capabilities_it_needs() {
         let storages = || [pvc_backend(), nfs(), bucket()];
-        for (task, capabilities, switches_user) in [
-            (None, vec!["DAC_OVERRIDE"], [true, true, false]),
+        for (task, capabilities) in [
+            (None, vec!["DAC_OVERRIDE"]),
             (
                 Some("back"),
                 vec!["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"],
-                [false, true, false],
             ),
         ] {
-            for (storage, switches_user) in storages().into_iter().zip(switches_user) {
+            for (storage, switches_user) in storages().into_iter().zip([true, true, false]) {
                 let spec = json!({ "privilegedMode": true, "securityContext": { "runAsUser": 1050 } });
                 let built = job(&mover(storage.clone(), spec), task).unwrap();
                 let pod = built.spec.unwrap().template;
@@ -158,7 +171,7 @@ mod tests {
                 let pod = serde_json::to_value(pod.spec.unwrap()).unwrap();
                 let security = &pod["containers"][0]["securityContext"];
                 let mut capabilities = capabilities.clone();
-                capabilities.extend(switches_user.then_some("SETUID"));
+                capabilities.extend((switches_user || task.is_some()).then_some("SETUID"));
                 assert_eq!(
                     security,
                     &json!({
@@ -205,7 +218,7 @@ mod tests {
         let pod = serde_json::to_value(template.spec.unwrap()).unwrap();
         // The repository's PVC sees only its own fsGroup.
         assert_eq!(pod["securityContext"]["fsGroup"], 65_532);
-        assert_eq!(pod["securityContext"]["supplementalGroups"], json!([1052]));
-        assert_eq!(pod["containers"][0]["securityContext"]["runAsGroup"], 0);
+        assert_eq!(pod["securityContext"]["supplementalGroups"], json!([1052, 0]));
+        assert_eq!(pod["containers"][0]["securityContext"]["runAsGroup"], 65_532);
     }
 }

@@ -8,7 +8,6 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Error;
 use crate::jobs::mover::MOVER_UID;
 use crate::jobs::{StartError, Workloads, blocked};
-use holdfast_api::backend::Location;
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::snapshot::SnapshotPhase;
@@ -156,12 +155,8 @@ pub async fn backup_settings(
             format!("SnapshotPolicy {}: {NO_POD}", policy.name_any()),
         )
     })?;
-    let is_on_volume = match repository.storage().location() {
-        Some(Location::Pvc(_) | Location::Nfs(_)) => true,
-        Some(Location::Remote(_)) | None => false,
-    };
     // New files in a repository get the primary group, and other movers could not read them with the application's.
-    if inherits_group && is_on_volume {
+    if inherits_group && repository.storage().is_on_volume() {
         let container = spec.own.security_context.as_mut();
         let group = container.and_then(|container| container.run_as_group.take());
         join_groups(&mut spec, repository, group.into_iter());

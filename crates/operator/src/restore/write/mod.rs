@@ -59,6 +59,7 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
             let message = "The checks passed. Nothing was written, because spec.dryRun is set.";
             RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into())
         }
+        Some((RestoreResult::NeedsGroup { gid }, _)) => RestoreStep::RetryWithGroup(gid),
         _ if let Output::Missing(NoResult::StartupTimeout(seconds, cause)) = &job.output
             && facts.restore.spec.dry_run =>
         {
@@ -194,12 +195,7 @@ fn rejected(
         Rejection::TargetIsRepository => RestoreStep::Fail(RestoreReason::TargetIsRepository, message),
         Rejection::TargetUnsuitable => RestoreStep::Fail(RestoreReason::TargetUnsuitable, message),
         Rejection::TargetDenied => {
-            let message = format!(
-                "{}. {}",
-                message.trim_end_matches('.'),
-                user::denied_remedy(facts)
-            );
-            RestoreStep::Fail(RestoreReason::TargetDenied, message)
+            RestoreStep::Fail(RestoreReason::TargetDenied, user::denied_message(facts, &message))
         }
         Rejection::SourceUnusable | Rejection::Unknown => {
             RestoreStep::Fail(RestoreReason::RestoreFailed, message)

@@ -113,6 +113,8 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
             .unwrap_or_default(),
         options: write_options(restore.spec.options.as_ref()),
         check_repository: false,
+        repository_group: None,
+        users: Vec::new(),
         skip_target: false,
         data_check: None,
         safety_backup: None,

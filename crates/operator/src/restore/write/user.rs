@@ -77,7 +77,15 @@ pub async fn apply(
             needs_root_message(facts, &users),
         ));
     };
-    let user = inputs.with_groups(uid);
+
+    let mut user = inputs.with_groups(uid);
+    let repository_group = inputs.defaults.group().unwrap_or(MOVER_UID);
+    // An earlier Job has asked for this group (`RestoreResult::NeedsGroup`).
+    let status = facts.status();
+    if status.attempts.is_some() && status.user.as_ref().and_then(|user| user.gid) == Some(repository_group) {
+        set_primary_group(&mut user, repository_group);
+    }
+
     let pod = mover.settings.pod_security_context.get_or_insert_default();
     pod.fs_group = user.fs_group;
     pod.supplemental_groups = Some(user.supplemental_groups.clone()).filter(|groups| !groups.is_empty());
@@ -86,12 +94,27 @@ pub async fn apply(
         let container = mover.settings.security_context.get_or_insert_default();
         container.run_as_user = user.uid;
         container.run_as_group = user.gid;
-        if let Operation::Restore { item } = &mut mover.document.operation {
+    }
+
+    if let Operation::Restore { item } = &mut mover.document.operation {
+        if mover.privileged {
+            item.users = inputs.users_to_check(&users);
+        } else {
             item.check_repository =
                 inputs.named().is_none() && uid != inputs.defaults.user().unwrap_or(MOVER_UID);
+            if mover.repository.storage().is_on_volume() && user.gid != Some(repository_group) {
+                item.repository_group = repository_group.try_into().ok();
+            }
         }
     }
     Ok(user)
+}
+
+/// Makes `gid` the primary group. The former one becomes supplemental, so the Job can still give files to it.
+pub fn set_primary_group(user: &mut RecordedUser, gid: i64) {
+    let former = user.gid.replace(gid);
+    user.supplemental_groups.extend(former);
+    user.supplemental_groups.retain(|group| *group != gid);
 }
 
 async fn observe<'a>(
@@ -177,6 +200,22 @@ impl Inputs<'_> {
             access: self.access,
             backup: valid(self.backup.uid.or(Some(MOVER_UID))),
         }
+    }
+
+    /// The users whom a restore as root must not lock out: the application's only user, or else every owner.
+    fn users_to_check(&self, users: &Users) -> Vec<u32> {
+        let mut candidates = match (users.access, users.application) {
+            _ if !keeps_owners(self.spec) => Vec::new(),
+            (Some(FileAccess::OneUser), Some(user)) => vec![user],
+            _ => users.owners.clone(),
+        };
+
+        let mut seen = BTreeSet::new();
+        candidates.retain(|user| seen.insert(*user));
+        candidates
+            .into_iter()
+            .filter_map(|user| user.try_into().ok())
+            .collect()
     }
 
     /// The value of [`Users::former`].
@@ -293,21 +332,23 @@ fn needs_root_message(facts: &RestoreFacts, users: &Users) -> String {
     )
 }
 
-/// What to do if the Job's user may not write to the target.
+/// Completes the mover's message about a `problem` with the target's permissions. A mover that started as root has
+/// already named the remedy, because that depends on the storage.
 #[must_use]
-pub fn denied_remedy(facts: &RestoreFacts) -> String {
+pub fn denied_message(facts: &RestoreFacts, problem: &str) -> String {
+    let problem = problem.trim_end_matches('.');
     if facts.status().user.iter().any(|user| user.uid == Some(0)) {
-        return "The storage restricts root, as NFS does with root_squash. Restore as the owner with --user \
-            (spec.mover.securityContext.runAsUser)."
-            .to_owned();
+        return format!("{problem}.");
     }
+
     let alternative = if Target::of(&facts.restore).is_new_volume() {
         ""
     } else {
         " Without root, restore into a new PVC, or set spec.mover.podSecurityContext.fsGroup if this PVC is empty."
     };
     format!(
-        "To restore as root, have an administrator run `{}`, and add --privileged (spec.mover.privilegedMode).{alternative}",
+        "{problem}. To restore as root, have an administrator run `{}`, and add --privileged \
+         (spec.mover.privilegedMode).{alternative}",
         privileged::allow_command(&consenting_namespaces(facts))
     )
 }

@@ -157,6 +157,10 @@ async fn restore_of_several_owners_waits_until_root_is_allowed_or_a_user_is_name
     fixture.reconcile_restore().await;
     let job = fixture.server.get(&format!("{JOBS}/back-restore")).unwrap();
     assert_eq!(ids(&job), json!([0, null, null, null]));
+    assert_eq!(
+        work(&job)["operation"]["restore"]["item"]["users"],
+        json!([1000, 0, 1883])
+    );
 
     let named = Fixture::new(10);
     allow_root(&named);
@@ -306,6 +310,21 @@ async fn only_a_refusal_reports_an_unchanged_target_and_no_other_job_follows() {
             unchanged
         );
     }
+}
+
+#[tokio::test]
+async fn restore_takes_the_repositorys_group_if_its_server_ignores_supplemental_groups() {
+    let offered_group = |job: &Value| work(job)["operation"]["restore"]["item"]["repositoryGroup"].clone();
+    let fixture = with_application();
+    fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
+    assert_eq!(offered_group(&fixture.writing_job().await), 65532);
+
+    let second = finish(&fixture, json!({ "needsGroup": { "gid": 65532 } }))
+        .await
+        .unwrap();
+
+    assert_eq!(ids(&second), json!([1000, 65532, null, [1002, 7, 1001]]));
+    assert_eq!(offered_group(&second), Value::Null);
 }
 
 #[tokio::test]

@@ -317,7 +317,7 @@ async fn privileged_restore_preserves_all_metadata() -> Result<()> {
     let yes = ("True".to_owned(), "AsExpected".to_owned());
     assert_eq!(condition(&status, conditions::MOVER_PERMITTED), yes);
     let job = status.job.clone().context("the Job")?.name;
-    let given = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
+    let given = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP", "SETUID"];
     assert_security_context(&pod(&lab, &ns, &job).await?, &given);
 
     let not_restored = status.not_restored.context("status.notRestored")?;

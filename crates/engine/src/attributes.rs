@@ -1,0 +1,84 @@
+//! Tells the extended attributes that somebody gave a file from those that the system shows on every file.
+
+use std::ffi::OsStr;
+use std::io;
+use std::path::Path;
+
+/// The container runtime assigns this label when it mounts the volume.
+const SELINUX_LABEL: &str = "security.selinux";
+/// An NFSv4 client lists these on every file. The last two repeat the first, and add the server's audit rules.
+const NFS4_ACL: &str = "system.nfs4_acl";
+const NFS4_ACL_VIEWS: [&str; 2] = ["system.nfs4_dacl", "system.nfs4_sacl"];
+/// The principals with which an NFSv4 ACL expresses a file's mode.
+const MODE_PRINCIPALS: [&[u8]; 3] = [b"OWNER@", b"GROUP@", b"EVERYONE@"];
+
+/// Whether the entry at `path` has an attribute or ACL that a new file with the same mode would lack.
+///
+/// # Errors
+/// If the attributes cannot be read. A filesystem that supports none is no error.
+pub(crate) fn has_own(path: &Path) -> io::Result<bool> {
+    let names = match xattr::list(path) {
+        Err(cause) if cause.kind() == io::ErrorKind::Unsupported => return Ok(false),
+        names => names?,
+    };
+
+    for name in names.filter(|name| name != SELINUX_LABEL) {
+        let value = if name == NFS4_ACL {
+            xattr::get(path, &name)?
+        } else {
+            None
+        };
+        if !is_added_by_nfs(&name, &value.unwrap_or_default()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether NFSv4 shows this attribute on a file that has only a mode.
+pub(crate) fn is_added_by_nfs(name: &OsStr, value: &[u8]) -> bool {
+    if name != NFS4_ACL {
+        return NFS4_ACL_VIEWS.iter().any(|view| name == *view);
+    }
+    principals(value).is_some_and(|all| all.iter().all(|who| MODE_PRINCIPALS.contains(who)))
+}
+
+/// Decodes an array of `nfsace4` (RFC 7530, section 6.2.1). `None` if it is malformed.
+fn principals(acl: &[u8]) -> Option<Vec<&[u8]>> {
+    const WORD: usize = 4;
+
+    let mut principals = Vec::new();
+    // The first word is the number of entries.
+    let mut rest = acl.get(WORD..).unwrap_or_default();
+    while !rest.is_empty() {
+        // The type, the flags and the access mask precede the principal.
+        let (length, text) = rest.get(3 * WORD..)?.split_first_chunk::<WORD>()?;
+        let length = u32::from_be_bytes(*length) as usize;
+
+        principals.push(text.get(..length)?);
+        rest = text.get(length.next_multiple_of(WORD)..)?;
+    }
+    Some(principals)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The ACL of a file with mode 0644.
+    const PLAIN: &[u8] = b"\0\0\0\x03\
+        \0\0\0\0\0\0\0\0\0\x16\x01\x87\0\0\0\x06OWNER@\0\0\
+        \0\0\0\0\0\0\0\0\0\x12\0\x81\0\0\0\x06GROUP@\0\0\
+        \0\0\0\0\0\0\0\0\0\x12\0\x81\0\0\0\x09EVERYONE@\0\0\0";
+    const FOR_USER_1234: &[u8] = b"\0\0\0\x01\0\0\0\0\0\0\0\0\0\x12\0\x81\0\0\0\x041234";
+
+    #[test]
+    fn nfs4_acl_counts_only_if_it_names_a_user_or_group() {
+        let name = OsStr::new(NFS4_ACL);
+
+        assert!(is_added_by_nfs(name, PLAIN));
+        assert!(!is_added_by_nfs(name, FOR_USER_1234));
+        assert!(!is_added_by_nfs(name, &PLAIN[..PLAIN.len() - 5]));
+        assert!(!is_added_by_nfs(OsStr::new("user.comment"), PLAIN));
+    }
+}
