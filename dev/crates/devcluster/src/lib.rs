@@ -30,6 +30,7 @@ mod status;
 mod sysctls;
 pub mod tools;
 mod up;
+pub mod vm;
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use crate::api::Server;
 use crate::api::update::text;
 use crate::controllers::{self, DEFAULT_CLASS, NODE};
-use crate::jobs::Jobs;
+use crate::jobs::{Exit, Jobs};
 use crate::keys;
 use crate::mover::{Fault, Files, Op, StoredBackup};
 use crate::user::{self, Restrictions};
@@ -200,6 +200,11 @@ impl Cluster {
         for backups in self.jobs().storage.values_mut() {
             backups.pop();
         }
+    }
+
+    /// Passes the pod of each Job to `run`, instead of simulating the mover. The whole cluster waits meanwhile.
+    pub fn run_pods_with(&self, run: impl Fn(&Value) -> Exit + Send + 'static) {
+        self.jobs().runner = Some(Box::new(run));
     }
 
     /// Applies a fault to the unfinished and future Jobs of an operation.

@@ -14,6 +14,16 @@ use std::collections::BTreeMap;
 
 const RUN_TIME: SignedDuration = SignedDuration::from_secs(1);
 
+/// How the container of a pod has ended.
+#[derive(Default)]
+pub struct Exit {
+    pub succeeded: bool,
+    /// The termination message.
+    pub message: String,
+}
+
+type PodRunner = Box<dyn Fn(&Value) -> Exit + Send>;
+
 /// What Jobs read and write outside the API server.
 #[derive(Default)]
 pub struct Jobs {
@@ -26,6 +36,8 @@ pub struct Jobs {
     pub results: Option<Results>,
     /// See [`crate::Cluster::take_steps`].
     pub steps: Vec<String>,
+    /// See [`crate::Cluster::run_pods_with`].
+    pub runner: Option<PodRunner>,
     /// When the pod of each Job started, by the Job's UID.
     started: BTreeMap<String, Timestamp>,
 }
@@ -99,6 +111,11 @@ impl Jobs {
             return Some(started + RUN_TIME);
         }
         if op == Op::Serve || matches!(fault, Some(Fault::Stall)) {
+            return None;
+        }
+        if let Some(run) = &self.runner {
+            let exit = run(&pod);
+            finish(objects, job, &pod, exit.succeeded, &exit.message);
             return None;
         }
         let Some(spec) = spec else {

@@ -13,5 +13,6 @@ mod mover;
 mod user;
 
 pub use cluster::Cluster;
+pub use jobs::Exit;
 pub use keys::NAMESPACE;
 pub use mover::{Fault, Files, Op, StoredBackup};

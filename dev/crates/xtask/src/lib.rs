@@ -24,7 +24,7 @@ pub const DEVTOOLS_COMMANDS: [(&str, &str); 4] = [
     ("docs", "Build the documentation site"),
     (
         "drill",
-        "Rehearse disaster recovery, a migration or faults on clusters of its own",
+        "Rehearse disaster recovery, a migration, faults, or backups on file servers",
     ),
     (
         "generate",

@@ -1,7 +1,7 @@
-//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, and faults.
+//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, faults, and file servers.
 //!
-//! Each drill starts its own local clusters, drives them with kubectl and Helm as a user would, and checks the
-//! repository with the kopia CLI. Requires root, Go and kopia.
+//! Each drill except `nfs` starts its own local clusters, drives them with kubectl and Helm as a user would, and checks
+//! the repository with the kopia CLI. Requires root, Go and kopia.
 
 mod disaster;
 mod faults;
@@ -10,10 +10,12 @@ mod migration;
 pub mod s3;
 mod site;
 
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use serde_json::Value;
 
 use crate::progress::{ProgressStep, print_line};
@@ -29,6 +31,11 @@ pub enum Drill {
     Disaster,
     /// Take over a repository and objects as Kopiur leaves them.
     Migration,
+    /// Back up and restore on NFS and SMB servers in a virtual machine.
+    Nfs {
+        /// Run only the cases whose names contain one of these, such as smb or kopia.
+        names: Vec<String>,
+    },
     /// Inject faults during backups, restores and a mass deletion, and check the recovery.
     Faults {
         /// Inject only these faults. Name a fault twice in a row to swap the roles of the two engines.
@@ -60,26 +67,49 @@ struct Context {
     scratch: tempfile::TempDir,
 }
 
+impl Context {
+    fn build() -> Result<Self> {
+        let workspace = paths::workspace()?;
+        let kopia = cluster::tools::kopia()?;
+
+        let step = ProgressStep::start("building the S3 server");
+        let testkit = deploy::build_binaries(&workspace, &step, &["holdfast-testkit"], &[])?.remove(0);
+        step.done("built");
+
+        Ok(Self {
+            images: deploy::build_images(&workspace, "localhost")?,
+            scratch: tempfile::tempdir_in(workspace.join("target"))?,
+            kopia,
+            testkit,
+            workspace,
+        })
+    }
+}
+
 /// Runs `cargo xtask drill`.
 pub fn run(drill: &Drill) -> Result<()> {
-    let workspace = paths::workspace()?;
-    let kopia = cluster::tools::kopia()?;
-    let step = ProgressStep::start("building the S3 server");
-    let testkit = deploy::build_binaries(&workspace, &step, &["holdfast-testkit"], &[])?.remove(0);
-    step.done("built");
-    let context = Context {
-        images: deploy::build_images(&workspace, "localhost")?,
-        scratch: tempfile::tempdir_in(workspace.join("target"))?,
-        kopia,
-        testkit,
-        workspace,
-    };
     match drill {
-        Drill::Disaster => disaster::run(&context),
-        Drill::Migration => migration::run(&context),
-        Drill::Faults { names, keep } => faults::run(&context, names, *keep),
-        Drill::Soak { seed, minutes, keep } => faults::soak::run(&context, *seed, *minutes, *keep),
+        Drill::Disaster => disaster::run(&Context::build()?),
+        Drill::Migration => migration::run(&Context::build()?),
+        Drill::Nfs { names } => exec_nfs_drill(names),
+        Drill::Faults { names, keep } => faults::run(&Context::build()?, names, *keep),
+        Drill::Soak { seed, minutes, keep } => faults::soak::run(&Context::build()?, *seed, *minutes, *keep),
     }
+}
+
+/// Replaces this process with the program in `dev/crates/nfs-drill`.
+fn exec_nfs_drill(names: &[String]) -> Result<()> {
+    let step = ProgressStep::start("building the drill and the mover");
+    let programs = ["holdfast-nfs-drill", "holdfast-mover"];
+    let built = deploy::build_binaries(&paths::workspace()?, &step, &programs, &[])?;
+    step.done("built");
+
+    let error = Command::new(&built[0])
+        .arg("--mover")
+        .arg(&built[1])
+        .args(names)
+        .exec();
+    bail!("cannot start {}: {error}", built[0].display())
 }
 
 /// Repeats `check` until it succeeds. After the timeout, returns its last error.
