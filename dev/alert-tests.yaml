@@ -121,7 +121,7 @@ tests:
           - { labels: '{alertname="KopiurSnapshotsGated", namespace="a", policy="p"}', value: 1 }
           - { labels: '{alertname="RestoreTestFailed", namespace="a", policy="p"}', value: 1 }
           - { labels: '{alertname="RestoreIncomplete", namespace="a", pvc="half"}', value: 1 }
-          - { labels: '{alertname="PvcDataLost", namespace="a", pvc="lost", reason="PvcMissing"}', value: 1 }
+          - { labels: '{alertname="PvcDataPossiblyLost", namespace="a", pvc="lost", reason="PvcMissing"}', value: 1 }
           - { labels: '{alertname="BackedUpNamespaceMissing", namespace="a"}', value: 1 }
       - eval_time: 51h
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})

@@ -100,14 +100,14 @@
       summary: Verification of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} is failing
       description: Verification found damaged backups or could not run.
       runbook_url: docs/runbooks/verification-failing.md
-  - alert: PvcDataLost
+  - alert: PvcDataPossiblyLost
     expr: max by (namespace, pvc, reason) (kopiur_pvc_problem{reason=~"PvcMissing|PvcRecreated|SourceShrank", level="error"})
     for: 5m
     labels:
       severity: critical
     annotations:
-      summary: PVC {{ $labels.namespace }}/{{ $labels.pvc }} lacks the data of its backups ({{ $labels.reason }})
-      description: A PVC that has backups was deleted, was re-created without a restore, or lost nearly all its data.
+      summary: PVC {{ $labels.namespace }}/{{ $labels.pvc }} may lack the data of its backups ({{ $labels.reason }})
+      description: A PVC that has backups was deleted, was re-created without a restore, or shrank to less than a tenth of its size.
       runbook_url: docs/runbooks/data-lost.md
   - alert: BackedUpNamespaceMissing
     expr: max by (namespace) (kopiur_pvc_problem{reason="NamespaceMissing", level="error"})

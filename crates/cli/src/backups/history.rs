@@ -179,41 +179,26 @@ impl<'a> PvcHistory<'a> {
     fn explain(&self, lost: Lost<'_>) -> String {
         let pvc = self.pvc;
         match lost.kind {
-            LossKind::Recreated => {
-                format!("PVC {pvc} was re-created, so its newer backups lack the earlier data.")
-            }
-            LossKind::Uncertain => {
+            LossKind::Recreated | LossKind::Uncertain => {
                 format!("PVC {pvc} was re-created, so its newer backups may lack the earlier data.")
             }
             LossKind::Shrunk => {
-                format!("The newer backups of PVC {pvc} are much smaller, so they lack earlier data.")
+                format!("The newer backups of PVC {pvc} are much smaller, so they may lack earlier data.")
             }
         }
     }
 
-    /// The advice to compare before a rollback, if Holdfast cannot know whether the PVC has lost anything.
+    /// The advice to compare before a rollback, if the PVC has an open loss.
     /// `central` lists the repositories with central movers, whose backups a tenant cannot browse.
     pub fn comparison(&self, central: &[RepositoryRef]) -> Option<String> {
-        let earlier = self
-            .losses()
-            .into_iter()
-            .find(|lost| lost.kind == LossKind::Uncertain)?
-            .snapshot;
+        let earlier = self.losses().first()?.snapshot;
         if snapshots::repository_ref(earlier).is_some_and(|repository| central.contains(repository)) {
             return None;
         }
-        let newest = self.snapshot(self.history.newest()?)?;
-        // A browse session serves the backups of one identity.
-        let command = if started(newest) > started(earlier)
-            && snapshots::identity(newest) == snapshots::identity(earlier)
-        {
-            Command::new("diff").args([earlier, newest].map(argument))
-        } else {
-            Command::new("ls").arg(argument(earlier))
-        };
+
+        let command = compare(earlier, self.by_name.values().copied());
         Some(format!(
-            "The data may be intact, so first compare the files: `{}`.",
-            command.namespace(earlier.namespace()?)
+            "The data may be intact, so first compare the files: `{command}`."
         ))
     }
 
@@ -225,6 +210,34 @@ impl<'a> PvcHistory<'a> {
             .or_else(|| earlier.find(|backup| started(backup) >= started(other)))
             .unwrap_or(newest)
     }
+}
+
+/// The command with which a user finds out whether a PVC lacks the data of its `earlier` backup. It changes neither the
+/// PVC nor its `backups`.
+pub fn compare<'a>(earlier: &Snapshot, backups: impl IntoIterator<Item = &'a Snapshot>) -> Command {
+    let namespace = earlier.namespace().unwrap_or_default();
+
+    // The backup of a block volume is one file, whose name and size say nothing.
+    if snapshots::volume(earlier).is_some_and(|volume| volume.volume_mode.as_deref() == Some("Block")) {
+        let copy = format!("{}-restored", snapshots::pvc(earlier).unwrap_or("PVC"));
+        return Command::new("restore")
+            .arg(argument(earlier))
+            .option("--to", copy)
+            .namespace(namespace);
+    }
+
+    // A browse session serves the backups of one identity in one repository.
+    let newer = backups.into_iter().filter(|backup| {
+        started(backup) > started(earlier)
+            && snapshots::identity(backup) == snapshots::identity(earlier)
+            && snapshots::repository(backup) == snapshots::repository(earlier)
+            && snapshots::is_usable(backup)
+    });
+    let command = match newer.max_by_key(|backup| started(backup)) {
+        Some(newest) => Command::new("diff").args([earlier, newest].map(argument)),
+        None => Command::new("ls").arg(argument(earlier)),
+    };
+    command.namespace(namespace)
 }
 
 fn is_same_run(a: &Snapshot, b: &Snapshot) -> bool {

@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 const EXAMPLES: &str = "Deletes nothing. A later loss is reported again, unless you add --always.
 
 Examples:
-  kubectl holdfast accept pvc/data-db-1       # was emptied or re-created on purpose
+  kubectl holdfast accept pvc/data-db-1       # has shrunk or was re-created, and lacks nothing that you need
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
@@ -299,7 +299,7 @@ async fn accept_loss(
     let what = if let Some(pvc) = &observed.pvc {
         let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
         objects::patch::<PersistentVolumeClaim>(connection, name, &patch, false).await?;
-        "has lost its data"
+        "keeps its current data"
     } else {
         // The Snapshots are the only objects that remain and that a tenant may change.
         for backup in backups.clone() {
@@ -310,7 +310,7 @@ async fn accept_loss(
     let newest = backups.max_by_key(|backup| backup.start_time);
     let kept = newest.map(|backup| {
         format!(
-            "The last backup with its data is snapshot/{}, from {:.0}.\n\
+            "The last backup with its earlier data is snapshot/{}, from {:.0}.\n\
              It still uses storage and quota, so delete that Snapshot once you no longer need the data.\n",
             backup.snapshot, backup.start_time
         )

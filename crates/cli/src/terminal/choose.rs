@@ -201,7 +201,7 @@ pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore) -> Result
         return Ok(());
     }
     let message = format!(
-        "nothing was changed, because {} lacks earlier data. Repeat the command with one of these flags:\n    \
+        "nothing was changed, because {} may lack earlier data. Repeat the command with one of these flags:\n    \
          --at {earlier:.0}  # the earlier data\n    --at {newer:.0}  # the newer data",
         source.description
     );

@@ -1,6 +1,6 @@
 //! Reports a PVC that is missing, or whose [history](crate::history) has an open loss (`docs/design/health.md#losses`).
 
-use super::{Evidence, Facts, Health, Kind, Problem, covering, warning_at};
+use super::{Evidence, Facts, Health, Kind, Problem, SizeChange, covering, warning_at};
 use crate::history::LossKind;
 use crate::reasons::{Reason, Severity};
 use jiff::Timestamp;
@@ -28,11 +28,14 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
                 LossKind::Uncertain => (Kind::Recreated, Some(Reason::LineageUnknown)),
                 LossKind::Shrunk => (Kind::Shrunk, None),
             };
+            let sizes = loss.backup.bytes.zip(newest.bytes);
+
             (
                 kind,
                 Evidence {
                     cause,
                     has_earlier_data: history.is_passed_over(loss),
+                    sizes: sizes.map(|(earlier, newest)| SizeChange { earlier, newest }),
                     ..Evidence::since(loss.since)
                 },
                 history.acceptance(),

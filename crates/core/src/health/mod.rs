@@ -11,6 +11,7 @@ use crate::history::{self, History, Sizes};
 use crate::reasons::{Reason, Severity};
 use crate::schedule::Timetable;
 use crate::schedule::status::overdue_at;
+use crate::units;
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a missing PVC or namespace is an error if no policy names it.
@@ -114,6 +115,15 @@ pub struct Evidence {
     pub restore: Option<String>,
     /// For a loss: the PVC has returned to data that is older than the lost data.
     pub has_earlier_data: bool,
+    /// For a loss: the sizes of the backups, if both are known.
+    pub sizes: Option<SizeChange>,
+}
+
+/// The logical sizes, in bytes, of the last backup before a loss and of the newest backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SizeChange {
+    pub earlier: u64,
+    pub newest: u64,
 }
 
 impl Evidence {
@@ -152,11 +162,21 @@ impl Problem {
                 "PVC {pvc} has its earlier data back, but lacks other data that it had until it was re-created again."
             ),
             (Kind::Recreated, Some(Reason::LineageUnknown)) => format!(
-                "PVC {pvc} was re-created at {since:.0}, and Holdfast cannot tell whether it still has its data. Compare \
-                 its files with the last good backup before any rollback."
+                "PVC {pvc} was re-created at {since:.0}, and Holdfast cannot tell whether it still has its data."
             ),
-            (Kind::Recreated, _) => format!("PVC {pvc} was re-created at {since:.0}, and was not restored."),
-            (Kind::Shrunk, _) => format!("PVC {pvc} has lost nearly all its data."),
+            (Kind::Recreated, _) => {
+                format!(
+                    "PVC {pvc} was re-created at {since:.0}, and Holdfast has not restored its earlier data."
+                )
+            }
+            (Kind::Shrunk, _) => match self.evidence.sizes {
+                Some(SizeChange { earlier, newest }) => format!(
+                    "The backups of PVC {pvc} shrank from {} to {}, so data may be missing.",
+                    units::bytes(earlier),
+                    units::bytes(newest)
+                ),
+                None => format!("The backups of PVC {pvc} shrank, so data may be missing."),
+            },
             (Kind::Held, _) => format!("Backups of PVC {pvc} were deleted, and the deletion is held."),
             (Kind::Damaged, _) => format!("Backups of PVC {pvc} are damaged."),
             (Kind::Blocked, Some(Reason::QuotaExceeded)) => {

@@ -158,8 +158,8 @@ reasons! {
             "Another policy uses the same repository, username, hostname and path, which would merge their histories. Change `spec.identity` on one of them.";
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the policy's identity. Backups keep the old identity until a user runs the command in the message.";
         SourceShrank: Error, NoCommand,
-            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. The problem lasts until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
-        PvcRecreated: Error, NoCommand, "The PVC was created again without the data of its backups. The problem lasts until you restore the PVC or accept the loss.";
+            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. Compare the two, because an application that compacts its files has the same effect as a loss. The problem lasts until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
+        PvcRecreated: Error, NoCommand, "The PVC was created again, and Holdfast has not restored its earlier data. Compare its files with the last good backup. The problem lasts until you restore the PVC or accept it as it is.";
         LineageUnknown: Error, NoCommand, "A re-created PVC may still have its data: it has a data source such as a VolumeSnapshot, it is bound to a PersistentVolume that no backup records, or another tool took its backups. Compare its files with the last good backup, and then roll back or accept the PVC as it is.";
         PvcMissing: Error, NoCommand, "A PVC does not exist, but it has backups. Restore it, or accept the loss. If no policy names the PVC, the error becomes a warning after a week.";
         NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";

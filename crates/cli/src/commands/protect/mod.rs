@@ -441,7 +441,7 @@ fn loss_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<S
         .collect();
     (!pvcs.is_empty()).then(|| {
         format!(
-            "PVC {} was re-created, and may lack the data of its earlier backups. To see how to get it back:\n    {}",
+            "PVC {} was re-created, and may lack the data of its earlier backups. To see how to check this:\n    {}",
             pvcs.join(", "),
             Command::new("doctor").namespace(&state.namespace)
         )

@@ -11,6 +11,7 @@ use holdfast_core::units;
 use k8s_openapi::api::core::v1::Namespace;
 
 use super::{conditions, restore_tests, rollbacks};
+use crate::backups::history;
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::health::{self, Volume};
@@ -77,11 +78,13 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     };
     let cause = source.map(|object| details(object, finding.cause));
     match health::kind(problem) {
-        Some(kind @ (Kind::Missing | Kind::Recreated | Kind::Shrunk)) => finding
+        Some(Kind::Missing) => finding.explain(last_good(volume)).with([
+            restore_all(Some(&volume.health.namespace)),
+            accept_loss(&volume.pvc()),
+        ]),
+        Some(kind @ (Kind::Recreated | Kind::Shrunk)) => finding
             .explain(last_good(volume))
-            .with(compare(index, volume, problem))
-            .with([bring_back(index, volume, kind)])
-            .with(accept(volume, kind)),
+            .with(compare_and_decide(index, volume, kind)),
         Some(Kind::HalfRestored) => match run {
             // A Restore that is being retried continues once its obstacle is gone.
             Some(restore) if !restore.has_failed() => usual(finding.explain(cause)),
@@ -162,35 +165,37 @@ fn last_good(volume: &Volume<'_>) -> Option<String> {
     ))
 }
 
-/// The commands that show whether the PVC has lost anything, if Holdfast cannot know.
-fn compare(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Vec<Step> {
-    let (Some(Reason::LineageUnknown), Some(good)) =
-        (health::cause(problem), &volume.health.last_good_backup)
-    else {
-        return Vec::new();
-    };
-    let earlier = ObjectName::new::<Snapshot>(Some(&volume.health.namespace), &good.snapshot);
-    // A tenant cannot browse these backups, and the restore that follows overwrites nothing.
+/// The commands for an existing PVC that may lack data. Holdfast cannot tell a loss from a compaction, or from files
+/// that were copied back, so the comparison is first and the overwrite is last.
+fn compare_and_decide(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
+    let mut restore = bring_back(index, volume, kind);
+
+    // A tenant cannot browse these backups, and their restore overwrites nothing.
     if has_central_movers(index, volume) {
-        return Vec::new();
+        return [vec![restore], accept(volume, kind)].concat();
     }
-    // `diff` compares the backups of one policy.
-    if volume.policy.is_none() || index.get(&earlier).and_then(AnyObject::policy_name).is_none() {
-        return vec![Step::new(
-            Command::new("ls").object(&earlier),
-            "lists the earlier files, to compare with the PVC",
-        )];
+
+    restore.note = format!("only if the application lacks data: {}", restore.note);
+    [vec![compare(index, volume)], accept(volume, kind), vec![restore]].concat()
+}
+
+fn compare(index: &Index<'_>, volume: &Volume<'_>) -> Step {
+    let backups = index.backups_of(&volume.pvc());
+    let name = volume.health.last_good_backup.as_ref().map(|good| &good.snapshot);
+
+    match backups
+        .iter()
+        .find(|backup| backup.metadata.name.as_ref() == name)
+    {
+        Some(earlier) => Step::new(
+            history::compare(earlier, backups.iter().copied()),
+            "first compare the earlier files with the current ones",
+        ),
+        None => Step::new(
+            Command::new("snapshots").namespace(&volume.health.namespace),
+            "wait until this lists the earlier backups, and run doctor again",
+        ),
     }
-    vec![
-        Step::new(
-            Command::new("backup").object(&volume.pvc()),
-            "backs up the current files",
-        ),
-        Step::new(
-            Command::new("diff").object(&earlier),
-            "shows whether earlier files are missing",
-        ),
-    ]
 }
 
 fn has_central_movers(index: &Index<'_>, volume: &Volume<'_>) -> bool {
@@ -201,11 +206,11 @@ fn has_central_movers(index: &Index<'_>, volume: &Volume<'_>) -> bool {
         .any(|repository| repository.namespace.is_none() && central.contains(&repository.name))
 }
 
-/// The command that gives the PVC its data back. A rollback can be undone, because it takes a safety backup.
+/// The command that gives an existing PVC its data back. A rollback can be undone, because it takes a safety backup.
 fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
     let namespace = &volume.health.namespace;
     match &volume.health.last_good_backup {
-        Some(backup) if kind != Kind::Missing => {
+        Some(backup) => {
             let backup = ObjectName::new::<Snapshot>(Some(namespace), &backup.snapshot);
             if has_central_movers(index, volume) {
                 let restore = Command::new("restore")
@@ -213,7 +218,7 @@ fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
                     .option("--to", format!("{}-restored", volume.health.pvc));
                 return Step::new(
                     restore,
-                    "central movers restore only into a new PVC; make the workload use it",
+                    "central movers restore only into a new PVC; if the workload lacks data, make it use that PVC",
                 );
             }
             // A recovery also brings back the policy and its schedules.
@@ -232,7 +237,7 @@ fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
                 .namespace(namespace),
             "repeats the restore; this PVC has no backup of its own",
         ),
-        Some(_) | None => restore_all(Some(namespace)),
+        None => restore_all(Some(namespace)),
     }
 }
 
@@ -244,12 +249,19 @@ fn restore_all(namespace: Option<&str>) -> Step {
 }
 
 fn accept(volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
-    let mut steps = vec![accept_loss(&volume.pvc())];
-    if kind == Kind::Shrunk {
-        let always = Command::new("accept").object(&volume.pvc()).flag("--always");
-        steps.push(Step::new(always, "or, if its size varies, later drops too"));
+    let once = Command::new("accept").object(&volume.pvc());
+    if kind != Kind::Shrunk {
+        return vec![Step::new(
+            once,
+            "if you copied the files back, or need none of them",
+        )];
     }
-    steps
+
+    let always = once.clone().flag("--always");
+    vec![
+        Step::new(once, "if nothing that you need is missing, as after a compaction"),
+        Step::new(always, "or, if its size varies, later drops too"),
+    ]
 }
 
 fn accept_loss(object: &ObjectName) -> Step {

@@ -100,7 +100,7 @@ fn how_to_overwrite(recovery: &Recovery<'_>, pvcs: &[(&str, &str)], is_named: bo
         _ => ("NAMESPACE", "NAME"),
     };
     format!(
-        "{LACKS_DATA} {OVERWRITE_EFFECT} To overwrite, if the original is permanently gone:\n    {overwrite}\n\
+        "{LACKS_DATA} {OVERWRITE_EFFECT} To overwrite, if data is missing and the original is permanently gone:\n    {overwrite}\n\
          To keep the current data instead:\n    {}",
         Command::new("accept")
             .arg(format!("pvc/{pvc}"))

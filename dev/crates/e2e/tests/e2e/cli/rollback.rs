@@ -710,7 +710,8 @@ async fn lost_data_is_an_error_until_it_is_rolled_back_or_accepted() -> Result<(
     delete_pvc().await?;
     lab.create(objects::pvc(namespace, "wiki")).await?;
     app.deploy().await?;
-    doctor(6, "PvcRecreated").await?;
+    let findings = doctor(6, "PvcRecreated").await?;
+    ensure!(paste(&findings, "holdfast ls", "").await?.contains("page"));
     app.exec("true").await?;
     app.back_up().await?;
     let findings = doctor(6, "PvcRecreated").await?;
@@ -721,6 +722,7 @@ async fn lost_data_is_an_error_until_it_is_rolled_back_or_accepted() -> Result<(
     app.exec("rm wiki/page").await?;
     app.back_up().await?;
     let findings = doctor(6, "SourceShrank").await?;
+    ensure!(paste(&findings, "holdfast diff", "").await?.contains("page"));
     let backups = app.find("kopiasnap").await?;
     paste(&findings, "holdfast accept", "").await?;
     app.tenant.expect("doctor", 0, "").await?;
