@@ -169,6 +169,12 @@ impl Deletion {
         self.cause == Cause::Routine.as_str()
     }
 
+    /// Whether the deletion may be an accident, and can be undone. Routine prunes would all come back pinned, so they
+    /// are undeleted only by name.
+    pub fn is_unusual(&self) -> bool {
+        self.state != State::Deleting && (!self.is_routine() || self.state.is_held())
+    }
+
     /// Sets a request annotation on the object. Fails if the object was replaced by another of the same name.
     pub async fn annotate(&self, connection: &Connection, key: &str) -> Result<()> {
         let mut patch = MergePatch::annotation(key, true);
@@ -225,7 +231,8 @@ impl Listing {
     }
 }
 
-fn destroys_data(snapshot: &Snapshot) -> bool {
+/// Whether the Snapshot is being deleted together with its data.
+pub fn destroys_data(snapshot: &Snapshot) -> bool {
     let keeps = matches!(
         snapshot.spec.deletion_policy,
         Some(DeletionPolicy::Retain | DeletionPolicy::Orphan)

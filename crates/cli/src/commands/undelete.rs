@@ -10,6 +10,7 @@ use anyhow::{Result, bail, ensure};
 use holdfast_api::bin::Cause;
 use holdfast_api::{Snapshot, names};
 use holdfast_core::command::Command;
+use holdfast_core::deletion::RepositoryKey;
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt as _;
@@ -32,7 +33,8 @@ use crate::terminal::{prompt, submit, transcript};
 /// Maximum number of snapshots that table output names for each result.
 const MAX_SHOWN: usize = 20;
 
-const EXAMPLES: &str = "A policy and --all leave out routine prunes. A repository selects its held deletions.
+const EXAMPLES: &str =
+    "Routine prunes come back only by name. A repository selects each policy that has a held deletion.
 A backup that retention would prune again comes back pinned.
 
 Examples:
@@ -180,7 +182,7 @@ pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> R
     }
     selected.extend(
         all.iter()
-            .filter(|deletion| args.all && is_unusual(deletion))
+            .filter(|deletion| args.all && deletion.is_unusual())
             .map(|deletion| (&deletion.uid, deletion)),
     );
     let waiting = all
@@ -295,9 +297,24 @@ async fn read<'a>(
     Ok((Some(here), Listing::read(connection, Some(here)).await?))
 }
 
-/// Routine prunes would all come back pinned, so they are undeleted only by name.
-pub fn is_unusual(deletion: &Deletion) -> bool {
-    deletion.state != State::Deleting && (!deletion.is_routine() || deletion.state.is_held())
+/// The deletions in a repository of each policy that has a held one. A hold can cover only a part of an accident, such
+/// as the last backup of a PVC.
+fn select_held_policies<'a>(all: &'a [Deletion], repository: &RepositoryKey) -> Vec<&'a Deletion> {
+    let in_repository = all
+        .iter()
+        .filter(|deletion| deletion.repository.as_ref() == Some(repository));
+
+    // A request ends the hold, and a repeated command must still find the policy.
+    let affected: BTreeSet<_> = in_repository
+        .clone()
+        .filter(|deletion| deletion.state.is_held() || deletion.state == State::Undeleting)
+        .map(|deletion| (&deletion.snapshot_namespace, &deletion.policy))
+        .collect();
+
+    in_repository
+        .filter(|deletion| affected.contains(&(&deletion.snapshot_namespace, &deletion.policy)))
+        .filter(|deletion| deletion.is_unusual())
+        .collect()
 }
 
 /// The deletions of a PVC or workload, as [`select`] returns those of a policy. `None` if the argument names neither.
@@ -314,18 +331,13 @@ async fn select_by_pvcs<'a>(
         deletion.snapshot_namespace == connection.namespace
             && wanted.matches(deletion.policy.as_deref(), deletion.pvc.as_deref())
     });
-    Ok(Some(matching.filter(|deletion| is_unusual(deletion)).collect()))
+    Ok(Some(matching.filter(|deletion| deletion.is_unusual()).collect()))
 }
 
 /// The deletions that one argument names. A name alone means a policy if one has deletions, and else a snapshot.
 fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<&'a Deletion>> {
     if let Ok(key) = arguments::repository(object, namespace) {
-        let waits = |deletion: &&Deletion| deletion.state.is_held() || deletion.state == State::Undeleting;
-        return Ok(all
-            .iter()
-            .filter(|deletion| deletion.repository.as_ref() == Some(&key))
-            .filter(waits)
-            .collect());
+        return Ok(select_held_policies(all, &key));
     }
     if let Ok(policy) = arguments::policy(object) {
         let of_policy: Vec<_> = all
@@ -335,7 +347,7 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
         if !of_policy.is_empty() || object.contains('/') {
             return Ok(of_policy
                 .into_iter()
-                .filter(|deletion| is_unusual(deletion))
+                .filter(|deletion| deletion.is_unusual())
                 .collect());
         }
     }

@@ -21,7 +21,7 @@ use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
-use crate::commands::{protect, undelete};
+use crate::commands::protect;
 use crate::diagnosis::health::{self, Tone};
 use crate::diagnosis::report::{PvcRow, Report};
 use crate::diagnosis::{Finding, Severity};
@@ -110,7 +110,7 @@ struct Volume<'a> {
 
 /// Whether `undelete` would bring the backup back when it is given a policy or `--all`.
 fn can_undelete(deletion: &Deletion) -> bool {
-    undelete::is_unusual(deletion) && deletion.state != State::Undeleting
+    deletion.is_unusual() && deletion.state != State::Undeleting
 }
 
 /// Every PVC, those that need attention first and the unprotected ones last.

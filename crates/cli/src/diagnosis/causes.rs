@@ -93,6 +93,7 @@ const ORIGINS: [(Origin, &[Reason]); 4] = [
             Reason::PolicyNotReady,
             Reason::BackupsOverdue,
             Reason::SourcePvcMissing,
+            Reason::SnapshotsInBin,
             Reason::SnapshotsDamaged,
             Reason::IdentityInvalid,
             Reason::IdentityConflict,

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use holdfast_api::health::ScheduledBackups;
-use holdfast_api::{Restore, Snapshot, SnapshotPolicy};
+use holdfast_api::{DeletedSnapshot, Restore, Snapshot, SnapshotPolicy};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Resource as _;
 
 use super::finding::Related;
 use super::inventory::Inventory;
+use crate::backups::deletions::{self, Deletion};
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
@@ -23,6 +24,8 @@ pub struct Index<'a> {
     pub scheduled: BTreeMap<ObjectName, ScheduledBackups>,
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
+    /// The entries that each PVC has in the recycle bin.
+    binned: BTreeMap<ObjectName, Vec<&'a DeletedSnapshot>>,
 }
 
 impl<'a> Index<'a> {
@@ -43,6 +46,16 @@ impl<'a> Index<'a> {
                 backups.entry(pvc).or_default().push(snapshot);
             }
         }
+
+        let mut binned = BTreeMap::<_, Vec<_>>::new();
+        for entry in inventory.iter::<DeletedSnapshot>() {
+            if let Some(name) = deletions::pvc_of(entry) {
+                let pvc =
+                    ObjectName::new::<PersistentVolumeClaim>(Some(&entry.spec.snapshot.namespace), name);
+                binned.entry(pvc).or_default().push(entry);
+            }
+        }
+
         let scheduled = inventory
             .pvcs
             .iter()
@@ -53,6 +66,7 @@ impl<'a> Index<'a> {
             inventory,
             objects: objects.collect(),
             backups,
+            binned,
         }
     }
 
@@ -64,6 +78,21 @@ impl<'a> Index<'a> {
     /// The Snapshots of a PVC.
     pub fn backups_of(&self, pvc: &ObjectName) -> &[&'a Snapshot] {
         self.backups.get(pvc).map_or(&[], Vec::as_slice)
+    }
+
+    /// The deletions of a PVC's backups that may be an accident, and that nobody has approved.
+    pub fn unusual_deletions_of(&self, pvc: &ObjectName) -> Vec<Deletion> {
+        let entries = self.binned.get(pvc).into_iter().flatten().copied();
+        let binned = entries
+            .filter(|entry| !entry.is_approved())
+            .map(Deletion::of_entry);
+
+        let backups = self.backups_of(pvc).iter().copied();
+        let terminating = backups
+            .filter(|backup| deletions::destroys_data(backup))
+            .map(Deletion::of_snapshot);
+
+        binned.chain(terminating).filter(Deletion::is_unusual).collect()
     }
 
     /// The policy, the PVC and the repository that `object` is or refers to.

@@ -61,14 +61,14 @@ pub fn skip_command(keys: AnnotationKeys<'_>, namespace: &str, name: &str) -> St
 pub fn held(keys: AnnotationKeys<'_>, repository: &RepositoryPlan, member: &SnapshotFacts) -> Option<String> {
     let hold = repository.hold.as_ref()?;
     Some(format!(
-        "{}. No backup data is deleted without approval. To approve all deletions held so far on {}: \
-         {}. To get this Snapshot back: {}. To remove it but keep its data: {}",
+        "{}. No backup data is deleted without approval. To get the backups back: {}. To approve all deletions \
+         held so far on {}: {}. To remove this Snapshot but keep its data: {}",
         hold_cause(repository),
+        Command::new("undelete")
+            .object(&repository.key)
+            .namespace(&member.namespace),
         repository.key,
         acknowledge_command(keys, &repository.key, hold.newest),
-        Command::new("undelete")
-            .arg(format!("snapshot/{}", member.name))
-            .namespace(&member.namespace),
         skip_command(keys, &member.namespace, &member.name),
     ))
 }
@@ -89,20 +89,16 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
     };
 
     Some(format!(
-        "{}. {} held for approval since {}, in namespaces: {}. To delete all of them: {}. To get them \
-         back: {}. To remove a Snapshot but keep its data, annotate it with {}.",
+        "{}. {} held for approval since {}, in namespaces: {}. To get them back: {}. To delete all of \
+         them: {}. To remove a Snapshot but keep its data, annotate it with {}.",
         hold_cause(repository),
         hold.held,
         render(hold.since),
         held_namespaces(hold),
-        acknowledge_command(keys, &repository.key, hold.newest),
         Command::new("undelete")
-            .arg(format!(
-                "{}/{}",
-                repository.key.kind().to_lowercase(),
-                repository.key.name()
-            ))
+            .object(&repository.key)
             .scope(repository.key.namespace()),
+        acknowledge_command(keys, &repository.key, hold.newest),
         keys.skip_snapshot_cleanup,
     ))
 }

@@ -180,7 +180,7 @@ reasons! {
         FanoutTooLarge: Error, Edit(This, "narrow spec.policySelector or the policy's pvcSelector"), "A schedule's `policySelector` or a policy's `pvcSelector` matches too many objects, so no backups run. Narrow it, or use several schedules or policies.";
         RepositoryDefaultsDisagree: Warning, Edit(This, "set spec.schedule.timezone"), "The repositories of the selected policies have conflicting `scheduleDefaults`. Unset fields fall back to UTC and no jitter.";
         RestoreTestFailed: Error, NoCommand, "The last run of a restore test failed, so the application may not work with its newest backup.";
-        NoBackup: Error, NewBackup, "All backups of a PVC were deleted, or the PVC has none after a day and no SnapshotSchedule runs its policy.";
+        NoBackup: Error, NewBackup, "All backups of a PVC were deleted, or the PVC has none after a day and no SnapshotSchedule runs its policy. Undelete any backups that you need before you take a new one.";
         BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and is ready again after a success.";
         BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no schedule or policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
@@ -224,7 +224,7 @@ reasons! {
         MovedToBin: Normal, NoCommand, "The backup is in the recycle bin, as a DeletedSnapshot, until its recovery window ends.";
         Undeleted: Normal, NoCommand, "The backup was returned from the recycle bin.";
         ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a backup, or delete the last backup of a source. Undelete the backups, or run the approval command in the message.";
-        HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions {scope}  # undelete what you need before it expires"]),
+        HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions {scope}  # shows how to undelete the backups before they expire"]),
             "A source will lose more than half of its days of history when its backups in the recycle bin expire.";
         DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
         QuietWindow: Normal, NoCommand, "The operator waits briefly to group this deletion with others.";
@@ -248,8 +248,8 @@ reasons! {
         NoSnapshot: Normal, NoCommand, "There is no data: a Restore with `onMissingSnapshot: Continue` left its target unchanged, or a deleted Snapshot never completed a backup.";
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No backup matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
         IdentityMismatch: Error, DecideEmptyRestore, "The policy's identity has no backups of its PVC, but similar backups exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
-        SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # the Restore then continues"]),
-            "All backups of the policy's PVC are in the recycle bin, so the restore waits. Undelete them, or allow an empty volume as the message says.";
+        SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # gets the backups back"]),
+            "All backups of the policy's PVC are in the recycle bin, so a restore waits. Undelete them, or allow an empty volume as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The backup belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, DecideRestoreAccess,
             "The source is in another namespace, which does not allow restores into this one. Delete the Restore, unless the owners of that namespace want to share all its backups.";

@@ -7,6 +7,7 @@ use kube::Resource as _;
 use serde_json::json;
 
 use crate::backups::choice;
+use crate::backups::deletions::Deletion;
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::diagnosis::index::pvc_of;
@@ -46,6 +47,7 @@ fn group(object: &AnyObject) -> Option<String> {
         return None;
     }
     let snapshot = object.get::<Snapshot>();
+    let entry = object.get::<DeletedSnapshot>().map(Deletion::of_entry);
     let conditions = object.conditions().iter();
     let key = json!([
         object.kind.name,
@@ -54,6 +56,9 @@ fn group(object: &AnyObject) -> Option<String> {
         (object.policy_name(), pvc_of(object), object.repository_ref()),
         snapshot.and_then(snapshots::path),
         snapshot.map(|s| (snapshots::is_usable(s), choice::has_own_hostname(s))),
+        entry
+            .as_ref()
+            .map(|entry| (&entry.policy, &entry.pvc, entry.state, entry.is_routine())),
         object.snapshot_phase(),
         object.meta().deletion_timestamp.is_some(),
         conditions

@@ -65,6 +65,14 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     let class = run.and_then(|run| Reason::parse(&run.failure()?.class));
     let published = health::cause(problem).filter(|cause| *cause != Reason::SnapshotFailed);
     finding.cause = class.or(published).or(finding.cause);
+    // A new backup would end these problems, and let the deleted backups expire.
+    if matches!(finding.cause, Some(Reason::NoBackup | Reason::SourcePvcMissing))
+        && let Some(deletion) = undoable_deletion(index, volume)
+    {
+        finding.cause = Some(deletion);
+        finding = finding.explain(["Its backups were deleted, but their data still exists."]);
+    }
+
     let owner = finding
         .related
         .policy
@@ -116,6 +124,21 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             .explain(["Upgrade the plugin to get the remedy."])
             .with(owner.map(|owner| kubectl::describe(owner, ""))),
     }
+}
+
+/// The cause whose remedy undeletes the volume's backups. `None` if none can be undeleted.
+fn undoable_deletion(index: &Index<'_>, volume: &Volume<'_>) -> Option<Reason> {
+    let policy = &volume.policy?.metadata.name;
+    let mut deletions = index.unusual_deletions_of(&volume.pvc());
+    deletions.retain(|deletion| {
+        let repository = deletion.repository.as_ref();
+        deletion.policy == *policy && repository.is_some_and(|key| key.name() == volume.health.repository)
+    });
+
+    if deletions.iter().any(|deletion| deletion.state.is_held()) {
+        return Some(Reason::SnapshotDeletionHeld);
+    }
+    (!deletions.is_empty()).then_some(Reason::SnapshotsInBin)
 }
 
 /// What the object says about a failure, or about a wait with this cause. Can be empty.

@@ -49,6 +49,11 @@ fn hold_message_has_count_threshold_and_commands() {
         condition.contains("app (12)") && condition.contains("annotate kopiarepo/nas"),
         "{condition}"
     );
+    for text in [&message, &condition] {
+        let (_, first) = text.split_once("kubectl ").unwrap();
+        assert!(first.starts_with("holdfast undelete repository/nas"), "{text}");
+    }
+
     let mut earlier = queue;
     earlier.snapshots[3].held = HeldCondition::Held { since: t(-60) };
     let condition = mass_deletion(KEYS, &decide(&earlier).repositories[0]).unwrap();
