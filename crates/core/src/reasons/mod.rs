@@ -44,6 +44,11 @@ pub enum Remedy {
     /// Run commands that delete no data. `{this}`, `{name}`, `{policy}`, `{repository}` and `{namespace}` stand for the
     /// reporting object and the objects that it refers to. `{scope}` is `-n NAMESPACE`, or `-A` for a cluster-scoped object.
     Run(&'static [&'static str]),
+    /// The cause is uncertain, so apply `inspect`, which changes nothing, before `repair`.
+    InspectFirst {
+        inspect: &'static Remedy,
+        repair: &'static Remedy,
+    },
     /// Correct the spec, or replace the object if its spec is immutable.
     FixSpec,
     /// Resume whichever object is suspended.

@@ -71,6 +71,10 @@ const SEPARATE_STORAGE: Remedy = Edit(
     "if unintended, give each repository its own location in spec.backend",
 );
 
+const fn inspect_first(inspect: &'static Remedy, repair: &'static Remedy) -> Remedy {
+    InspectFirst { inspect, repair }
+}
+
 reasons! {
     "All kinds" {
         AsExpected: Normal, NoCommand, "The condition reports no problem.";
@@ -120,7 +124,7 @@ reasons! {
         JobNotResponding: Error, CHECK_EVENTS, "The Job's process is frozen, or cannot exit because a volume hangs. Check the node and the storage of its volumes, then delete the pod that the message names.";
         DeadlineExceeded: Error, Edit(JobSettings, "raise spec.failurePolicy.activeDeadlineSeconds"), "The Job was stopped at its [time limit](limits.md), which the message names.";
         OperationFailed: Error, ReadLogs, "A backup, restore, deletion, verification, replication, maintenance run or bucket listing failed. See the message and the log. A failed restore may have written part of the files.";
-        JobResultMissing: Error, Edit(JobSettings, "raise spec.mover.resources if the pod ran out of memory"),
+        JobResultMissing: Error, inspect_first(&CHECK_EVENTS, &Edit(JobSettings, "raise spec.mover.resources if the pod ran out of memory")),
             "The pod exited without a result, for example because it ran out of memory or lost its node. Any data that it wrote remains in the repository.";
     }
     "Repositories" {
@@ -133,7 +137,7 @@ reasons! {
             "The storage rejected the credentials or denied access. Correct the Secret or the permissions. A backup fails after four consecutive attempts.";
         RepositoryNotInitialized: Error, CreateRepository,
             "The storage location contains no repository. Set `spec.create.enabled: true` to create one. If the object has connected before, its backups are gone and Holdfast never recreates the repository: restore the data, or re-create the object to start again.";
-        RepositoryReplaced: Error, Edit(Repository, "point spec.backend at the original repository"),
+        RepositoryReplaced: Error, inspect_first(&CHECK_REPOSITORY, &Edit(Repository, "point spec.backend at the original repository")),
             "The storage location now contains a different repository, which was not modified. Restore the original, or create a new object for the new repository.";
         BackendUnreachable: Error, CHECK_BACKEND, "The storage does not respond, lacks the bucket, fails the TLS handshake, is not writable or cannot be mounted. The message says which. Work resumes once a health probe succeeds.";
         RepositoryFull: Error, CHECK_BACKEND, "The repository's volume or bucket, or the Job's cache, has no space left. Enlarge it: deletions and maintenance also need some free space. A backup fails after four consecutive attempts.";
@@ -199,14 +203,14 @@ reasons! {
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
         ConsistencyNotGuaranteed: Warning, NoCommand, "A hook was skipped because it selects no running replica that mounts the PVC, or the PVC was captured later than others that share its hooks.";
-        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
+        HookFailed: Error, inspect_first(&DESCRIBE, &Edit(Policy, "correct the command or timeout in spec.hooks")), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot or the temporary copy, which can take hours for a large volume.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
-        StagingFailed: Error, ReadLiveVolume,
+        StagingFailed: Error, inspect_first(&CHECK_EVENTS, &ReadLiveVolume),
             "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";
         StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
-        StagingTimedOut: Error, Edit(Policy, "raise spec.staging.timeout"), "The VolumeSnapshot was not ready within `staging.timeout`.";
-        SnapshotVanished: Error, NewBackup, "The data is missing from the repository, although Holdfast did not delete it. Retention no longer counts the Snapshot.";
+        StagingTimedOut: Error, inspect_first(&CHECK_EVENTS, &Edit(Policy, "raise spec.staging.timeout")), "The VolumeSnapshot was not ready within `staging.timeout`.";
+        SnapshotVanished: Error, inspect_first(&Scan, &NewBackup), "The storage did not list the backup, although Holdfast did not delete it. Retention ignores the Snapshot until a scan finds the backup again.";
         Pinned: Normal, NoCommand, "The backup is pinned by Holdfast, so retention never prunes it.";
         PinnedInRepository: Normal, NoCommand, "Another client pinned the backup. Holdfast never removes such a pin.";
         NotPinned: Normal, NoCommand, "The backup has no pin.";

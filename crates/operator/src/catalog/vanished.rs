@@ -126,9 +126,9 @@ pub async fn mark(
 
 fn message(snapshot: &SnapshotView, repository: &str) -> String {
     format!(
-        "Snapshot {} is missing from {repository} although this object was not deleted. It no longer \
-         counts for retention. Check whether the bucket was rolled back or changed by another tool. If \
-         the data is permanently lost, delete this object.",
+        "Snapshot {} was missing from a listing of {repository} although this object was not deleted. It no \
+         longer counts for retention. Scan the repository again. If the backup is still missing, check whether the \
+         bucket was rolled back or changed by another tool. If the data is permanently lost, delete this object.",
         snapshot.snapshot_id().unwrap_or_default()
     )
 }

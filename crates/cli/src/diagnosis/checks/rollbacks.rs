@@ -47,6 +47,19 @@ fn finding(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Findi
     } else {
         Severity::Error
     };
+
+    // Repeating the rollback would replace what the application has written since it was started.
+    let inspect = stopped.is_running.then(|| {
+        let line = format!(
+            "kubectl get kopiarestore -l {} -n {}",
+            names::ROLLBACK,
+            stopped.namespace
+        );
+        Step::new(
+            line,
+            "the workload runs again, so first check whether its restores completed",
+        )
+    });
     let forget = stopped.is_running.then(|| {
         let line = format!(
             "kubectl annotate {} {}= --overwrite",
@@ -57,6 +70,7 @@ fn finding(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Findi
     });
     let reason = Reason::RollbackUnfinished;
     Finding::new(severity, &stopped.workload, reason, &reason.message())
+        .with(inspect)
         .with([command(stopped)])
         .with(forget)
 }

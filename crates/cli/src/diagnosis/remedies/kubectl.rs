@@ -37,7 +37,11 @@ pub fn request(object: &ObjectName, key: &str, note: &str) -> Step {
 
 /// Requests a scan of the repository.
 pub fn scan(repository: &ObjectName) -> Step {
-    request(repository, names::SCAN_REQUESTED_AT, "scans the repository again")
+    let note = match repository.namespace {
+        Some(_) => "scans the repository again",
+        None => "needs an administrator; scans the repository again",
+    };
+    request(repository, names::SCAN_REQUESTED_AT, note)
 }
 
 /// Shows the log of every replica of the operator, because only the leader does any work.

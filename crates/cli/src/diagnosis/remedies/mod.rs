@@ -94,6 +94,7 @@ impl<'a> Context<'a> {
             Remedy::NoCommand => vec![describe(&self.this, "")],
             Remedy::Edit(target, note) => vec![self.edit(target, note)],
             Remedy::Run(templates) => templates.iter().map(|template| self.fill(template)).collect(),
+            Remedy::InspectFirst { inspect, repair } => [self.steps(*inspect), self.steps(*repair)].concat(),
             Remedy::ReadOperatorLogs => vec![kubectl::operator_logs(self.operator_namespace())],
             Remedy::Upgrade => vec![self.upgrade(
                 "--version VERSION",

@@ -168,6 +168,10 @@ impl Context<'_> {
             &MergePatch::of_spec(&RepositorySpec::default(), allow_creation),
         );
         vec![
+            describe(
+                repository,
+                "first check that spec.backend is right, and that the storage is mounted",
+            ),
             Step::new(
                 format!("{lost} kubectl patch kopiasnap --type=merge -p '{keep}'"),
                 "only if the backups are gone for good",

@@ -221,7 +221,7 @@ fn patches_have_only_the_field_to_change() {
     ] {
         let found = commands(kind, reason, json!({ "suspend": true }));
         assert!(
-            found[0].contains(&format!(r#" -p '{{"spec":{spec}}}' "#)),
+            found.concat().contains(&format!(r#" -p '{{"spec":{spec}}}' "#)),
             "{found:?}"
         );
     }
@@ -232,7 +232,8 @@ fn patches_are_neither_rejected_nor_reverted() {
     let staged = json!({ "staging": { "storageClassName": "fast" } });
     let found = commands("SnapshotPolicy", Reason::StagingFailed, staged);
     assert!(
-        found[0].contains(r#"{"copyMethod":"Direct","staging":null}"#),
+        found[0].starts_with("kubectl events ")
+            && found[1].contains(r#"{"copyMethod":"Direct","staging":null}"#),
         "{found:?}"
     );
 
