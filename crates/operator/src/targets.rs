@@ -3,10 +3,10 @@
 //! Each target has its own Snapshots, identity, retention and verification, so a failing target does not stop the
 //! others. A `pvcSelector` contributes one source for each PVC that it matches (`docs/design/backups.md#targets`).
 
-use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::retention;
 use crate::cache::views::SnapshotView;
+use crate::cache::{Cache, Term};
 use holdfast_api::policy::PolicySource;
 use holdfast_api::shared::{LocalRef, RepositoryKind, RepositoryRef};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, validate};
@@ -282,19 +282,26 @@ impl Target {
         }
     }
 
-    /// The end of the target's last successful backup, other than a safety backup.
+    /// Whether the target has a backup in its current repository, other than a safety backup.
     #[must_use]
-    pub fn last_success(&self, cache: &Cache) -> Option<Timestamp> {
-        if self.is_whole_policy() {
-            return self.policy.status.as_ref()?.last_successful_snapshot;
+    pub fn has_backup(&self, cache: &Cache) -> bool {
+        let mut backups = cache
+            .iter_snapshots([Term::Policy(ObjectKey::of(&*self.policy))].into())
+            .filter(|view| retention::counts(view) && self.covers(view) && !view.is_safety_backup())
+            .peekable();
+
+        // The data can outlast its Snapshots, as after the deletion of a schedule.
+        if backups.peek().is_none() && self.is_whole_policy() {
+            let status = self.policy.status.as_ref();
+            return status.is_some_and(|status| status.last_successful_snapshot.is_some());
         }
-        let snapshots = cache.snapshots_of_policy(&ObjectKey::of(&*self.policy));
-        let counted = snapshots
-            .iter()
-            .filter(|view| retention::counts(view) && self.covers(view) && !view.is_safety_backup());
-        counted
-            .filter_map(|view| view.status.as_ref()?.timing.as_ref()?.end_time)
-            .max()
+
+        let repository = self.repository_key().and_then(|key| cache.repository(&key));
+        let current = repository.as_ref().and_then(|view| view.unique_id());
+        backups.any(|view| {
+            let ids = view.recorded_unique_id().zip(current);
+            ids.is_none_or(|(recorded, current)| recorded == current)
+        })
     }
 }
 

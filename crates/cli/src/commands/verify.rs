@@ -1,5 +1,6 @@
 //! `kubectl holdfast verify`: checks a SnapshotPolicy's backups now and waits for the result.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -11,6 +12,7 @@ use kube::ResourceExt as _;
 use tokio::time::Instant;
 
 use crate::backups::selected_policy::SelectedPolicy;
+use crate::backups::{policy_runs, snapshots};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -54,8 +56,30 @@ async fn check_backups(
     tell!("policy/{name}: Verifying the backups.");
     let report = wait(connection, target, deadline).await?;
     output::print(&report.lines)?;
+    note_former_repositories(connection, target).await;
+
     ensure!(report.problems.is_empty(), "{}", report.problems.join("\n"));
     Ok(())
+}
+
+/// Names the repositories that the policy has left, and that still have backups of the selected PVCs.
+async fn note_former_repositories(connection: &Connection, target: &SelectedPolicy) {
+    // A failed list must not hide the result of the checks.
+    let backups = policy_runs::history(connection, &target.policy, None, None)
+        .await
+        .unwrap_or_default();
+    let names: BTreeSet<_> = backups
+        .iter()
+        .filter(|backup| target.selects(snapshots::pvc(backup)) && snapshots::id(backup).is_some())
+        .filter_map(|backup| policy_runs::former_repository(backup, &target.policy))
+        .map(|repository| printable(&repository.name))
+        .collect();
+
+    for name in names {
+        output::note!(
+            "note: earlier backups are in the policy's former repository {name}, which is not verified"
+        );
+    }
 }
 
 /// Waits until the operator has handled a newer request than that of `target`. Another user may have made that request.

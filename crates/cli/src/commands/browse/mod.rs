@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, File, Kind, Wanted};
@@ -479,6 +479,18 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
         }
     };
     let Some(other) = other else {
+        if let Some(earlier) = in_former_repositories(connection, &args.common.backup, &opened.source)
+            .await
+            .last()
+        {
+            bail!(
+                "cannot find a backup to compare with in the same repository. Earlier backups are in the policy's \
+                 former repository: to list the files of one, run `{}`",
+                Command::new("ls")
+                    .arg(&earlier.source)
+                    .namespace(&connection.namespace)
+            );
+        }
         return Err(no_backup(
             connection,
             &mut opened.client,

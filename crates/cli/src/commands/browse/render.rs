@@ -74,7 +74,7 @@ pub fn no_backup(description: &str, all: &[Backup], binned: &[String], namespace
     let is_kept = |backup: &&Backup| binned.iter().all(|id| id != short_id(&backup.id));
     let advice = match all.iter().find(is_kept) {
         Some(oldest) => format!(
-            "the oldest backup is of {:.0}; list backups with `{}`",
+            "its oldest backup is of {:.0}; list backups with `{}`",
             oldest.started,
             Command::new("snapshots").namespace(namespace)
         ),

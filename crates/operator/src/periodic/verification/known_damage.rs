@@ -58,7 +58,7 @@ pub(super) async fn clear_if_verified(
                 .repository_key()
                 .is_none_or(|key| ctx.cache.queue_of(&key) != queue)
                 || has_passed(status, target, found_at)
-                || target.last_success(&ctx.cache).is_none()
+                || !target.has_backup(&ctx.cache)
         };
         let policies = ctx.cache.policies_of(&queue);
         if policies

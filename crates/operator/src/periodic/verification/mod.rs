@@ -90,7 +90,7 @@ impl PeriodicJob for VerificationJob {
         }
         let mut tasks = Vec::new();
         for target in targets::active(&ctx.cache, policy) {
-            let has_backup = target.last_success(&ctx.cache).is_some();
+            let has_backup = target.has_backup(&ctx.cache);
             for (mode, schedule) in modes.iter().cloned() {
                 // An invalid schedule is reported even before the first backup.
                 let recurrence = recurrence(ctx, &target, mode, schedule)?;
