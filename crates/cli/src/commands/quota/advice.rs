@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_api::approval::NOW;
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
+use holdfast_api::names::LIST_REQUESTED_AT;
 use holdfast_core::command::Command;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
 use holdfast_quota_core::{Ledger, State};
+use kube::ResourceExt as _;
 
 use super::report::Namespace;
+use crate::client::MANAGER;
 
 const DELETE: &str = "Backups of PVCs: delete some, unpin them, or shorten the SnapshotPolicy's retention. New backups can then \
     start, because the recycle bin is left out of the check, up to the amount of the limit.";
@@ -15,10 +19,12 @@ const DELETE_AND_PURGE: &str = "Backups of PVCs: the usage is at least twice the
     their data has left the recycle bin. A user with the role holdfast-approver can purge it.";
 const BIN_IS_FULL: &str = "Deleting backups makes no room, because the recycle bin has reached the limit. Wait until its \
     backups expire, or ask a user with the role holdfast-approver to purge them. To see them, with their dates:";
+const AWAITS_LISTINGS: &str = "Cozystack applications: deleted data counts until two listings of its bucket in a row miss \
+    it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
 /// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
-const COZYSTACK: &str = "Cozystack applications: shorten the application's backup retention if it has one, or ask an \
+const COZYSTACK: &str = "If you need more room, shorten the application's backup retention if it has one, or ask an \
     administrator to delete old data from the bucket.";
-const UNLISTED: &str = "A deleted Backup or BackupJob counts until a BackupStore finds that its data is gone. For the Job \
+const UNLISTED: &str = "Only a BackupStore lists a bucket. For the Job \
     driver and third-party drivers, an administrator must add the driver to spec.layout.strategyKinds of the \
     BackupStore for the bucket that it writes to.";
 const ADMINISTRATOR: &str =
@@ -53,6 +59,8 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
         advice.push(DELETE.to_owned());
     }
     if has_backups {
+        advice.push(AWAITS_LISTINGS.to_owned());
+        advice.extend(stores.iter().map(request_listing));
         advice.push(COZYSTACK.to_owned());
         match ledger.map(|ledger| undeclared_drivers(ledger, &namespace.namespace, stores)) {
             Some(drivers) if drivers.is_empty() => {}
@@ -70,6 +78,14 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
     }
     advice.push(ADMINISTRATOR.to_owned());
     advice
+}
+
+/// The indented command that lists the store's bucket now. It has two lines, so that it fits a terminal.
+fn request_listing(store: &BackupStore) -> String {
+    let name = store.name_any();
+    let annotate = format!("kubectl annotate backupstore {name} --overwrite --field-manager={MANAGER}");
+
+    format!("  {annotate} \\\n    {LIST_REQUESTED_AT}={NOW}")
 }
 
 /// The strategy kinds of the namespace's deleted backups that no bucket listing looks for.
