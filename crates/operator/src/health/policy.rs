@@ -191,7 +191,7 @@ fn of_target(
         && let Some(good) = &previous.last_good_backup
         && facts.backups.is_empty()
         && facts.held.is_none()
-        && repository.is_some_and(|view| awaits_scan(ctx, &view, now))
+        && repository.is_some_and(|view| awaits_scan(ctx, &view, &key.namespace, now))
     {
         entry = previous.clone();
         // Whatever deleted the schedule may have deleted the PVC too.
@@ -222,9 +222,11 @@ fn of_target(
     })
 }
 
-fn awaits_scan(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> bool {
+/// Whether a scan is about to bring back Snapshots of the namespace. A scan for any other reason must delay no problem.
+fn awaits_scan(ctx: &Context, repository: &RepositoryView, namespace: &str, now: Timestamp) -> bool {
     let catalog = repository.status.catalog.as_ref();
     !repository.has_lost_storage()
+        && !Listing::of(&repository.status, namespace).is_complete()
         && catalog.is_some_and(|catalog| catalog.failures == 0 && scan::is_imminent(ctx, catalog, now))
 }
 
