@@ -1,0 +1,51 @@
+//! Tells whether the health that the operator has published may not show the latest change yet.
+
+use std::collections::BTreeSet;
+
+use holdfast_api::Restore;
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
+
+use super::{Volume, published};
+use crate::client::any_object::AnyObject;
+use crate::client::object_name::ObjectName;
+use crate::diagnosis::inventory::Inventory;
+
+/// The time within which the operator normally publishes the effect of a change.
+pub const PUBLISHING_DELAY: SignedDuration = SignedDuration::from_secs(3);
+
+/// Whether the objects show a change that may be too recent for the published health.
+pub fn may_lag(inventory: &Inventory, now: Timestamp) -> bool {
+    if change_times(inventory).any(|time| now.duration_since(time).abs() < PUBLISHING_DELAY) {
+        return true;
+    }
+
+    let volumes = published::by_policies(inventory);
+    volumes.iter().any(|volume| !volume.is_evaluated) || has_unnoticed_deletion(inventory, &volumes)
+}
+
+/// When each condition last changed, each restore test last ended, and each PVC was created.
+fn change_times(inventory: &Inventory) -> impl Iterator<Item = Timestamp> {
+    let conditions = inventory.objects.iter().flat_map(AnyObject::conditions);
+    let transitions = conditions.map(|condition| condition.last_transition_time.0);
+
+    let restores = inventory.iter::<Restore>();
+    let test_ends = restores.filter_map(|test| Some(test.test_status().last_run?.end_time));
+
+    let pvcs = inventory.pvcs.iter();
+    let creations = pvcs.filter_map(|pvc| Some(pvc.creation_timestamp()?.0));
+
+    transitions.chain(test_ends).chain(creations)
+}
+
+/// Whether a PVC is gone, and its health does not say so. A deletion leaves no time behind.
+fn has_unnoticed_deletion(inventory: &Inventory, volumes: &[Volume<'_>]) -> bool {
+    if !inventory.has_all_pvcs {
+        return false;
+    }
+
+    let existing: BTreeSet<_> = inventory.pvcs.iter().map(ObjectName::of).collect();
+    volumes
+        .iter()
+        .any(|volume| !existing.contains(&volume.pvc()) && !volume.is_absent())
+}

@@ -1,0 +1,129 @@
+//! Sums up the health of a PVC in a word or two, for the tables of `status` and the console.
+
+use holdfast_api::Snapshot;
+use holdfast_api::health::{Problem, ProblemSeverity};
+use holdfast_api::listing::Listing;
+use holdfast_core::health::Kind;
+use holdfast_core::reasons::Reason;
+use serde::Serialize;
+
+use super::{Volume, cause, kind};
+use crate::backups::catalog;
+use crate::client::any_object::AnyObject;
+use crate::client::object_name::ObjectName;
+use crate::diagnosis::Severity;
+use crate::diagnosis::index::Index;
+
+/// A PVC's health at a glance.
+#[derive(Debug, Clone, Serialize)]
+pub struct State {
+    /// For scripts: the reason of a problem, or `Healthy`, `Pending`, `BeingListed`, `Suspended`, `Unscheduled`,
+    /// `Retired` or `Unknown`.
+    pub state: String,
+    /// For people.
+    pub label: String,
+    pub tone: Tone,
+}
+
+impl State {
+    pub fn new(state: &str, label: &str, tone: Tone) -> Self {
+        Self {
+            state: state.to_owned(),
+            label: label.to_owned(),
+            tone,
+        }
+    }
+}
+
+/// How a state is coloured. The most urgent is the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Tone {
+    Bad,
+    Warn,
+    Good,
+    Plain,
+}
+
+impl Volume<'_> {
+    /// The most urgent problem, or else why the PVC gets no backups or has none.
+    pub fn state(&self, index: &Index<'_>) -> State {
+        if !self.is_evaluated || index.inventory.operator.may_be_stopped() {
+            return State::new("Unknown", "Unknown", Tone::Warn);
+        }
+
+        let problems = self.health.problems.iter();
+        let Some(urgent) = problems.min_by_key(|problem| Severity::from(problem.severity)) else {
+            return self.state_without_problem(index);
+        };
+
+        match urgent.severity {
+            ProblemSeverity::Error => State::new(&urgent.reason, label(urgent), Tone::Bad),
+            // The row shows no backups yet, and the reason for that matters more than a warning.
+            ProblemSeverity::Warning if self.is_being_listed(index) => self.state_without_problem(index),
+            ProblemSeverity::Warning => State::new(&urgent.reason, label(urgent), Tone::Warn),
+        }
+    }
+
+    fn state_without_problem(&self, index: &Index<'_>) -> State {
+        if self.health.retired {
+            State::new("Retired", "Retired", Tone::Plain)
+        } else if self.is_suspended(index) {
+            State::new("Suspended", "Suspended", Tone::Warn)
+        } else if self.is_being_listed(index) {
+            State::new("BeingListed", "Being listed", Tone::Warn)
+        } else if self.health.stopped_since.is_some() {
+            State::new("Unscheduled", "Not scheduled", Tone::Plain)
+        } else if self.health.last_good_backup.is_none() {
+            State::new("Pending", "No backup yet", Tone::Warn)
+        } else {
+            State::new("Healthy", "Healthy", Tone::Good)
+        }
+    }
+
+    fn is_suspended(&self, index: &Index<'_>) -> bool {
+        self.policy.is_some_and(|policy| policy.spec.suspend)
+            || self.repository_object(index).is_some_and(AnyObject::is_suspended)
+    }
+
+    /// Whether the PVC lacks the Snapshot of a good backup, and a scan is about to create Snapshots.
+    fn is_being_listed(&self, index: &Index<'_>) -> bool {
+        let namespace = &self.health.namespace;
+
+        if let Some(good) = &self.health.last_good_backup {
+            let snapshot = ObjectName::new::<Snapshot>(Some(namespace), &good.snapshot);
+            if index.get(&snapshot).is_some() {
+                return false;
+            }
+        }
+
+        match self.repository_object(index) {
+            Some(repository) => catalog::listing(repository, namespace) == Listing::Pending,
+            None => index.inventory.is_being_listed(),
+        }
+    }
+
+    fn repository_object<'i>(&self, index: &Index<'i>) -> Option<&'i AnyObject> {
+        index.get(self.repository.as_ref()?)
+    }
+}
+
+fn label(problem: &Problem) -> &str {
+    match kind(problem) {
+        Some(Kind::Missing) => "Missing",
+        Some(Kind::HalfRestored) => "Half restored",
+        Some(Kind::Recreated) => "Re-created",
+        Some(Kind::Shrunk) => "Shrunk",
+        Some(Kind::Held) => "Deletion held",
+        Some(Kind::Damaged) => "Damaged",
+        Some(Kind::Blocked) if cause(problem) == Some(Reason::QuotaExceeded) => "Blocked by quota",
+        Some(Kind::Blocked) => "Blocked",
+        Some(Kind::Failing) => "Failing",
+        Some(Kind::Late) => "Late",
+        Some(Kind::NoBackup) => "No backup",
+        Some(Kind::TestFailing) => "Test failing",
+        Some(Kind::Stopped) if cause(problem) == Some(Reason::Suspended) => "Suspended",
+        Some(Kind::Stopped) => "Stopped",
+        None => &problem.reason,
+    }
+}

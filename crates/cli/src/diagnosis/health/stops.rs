@@ -1,0 +1,74 @@
+//! Reads the problem `BackupsStopped` of the PVCs without a policy, which the operator publishes on each PVC
+//! (`docs/design/health.md#stopped-backups`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::health::{PvcHealth, ScheduledBackups};
+use holdfast_cache::health::{PvcState, facts};
+use holdfast_core::health::{Backup, Health};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+
+use super::Volume;
+use crate::backups::snapshots;
+use crate::client::object_name::ObjectName;
+use crate::diagnosis::index::Index;
+use crate::diagnosis::stopped;
+
+/// Adds each stop to the volume of its PVC. A PVC that has no other problem gets a new volume.
+pub fn add<'a>(index: &Index<'a>, volumes: &mut Vec<Volume<'a>>, now: Timestamp) {
+    let positions: BTreeMap<_, _> = volumes.iter().map(Volume::pvc).zip(0_usize..).collect();
+
+    for pvc in index.inventory.pvcs_without_policy() {
+        let name = ObjectName::of(pvc);
+        let Some(record) = index.scheduled.get(&name) else {
+            continue;
+        };
+
+        if let Some(&position) = positions.get(&name) {
+            let health = &mut volumes[position].health;
+            let stop = stopped::problem(pvc, record, health);
+            health.problems.extend(stop);
+        } else {
+            volumes.extend(stopped_volume(index, pvc, record, now));
+        }
+    }
+}
+
+/// A volume whose only problem is the stop in `record`. `None` if there is no stop to report.
+fn stopped_volume<'a>(
+    index: &Index<'a>,
+    pvc: &PersistentVolumeClaim,
+    record: &ScheduledBackups,
+    now: Timestamp,
+) -> Option<Volume<'a>> {
+    let name = ObjectName::of(pvc);
+    let namespace = name.namespace.as_deref()?;
+
+    let without_problems = Health {
+        last_good: last_good_backup(index, pvc, now),
+        ..Health::default()
+    };
+    let mut health = PvcHealth::new(namespace, &name.name, &record.repository.name, &without_problems);
+    let stop = stopped::problem(pvc, record, &health)?;
+    health.problems.push(stop);
+
+    let last_policy = stopped::last_policy(index, &name);
+    Some(Volume {
+        health,
+        policy: last_policy.and_then(|policy| index.get(&policy)?.get::<SnapshotPolicy>()),
+        repository: Some(ObjectName::repository(&record.repository, Some(namespace))),
+        is_evaluated: true,
+    })
+}
+
+/// The record on the PVC names no backup, so this asks the PVC's history.
+fn last_good_backup(index: &Index<'_>, pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Backup> {
+    let backups = index.backups_of(&ObjectName::of(pvc)).iter().copied();
+    let views: Vec<_> = backups.flat_map(snapshots::view_of).map(Arc::new).collect();
+
+    let history = facts(Some(&PvcState::of(pvc)), &views, now).history(now);
+    history.last_good().cloned()
+}
