@@ -125,6 +125,10 @@ fn of_object(
 /// without a question. A finding has only their summary, so that its own commands, the safe one first, are the advice.
 pub fn message(condition: &Condition) -> String {
     let (summary, _) = first_sentence(&condition.message);
+    if condition.type_ == c::EXPIRY_HELD {
+        return format!("{summary} Any others expire on their dates, unless you undelete them.");
+    }
+
     match Reason::parse(&condition.reason).map(Reason::remedy) {
         Some(Remedy::DecideDeletions | Remedy::DecideReplication) => format!("{summary} {DATA_IS_KEPT}"),
         Some(Remedy::DecideJournal | Remedy::DecidePrivileges | Remedy::RetainVolume) => summary.to_owned(),
