@@ -7,7 +7,8 @@ use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass;
 use serde_json::{Value, json};
 
-use super::history::{files, has_snapshot_with};
+use super::history::{create_pvc, files, has_snapshot_with};
+use super::moved_workloads::move_first_volume as move_to_another_pvc;
 use super::{Fault, Op, TestEnv};
 
 const PVC: &str = "persistentvolumeclaims/data";
@@ -54,6 +55,7 @@ accidents! {
     deleted_snapshots_without_threshold: "NoBackup",          ["undelete"], "v5";
     deleted_snapshots_during_a_scan:     "NoBackup",          ["undelete"], "v5";
     deleted_snapshots_in_two_waves:      "MassDeletionHeld",  ["undelete"], "v5";
+    move_to_another_pvc:                 "PvcNotProtected",   ["protect"],  "live";
     abandoned_restore:                   "RestoreIncomplete", ["rollback"], "v5";
 
     // Holdfast cannot know what happened, so the first command only inspects.
@@ -62,6 +64,7 @@ accidents! {
     recreated_pvc:             "PvcRecreated",            ["ls", "rollback"],   "v5";
     backup_of_a_recreated_pvc: "PvcRecreated",            ["diff", "rollback"], "v5";
     files_copied_back_by_hand: "copied the files back",   ["ls", "accept"],     "v5";
+    clone_of_a_template:       "LineageUnknown",          ["diff", "rollback"], "v5";
     empty_listing:             "Vanished",                ["annotate"],         "v5";
 }
 
@@ -165,6 +168,15 @@ async fn files_copied_back_by_hand(env: &TestEnv) {
     env.set_files("data", &[("v5", GIB)]);
 }
 
+async fn clone_of_a_template(env: &TestEnv) {
+    deleted_pvc(env).await;
+
+    let template = json!({ "kind": "PersistentVolumeClaim", "name": "template" });
+    create_pvc(env, "data", json!({ "dataSourceRef": template }));
+    env.set_files("data", &[("template", GIB)]);
+    env.ok("backup wiki").await;
+}
+
 async fn empty_listing(env: &TestEnv) {
     env.advance("10m").await;
     env.set_fault(Op::List, Fault::EmptyListing);
@@ -212,13 +224,21 @@ async fn recover(env: &TestEnv, expected: Expected) {
     }
 
     env.advance("2m").await;
-    assert_eq!(env.findings("").await, [""; 0]);
-    assert_eq!(files(env, "data"), expected.file);
-    assert_backups_are_kept_and_continue(env).await;
+    env.ok("doctor").await;
+
+    // The application uses the newest PVC. Only a PVC that it has left may cause a warning.
+    let mut pvcs = env.names("persistentvolumeclaims");
+    let pvc = pvcs.pop().unwrap();
+    if pvcs.is_empty() {
+        assert_eq!(env.findings("").await, [""; 0]);
+    }
+
+    assert_eq!(files(env, &pvc), expected.file);
+    assert_backups_are_kept_and_continue(env, &pvc).await;
 }
 
-async fn assert_backups_are_kept_and_continue(env: &TestEnv) {
-    env.set_files("data", &[("next", GIB)]);
+async fn assert_backups_are_kept_and_continue(env: &TestEnv, pvc: &str) {
+    env.set_files(pvc, &[("next", GIB)]);
     env.advance("1d").await;
     assert!(has_snapshot_with(env, "next"), "no scheduled backup has run");
 

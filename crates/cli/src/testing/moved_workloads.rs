@@ -18,7 +18,7 @@ async fn protected(pvcs: &[&str]) -> TestEnv {
 }
 
 /// Gives the application's first volume the new PVC `moved`. The old PVC stays.
-async fn move_first_volume(env: &TestEnv) {
+pub async fn move_first_volume(env: &TestEnv) {
     create_pvc(env, "moved", json!({}));
     env.set_files("moved", &[("live", 1 << 30)]);
 
