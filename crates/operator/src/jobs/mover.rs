@@ -2,7 +2,7 @@
 
 use super::credentials::projection::{ProjectedSecret, ProjectionScope};
 use super::operation::{Cleanup, Profile};
-use super::pod::source::{MountMode, Source};
+use super::pod::source::{APPLICATION_FS_GROUP, MountMode, Source};
 use super::pod::{backend, privileged};
 use super::volumes::cache_volume;
 use super::{Mount, Owner, managed_metadata, pod};
@@ -52,6 +52,8 @@ pub struct Mover {
     pub scratch: Option<Box<Volume>>,
     /// The PVC to back up.
     pub(crate) source: Option<Source>,
+    /// The `fsGroup` that the source has already. Set only for a temporary copy.
+    pub(crate) application_fs_group: Option<i64>,
     /// The application's SELinux options, which apply unless `settings` has others.
     pub(crate) selinux_options: Option<Box<SELinuxOptions>>,
     /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
@@ -160,6 +162,7 @@ impl Mover {
             target: None,
             scratch: None,
             source: None,
+            application_fs_group: None,
             selinux_options: None,
             block: false,
             extra_mounts: Vec::new(),
@@ -296,6 +299,9 @@ impl Mover {
         pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
         if self.mounts_source(MountMode::Writable) {
             pod_annotations.insert(names::FORBID_FS_GROUP.into(), "true".into());
+        }
+        if let Some(group) = self.application_fs_group {
+            pod_annotations.insert(APPLICATION_FS_GROUP.into(), group.to_string());
         }
 
         let template = PodTemplateSpec {

@@ -137,7 +137,9 @@ impl Groups {
 
         let mut groups = Self {
             fs_group,
-            change_policy: fs_group.and(Some(configured.change_policy)),
+            change_policy: fs_group
+                .or(mover.application_fs_group)
+                .and(Some(configured.change_policy)),
             supplemental: Vec::new(),
             skips_repository: restores,
         };

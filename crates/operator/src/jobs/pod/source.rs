@@ -14,6 +14,8 @@ use serde_json::Value;
 
 /// The name of the source's volume in the pod.
 pub(crate) const VOLUME: &str = "source-0";
+/// Pod annotation: the one `fsGroup` that admission may add despite [`holdfast_api::names::FORBID_FS_GROUP`].
+pub(crate) const APPLICATION_FS_GROUP: &str = "kopiur.home-operations.com/application-fs-group";
 
 /// The PVC that a backup reads.
 #[derive(Debug, Clone)]
@@ -79,6 +81,15 @@ pub(crate) async fn mode_of_copy(
     Ok(MountMode::Writable)
 }
 
+/// The `fsGroup` of the pods that use `pvc`. A copy has that group already, so with `OnRootMismatch` it is harmless if a
+/// webhook gives the mover the same one.
+pub(crate) async fn application_fs_group(workloads: &Workloads, pvc: &str) -> Result<Option<i64>, Error> {
+    let application = workloads.using(pvc).await?;
+    Ok(application
+        .iter()
+        .find_map(|pod| pod.security_context.as_ref()?.fs_group))
+}
+
 fn has_cache_pvc(mover: &Mover) -> bool {
     mover.cache().is_some_and(cache_volume::is_on_pvc)
 }
@@ -131,6 +142,23 @@ fn unavoidable_fs_group(mover: &Mover) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Gives the mover the SELinux level of the pod that uses `pvc`, if that sets one. A writable mount with another level
+/// would relabel the files and lock that pod out. A level grants no privileges.
+pub(crate) async fn share_selinux_level(
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), Error> {
+    let options = selinux_options(workloads.pods().await?, pvc);
+    if let Some(level) = options.and_then(|options| options.level) {
+        mover.selinux_options = Some(Box::new(SELinuxOptions {
+            level: Some(level),
+            ..SELinuxOptions::default()
+        }));
+    }
+    Ok(())
 }
 
 /// The SELinux options of the most likely application of `pvc` that has any.

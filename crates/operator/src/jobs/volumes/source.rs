@@ -8,7 +8,7 @@ use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::credentials::prerequisites::require_pvc;
 use crate::jobs::pod::colocation;
-use crate::jobs::pod::source::{MountMode, Source, mode_of_copy, protect_live_volume};
+use crate::jobs::pod::source::{MountMode, Source, application_fs_group, mode_of_copy, protect_live_volume};
 use crate::jobs::{Mover, Owner, StartError, Workloads, blocked};
 use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
@@ -170,6 +170,7 @@ impl BackupVolume {
                     mover.annotate(names::COPY_SECONDS, copy.copy_seconds());
                 }
 
+                mover.application_fs_group = application_fs_group(workloads, &copy.pvc).await?;
                 let mode = mode_of_copy(workloads, mover, copy, &claim).await?;
                 Source {
                     pvc: staging::name(&mover.owner),

@@ -25,6 +25,7 @@ use super::step::RestoreStep;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
+use crate::jobs::pod::source::share_selinux_level;
 use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetStatus};
 use holdfast_api::{Restore, names};
@@ -392,6 +393,9 @@ impl Target<'_> {
                 {
                     // The backup's data must still be checked before a rollback stops that pod.
                     skip_target(mover);
+                }
+                if facts.restore.spec.dry_run && mover.target.is_some() {
+                    share_selinux_level(workloads, mover, &pvc.name).await?;
                 }
                 colocation::colocate(&ctx.client, workloads, mover, &pvc.name).await?;
             }

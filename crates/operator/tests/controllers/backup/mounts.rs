@@ -226,6 +226,27 @@ async fn openshift_may_assign_only_the_fs_group_that_the_application_has() {
 }
 
 #[tokio::test]
+async fn webhook_may_add_the_fs_group_of_the_application_only_for_a_copy() {
+    for (fixture, allowed) in [
+        (on_nfs(json!({})), json!("2000")),
+        (csi(json!({})), json!("2000")),
+        (on_nfs(writable_live_volume()), Value::Null),
+    ] {
+        run_application(&fixture, json!({ "fsGroup": 2000 }));
+        advance(&fixture).await;
+
+        let job = replay_job(&fixture).or(fixture.job_of("a")).unwrap();
+        let annotations = &job["spec"]["template"]["metadata"]["annotations"];
+        assert_eq!(annotations[names::FORBID_FS_GROUP], "true");
+        assert_eq!(
+            annotations["kopiur.home-operations.com/application-fs-group"],
+            allowed
+        );
+        assert_eq!(security_context(&job)["fsGroupChangePolicy"], "OnRootMismatch");
+    }
+}
+
+#[tokio::test]
 async fn writable_live_volume_gets_no_fs_group_and_keeps_its_selinux_label() {
     let fixture = csi(writable_live_volume());
     let label = json!({ "level": "s0:c1,c2" });

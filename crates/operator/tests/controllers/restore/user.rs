@@ -346,6 +346,22 @@ async fn dry_run_cannot_change_a_pvc_in_use() {
 }
 
 #[tokio::test]
+async fn dry_run_takes_only_the_selinux_level_of_the_application() {
+    let fixture = with_application();
+    for (path, _) in fixture.server.under("/api/v1/namespaces/backup/pods") {
+        fixture.server.edit(&path, |pod| {
+            pod["spec"]["securityContext"]["seLinuxOptions"] =
+                json!({ "level": "s0:c1,c2", "type": "spc_t" });
+        });
+    }
+    fixture.restore_of(json!({ "dryRun": true }));
+
+    let job = fixture.writing_job().await;
+    let context = &job["spec"]["template"]["spec"]["securityContext"];
+    assert_eq!(context["seLinuxOptions"], json!({ "level": "s0:c1,c2" }));
+}
+
+#[tokio::test]
 async fn finished_dry_run_is_deleted_if_its_name_was_generated() {
     for generate_name in [Some("check-"), None] {
         let fixture = with_application();
