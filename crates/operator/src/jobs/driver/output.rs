@@ -274,6 +274,11 @@ async fn detect_delays(ctx: &Context, observed: &mut MoverJob, pods: &[Pod]) -> 
         if let Some(cause) = wait.cause {
             observed.output = Output::Missing(cause);
         }
+    } else if observed.job.annotation(names::COPY_SECONDS).is_some()
+        && !matches!(observed.output, Output::Missing(NoResult::PodRejected(_)))
+    {
+        // The copy has not been examined yet, and the requeued Jobs may have spent their time waiting for it.
+        startup.earlier = SignedDuration::ZERO;
     }
 
     stuck::detect(observed, pods, startup, now);

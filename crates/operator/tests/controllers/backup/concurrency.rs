@@ -6,6 +6,7 @@ use crate::jobs::stuck_jobs::reject_pods;
 use crate::periodic::advance_clock;
 use axum::http::StatusCode;
 use futures::FutureExt;
+use holdfast_api::names::FIRST_MOUNT_PREFIX;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
 use holdfast_operator::jobs::driver::limits;
@@ -156,6 +157,39 @@ async fn status_does_not_change_as_soon_as_the_slot_has_passed_on() {
     assert_eq!(reason(&fixture, "a"), "ConcurrencyLimitReached");
 }
 
+/// Rejects the pods of backup `a` for this long, including the one that mounts its copy first.
+fn reject_first_mount(fixture: &Fixture, seconds: i64) {
+    let job = fixture.job_of("a").unwrap();
+    let uid = job["metadata"]["uid"].as_str().unwrap();
+
+    reject_pods(fixture, &format!("{JOBS}/a"), seconds);
+    reject_pods(fixture, &format!("{JOBS}/{FIRST_MOUNT_PREFIX}{uid}"), seconds);
+}
+
+#[tokio::test]
+async fn backup_that_is_requeued_during_a_slow_copy_keeps_waiting_for_it() {
+    let mut fixture = csi::csi(json!({ "copyMethod": "Clone" }));
+    fixture.ctx.settings.max_concurrent_jobs = 1;
+    let mut other = fixture.server.get(&snapshot_path("a")).unwrap();
+    other["metadata"]["name"] = json!("b");
+    other["metadata"]["uid"] = json!("u-b");
+    fixture.runs("a").await;
+    super::mounts::copy_slowly(&fixture, 60);
+    let copy = fixture.server.get(csi::PVC).unwrap();
+
+    fixture.server.put(&snapshot_path("b"), other);
+    for name in ["b", "a", "b"] {
+        fixture.runs(name).await;
+    }
+    assert_eq!(fixture.job_of("a"), None);
+    fixture.complete_backup("b").await;
+
+    advance_clock(&mut fixture, 1);
+    fixture.runs("a").await;
+    assert!(fixture.job_of("a").is_some());
+    assert_eq!(fixture.server.get(csi::PVC), Some(copy));
+}
+
 #[tokio::test]
 async fn backup_whose_pod_cannot_start_is_requeued_with_its_copy_and_its_deadline() {
     let mut fixture = csi::csi(json!({ "copyMethod": "Clone" }));
@@ -163,10 +197,9 @@ async fn backup_whose_pod_cannot_start_is_requeued_with_its_copy_and_its_deadlin
     let mut other = fixture.server.get(&snapshot_path("a")).unwrap();
     (other["metadata"]["name"], other["metadata"]["uid"]) = (json!("b"), json!("u-b"));
     csi::advance(&fixture).await;
-    let job = format!("{JOBS}/a");
     let copy = fixture.server.get(csi::PVC).unwrap();
     // The deadline of a backup from a copy is 900 seconds.
-    reject_pods(&fixture, &job, 500);
+    reject_first_mount(&fixture, 500);
     csi::advance(&fixture).await;
     assert!(fixture.job_of("a").is_some(), "no other backup waits");
 
@@ -187,7 +220,7 @@ async fn backup_whose_pod_cannot_start_is_requeued_with_its_copy_and_its_deadlin
     advance_clock(&mut fixture, 1);
     csi::advance(&fixture).await;
     assert_eq!(fixture.server.get(csi::PVC), Some(copy));
-    reject_pods(&fixture, &job, 400);
+    reject_first_mount(&fixture, 400);
     csi::advance(&fixture).await;
     assert_eq!(reason(&fixture, "a"), "SnapshotFailed");
 }
