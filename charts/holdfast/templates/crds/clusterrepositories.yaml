@@ -436,8 +436,8 @@ spec:
                     x-kubernetes-validations:
                     - message: >-
                         spec.backend.s3.endpoint must be [http:// or https://]host[:port] without a
-                        path, and its scheme must agree with tls
-                      rule: "!has(self.endpoint) || (self.endpoint.matches('^(https?://)?[^/@]+/?$') && (!has(self.tls) || !self.endpoint.contains('://') || self.endpoint.startsWith('http://') == (has(self.tls.disableTls) && self.tls.disableTls)))"
+                        path and with an IPv6 host in brackets, and its scheme must agree with tls
+                      rule: "!has(self.endpoint) || (self.endpoint.matches('^(https?://)?([^/@:]+|\\\\[[^/@]+\\\\])(:[0-9]+)?/?$') && (!has(self.tls) || !self.endpoint.contains('://') || self.endpoint.startsWith('http://') == (has(self.tls.disableTls) && self.tls.disableTls)))"
                     - message: >-
                         spec.backend.s3.prefix must not start with '/' or contain an empty, '.' or '..'
                         segment
@@ -475,7 +475,7 @@ spec:
                         - secretRef
                         type: object
                       host:
-                        description: Hostname or IP address. Put an IPv6 address in brackets.
+                        description: Hostname or IP address.
                         maxLength: 253
                         minLength: 1
                         type: string

@@ -1317,9 +1317,11 @@ spec:
                     readOnly:
                       default: true
                       description: >-
-                        If false, the kubelet applies the pod's fsGroup to the temporary copy, so that
-                        the backup can read every file. The backup then records the changed groups and
-                        modes. Must be true with copyMethod Direct.
+                        With copyMethod Direct, false makes the node mount the live volume writable,
+                        for CSI drivers that refuse a second, read-only mount. The backup still cannot
+                        write to it, but SELinux can relabel the files. With other copy methods, false makes
+                        the kubelet apply the pod's fsGroup to the temporary copy, so that the backup can
+                        read every file. The backup then records the changed groups and modes.
                       type: boolean
                     sourcePathOverride:
                       description: >-
@@ -1380,7 +1382,8 @@ spec:
                     description: >-
                       Time allowed for the VolumeSnapshot to become ready, and again for the PVC to
                       be provisioned. "0" is unlimited. Defaults to 10m, and to 24h for a VolumeSnapshot
-                      that the driver has already cut.
+                      that the driver has already cut and for a PVC that it is copying, unless hooks
+                      keep the application paused.
                     maxLength: 16
                     nullable: true
                     pattern: ^(0|([0-9]{1,6}(s|m|h))+)$
@@ -1603,8 +1606,6 @@ spec:
                 !has(a.sourcePathOverride) || (has(a.pvc) && !a.sourcePathOverride.startsWith('/pvc/')))
             - message: "spec.credentialProjection.enabled requires a ClusterRepository, because a Repository's Secret is already in this namespace: remove the field"
               rule: "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))"
-            - message: "spec.sources[].readOnly: false would let fsGroup change the live volume: remove the field, or set copyMethod to Snapshot or Clone"
-              rule: self.copyMethod != 'Direct' || self.sources.all(a, a.readOnly)
           status:
             description: Observed state of a policy.
             nullable: true

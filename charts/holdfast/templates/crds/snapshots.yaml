@@ -330,6 +330,9 @@ spec:
                     description: ID of the cluster that took the backup, unless that is this cluster.
                     nullable: true
                     type: string
+                  pinned:
+                    description: The backup was pinned in the repository when it was found.
+                    type: boolean
                   protection:
                     description: >-
                       Settings of the policy that took the backup, as JSON. Only the newest backups
