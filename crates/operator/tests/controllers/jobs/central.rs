@@ -139,6 +139,16 @@ fn run_storage(fixture: &Fixture) {
         }
     }
     let jobs = server.under(CENTRAL_JOBS);
+    for (path, job) in &jobs {
+        let owner = &job["metadata"]["ownerReferences"][0];
+        if owner["kind"] == "Job"
+            && !jobs
+                .iter()
+                .any(|(_, other)| other["metadata"]["uid"] == owner["uid"])
+        {
+            server.remove(path);
+        }
+    }
     for (path, object) in [server.under(CENTRAL_PVCS), server.under(CENTRAL_SNAPSHOTS)].concat() {
         let owner = &object["metadata"]["ownerReferences"][0]["uid"];
         let uid = &object["metadata"]["uid"];
@@ -605,7 +615,9 @@ async fn tenant_at_its_limit_waits_but_delays_no_other_tenant() {
         .await;
         let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
         let counts = [CENTRAL_JOBS, CENTRAL_PVCS].map(|path| fixture.server.under(path).len() - 1);
-        assert_eq!(counts, [usize::from(starts); 2], "{snapshot}");
+        // A backup has its own Job, the Job for the first mount, and the copy.
+        let expected = if starts { [2, 1] } else { [0, 0] };
+        assert_eq!(counts, expected, "{snapshot}");
     }
 }
 

@@ -69,8 +69,12 @@ impl Test {
             .1
     }
 
+    /// The number of backup Jobs.
     fn jobs(&self) -> usize {
-        self.fixture.server.under(JOBS).len()
+        let jobs = self.fixture.server.under(JOBS);
+        jobs.iter()
+            .filter(|(_, job)| job["metadata"]["labels"][names::OP_LABEL] == names::OP_BACKUP)
+            .count()
     }
 }
 
