@@ -217,6 +217,13 @@ fn not_deleted(run: Response) {
 fn restored(run: Response) -> Result<u64, ErrorClass> {
     let to = tempfile::tempdir().unwrap();
     let kopia = fake_with("snapshot-restore", run);
+
+    // The plan of a restore reads the snapshot's names.
+    let listing = listed(recorded("list"));
+    let root = listing.find(FIRST).unwrap().root.as_deref().unwrap();
+    let directory = r#"{"entries":[{"name":"a","type":"f","obj":"ab"}]}"#;
+    kopia.responses(&format!("show-{root}"), &[success(directory)]);
+
     kopia
         .connect()
         .unwrap()
@@ -227,7 +234,7 @@ fn restored(run: Response) -> Result<u64, ErrorClass> {
             &ProgressCounter::default(),
         )
         .map(|restored| {
-            // The fake serves no directory objects, so the metadata result is unknown.
+            // The fake writes no files, so the metadata result is unknown.
             assert_eq!(restored.mismatches, None);
             restored.files
         })
