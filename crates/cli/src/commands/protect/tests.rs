@@ -397,3 +397,25 @@ async fn schedule_of_pvcs_that_were_not_named_changes_only_after_a_question() {
     env.ok("protect deployment/wiki --schedule @monthly").await;
     assert_ne!(cron(), NIGHTLY);
 }
+
+#[tokio::test(start_paused = true)]
+async fn invalid_flag_is_reported_without_waiting_for_a_scan() {
+    let env = crate::testing::TestEnv::unprotected(&["shop"], &["data"]).await;
+    env.advance("5m").await;
+    env.stop_operator().await;
+    let due = json!({ "since": env.now(), "at": env.now() });
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "status": { "catalog": { "scanDue": due } } }),
+    );
+
+    for (flag, error) in [
+        ("--schedule @daily", "timed out waiting for the list of backups"),
+        ("--schedule nightly", "--schedule is invalid"),
+        ("--timezone Berlin", "is not a time zone"),
+        ("--keep latest=0", "keeps nothing"),
+    ] {
+        let output = env.run(&format!("protect data --timeout 10s {flag}")).await;
+        output.assert_has(error);
+    }
+}
