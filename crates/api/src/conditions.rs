@@ -172,79 +172,66 @@ fn is_transient(reason: &str) -> bool {
     Reason::parse(reason).is_some_and(|reason| reason.severity() == Severity::Transient)
 }
 
+/// The `status` of a condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConditionStatus {
+    True,
+    False,
+    Unknown,
+}
+
+impl ConditionStatus {
+    /// The value as it is stored.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::True => "True",
+            Self::False => "False",
+            Self::Unknown => "Unknown",
+        }
+    }
+}
+
+impl From<bool> for ConditionStatus {
+    fn from(is_true: bool) -> Self {
+        if is_true { Self::True } else { Self::False }
+    }
+}
+
 /// Sets one condition, and returns whether anything changed. `lastTransitionTime` moves when the status changes or the
 /// reason becomes [`Severity::Transient`], so that the duration of a wait excludes the work before it.
 pub fn set(
     conditions: &mut Vec<Condition>,
     kind: &Type,
-    status: bool,
+    status: ConditionStatus,
     reason: impl Into<Reason>,
     message: &str,
     generation: Option<i64>,
     now: Timestamp,
 ) -> bool {
-    let reason = reason.into().as_str();
-    let mut message = message.to_owned();
-    if message.len() > MESSAGE_LIMIT {
-        let mut end = MESSAGE_LIMIT;
-        while !message.is_char_boundary(end) {
-            end -= 1;
-        }
-        message.truncate(end);
-    }
-    let status = if status { "True" } else { "False" };
     // The API server stores whole seconds; finer precision would not round-trip.
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
-    match conditions.iter_mut().find(|c| c.type_ == kind) {
-        Some(c) => {
-            let changed = c.status != status
-                || c.reason != reason
-                || c.message != message
-                || c.observed_generation != generation;
-            let starts_waiting = c.reason != reason && is_transient(reason) && !is_transient(&c.reason);
-            if c.status != status || starts_waiting {
-                c.last_transition_time = Time(now);
-            }
-            c.status = status.to_owned();
-            c.reason = reason.to_owned();
-            c.message = message;
-            c.observed_generation = generation;
-            changed
-        }
-        None => {
-            conditions.push(Condition {
-                type_: kind.name.to_owned(),
-                status: status.to_owned(),
-                reason: reason.to_owned(),
-                message,
-                observed_generation: generation,
-                last_transition_time: Time(now),
-            });
-            true
-        }
-    }
-}
+    let mut new = Condition {
+        type_: kind.name.to_owned(),
+        status: status.as_str().to_owned(),
+        reason: reason.into().as_str().to_owned(),
+        message: message[..message.floor_char_boundary(MESSAGE_LIMIT)].to_owned(),
+        observed_generation: generation,
+        last_transition_time: Time(now),
+    };
 
-/// Like [`set`], with status `Unknown`.
-pub fn set_unknown(
-    conditions: &mut Vec<Condition>,
-    kind: &Type,
-    reason: impl Into<Reason>,
-    message: &str,
-    generation: Option<i64>,
-    now: Timestamp,
-) -> bool {
-    let was_unknown = get(conditions, kind).is_some_and(|c| c.status == "Unknown");
-    let since = get(conditions, kind).map(|c| c.last_transition_time.clone());
-    let changed = set(conditions, kind, false, reason, message, generation, now);
-    if let Some(condition) = conditions.iter_mut().find(|c| c.type_ == kind) {
-        "Unknown".clone_into(&mut condition.status);
-        let moved = Timestamp::from_second(now.as_second()).unwrap_or(now);
-        condition.last_transition_time = match since {
-            Some(since) if was_unknown => since,
-            Some(_) | None => Time(moved),
-        };
+    let Some(old) = conditions.iter_mut().find(|c| c.type_ == kind) else {
+        conditions.push(new);
+        return true;
+    };
+
+    let starts_waiting = old.reason != new.reason && is_transient(&new.reason) && !is_transient(&old.reason);
+    if old.status == new.status && !starts_waiting {
+        new.last_transition_time = old.last_transition_time.clone();
     }
+
+    let changed = *old != new;
+    *old = new;
     changed
 }
 
@@ -275,7 +262,7 @@ impl Kstatus {
             (RECONCILING, self.reconciling),
             (STALLED, self.stalled),
         ] {
-            set(conditions, kind, status, reason, message, generation, now);
+            set(conditions, kind, status.into(), reason, message, generation, now);
         }
     }
 }
@@ -289,6 +276,7 @@ pub fn clear(conditions: &mut Vec<Condition>, kind: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::ConditionStatus::{False, True};
     use super::*;
 
     #[test]
@@ -300,7 +288,7 @@ mod tests {
             (300, Reason::PodNotStarted, 200),
         ] {
             let now = Timestamp::from_second(second).expect("time");
-            set(&mut list, READY, false, reason, "", None, now);
+            set(&mut list, READY, False, reason, "", None, now);
             assert_eq!(list[0].last_transition_time.0.as_second(), since);
         }
     }
@@ -310,14 +298,14 @@ mod tests {
         let t0 = Timestamp::from_second(100).expect("time");
         let t1 = Timestamp::from_second(200).expect("time");
         let mut list = Vec::new();
-        assert!(set(&mut list, READY, false, Reason::Running, "a", Some(1), t0));
+        assert!(set(&mut list, READY, False, Reason::Running, "a", Some(1), t0));
         assert!(
-            !set(&mut list, READY, false, Reason::Running, "a", Some(1), t1),
+            !set(&mut list, READY, False, Reason::Running, "a", Some(1), t1),
             "no change, nothing to write"
         );
-        assert!(set(&mut list, READY, false, Reason::Succeeded, "a", Some(1), t1));
+        assert!(set(&mut list, READY, False, Reason::Succeeded, "a", Some(1), t1));
         assert_eq!(list[0].last_transition_time.0, t0);
-        assert!(set(&mut list, READY, true, Reason::Succeeded, "a", Some(1), t1));
+        assert!(set(&mut list, READY, True, Reason::Succeeded, "a", Some(1), t1));
         assert_eq!(list[0].last_transition_time.0, t1);
     }
 }

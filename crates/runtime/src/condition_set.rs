@@ -1,6 +1,6 @@
 //! Sets status conditions with the object's generation and the current time filled in.
 
-use holdfast_api::conditions::{self, Kstatus, Reason, Type};
+use holdfast_api::conditions::{self, ConditionStatus, Kstatus, Reason, Type};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 
@@ -34,7 +34,7 @@ impl<'a> ConditionSet<'a> {
     }
 
     /// Adds or updates a condition.
-    pub fn set(&mut self, kind: &Type, status: bool, reason: impl Into<Reason>, message: &str) {
+    pub fn set(&mut self, kind: &Type, status: ConditionStatus, reason: impl Into<Reason>, message: &str) {
         conditions::set(
             self.list,
             kind,

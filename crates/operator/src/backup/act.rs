@@ -20,7 +20,8 @@ use crate::repository_state::snapshot_status::{update, update_conditions};
 use crate::repository_state::{backups, damage};
 use crate::targets;
 use holdfast_api::conditions::{
-    self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,
+    self, CREDENTIALS_AVAILABLE, ConditionStatus, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED,
+    STATUS_LOST,
 };
 use holdfast_api::one_time::Start;
 use holdfast_api::policy::SnapshotPolicySpec;
@@ -108,14 +109,17 @@ pub async fn apply(
         } => {
             let reason = Reason::AsExpected;
             let message = "The Snapshot's lost status has been restored.";
-            update_conditions(ctx, view, now, |c| c.set(STATUS_LOST, false, reason, message)).await?;
+            update_conditions(ctx, view, now, |c| {
+                c.set(STATUS_LOST, ConditionStatus::False, reason, message)
+            })
+            .await?;
         }
         BackupStep::StatusLost => {
             let message = "This Snapshot has lost its status, for example because another tool restored \
              the object. No backup is run and no data is changed. Restore the status, or delete this Snapshot, which \
              keeps its backup in the repository.";
             update_conditions(ctx, view, now, |c| {
-                c.set(STATUS_LOST, true, Reason::StatusLost, message)
+                c.set(STATUS_LOST, ConditionStatus::True, Reason::StatusLost, message)
             })
             .await?;
         }
@@ -248,7 +252,7 @@ async fn report_blocked(
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         list.set_state(state, reason, &message);
         if let Some((_, kind)) = DETAIL_CONDITIONS.iter().find(|(r, _)| *r == reason) {
-            list.set(kind, false, reason, &message);
+            list.set(kind, ConditionStatus::False, reason, &message);
         }
     })
     .await?;
@@ -448,7 +452,7 @@ fn set_running(
     } else {
         list.set(
             CREDENTIALS_AVAILABLE,
-            true,
+            ConditionStatus::True,
             Reason::AsExpected,
             "The repository Secrets exist.",
         );
@@ -456,7 +460,7 @@ fn set_running(
     list.clear(SOURCE_STAGED);
     list.set(
         SOURCE_PVC_AVAILABLE,
-        true,
+        ConditionStatus::True,
         Reason::AsExpected,
         "The source PVC exists.",
     );
@@ -549,11 +553,16 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         match projection {
             Some(Projection::Current) => {
                 let message = "The repository credentials were copied to this namespace.";
-                list.set(CREDENTIALS_AVAILABLE, true, Reason::Projected, message);
+                list.set(
+                    CREDENTIALS_AVAILABLE,
+                    ConditionStatus::True,
+                    Reason::Projected,
+                    message,
+                );
             }
             Some(Projection::Revoked(message)) => {
                 let reason = Reason::CredentialProjectionNotAllowed;
-                list.set(CREDENTIALS_AVAILABLE, false, reason, &message);
+                list.set(CREDENTIALS_AVAILABLE, ConditionStatus::False, reason, &message);
             }
             None => {}
         }

@@ -7,6 +7,7 @@ use super::adopt::Adoptee;
 use super::discovered;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
+use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{PinStatus, Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{conditions, names};
@@ -97,7 +98,7 @@ fn recorded(
         conditions::set(
             &mut list,
             kind,
-            false,
+            ConditionStatus::False,
             Reason::SnapshotIncompleteUnreadableEntries,
             message,
             generation,

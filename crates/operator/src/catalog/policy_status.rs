@@ -5,6 +5,7 @@ use super::adopt::{PauseReason, PolicyReport};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::repository_state::adoption::update_policy;
+use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::{SnapshotPolicy, conditions};
 use holdfast_core::reasons::Reason;
@@ -64,7 +65,7 @@ pub fn with_report(
         conditions::set(
             list,
             kind,
-            true,
+            ConditionStatus::True,
             Reason::IdentityConflict,
             &message,
             generation,
@@ -72,16 +73,40 @@ pub fn with_report(
         );
     } else if conditions::is_true(list, kind) {
         let message = "No other policy matches the backups that this policy can adopt.";
-        conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
+        conditions::set(
+            list,
+            kind,
+            ConditionStatus::False,
+            Reason::AsExpected,
+            message,
+            generation,
+            now,
+        );
     }
     let kind = conditions::ADOPTION_HELD;
     if let Some(paused) = &report.paused {
         let reason = Reason::AdoptionHeld;
         let message = pause_message(paused);
-        conditions::set(list, kind, true, reason, &message, generation, now);
+        conditions::set(
+            list,
+            kind,
+            ConditionStatus::True,
+            reason,
+            &message,
+            generation,
+            now,
+        );
     } else if conditions::is_true(list, kind) {
         let message = "Adoption of existing backups is not paused.";
-        conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
+        conditions::set(
+            list,
+            kind,
+            ConditionStatus::False,
+            Reason::AsExpected,
+            message,
+            generation,
+            now,
+        );
     }
     status
 }

@@ -64,7 +64,7 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
         }
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
         match condition {
-            Some((reason, message)) => list.set(UNREACHABLE, reader.is_none(), reason, &message),
+            Some((reason, message)) => list.set(UNREACHABLE, reader.is_none().into(), reason, &message),
             None => list.clear(UNREACHABLE),
         }
     })

@@ -93,7 +93,7 @@ impl StatusUpdate {
     pub fn condition(mut self, kind: &conditions::Type, value: bool, reason: Reason, message: &str) -> Self {
         let list = &mut self.conditions;
         let generation = self.member.metadata().generation;
-        conditions::set(list, kind, value, reason, message, generation, self.now);
+        conditions::set(list, kind, value.into(), reason, message, generation, self.now);
         self
     }
 

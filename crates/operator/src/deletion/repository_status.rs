@@ -121,7 +121,7 @@ impl Reconciler<'_> {
                 {
                     let list = &mut status.conditions;
                     let generation = view.metadata.generation;
-                    conditions::set(list, kind, held, reason, &message, generation, now);
+                    conditions::set(list, kind, held.into(), reason, &message, generation, now);
                 }
             })
             .await?;

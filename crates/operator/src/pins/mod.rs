@@ -16,7 +16,7 @@ use crate::jobs::{self, Blocked, Inputs, MoverJob, Owner, Progress, StartError, 
 use crate::repository_state::snapshot_status::{
     needs_pin_result, observed_pin, pin_status, set_pinned, update, update_conditions,
 };
-use holdfast_api::conditions::{self, PINNED};
+use holdfast_api::conditions::{self, ConditionStatus, PINNED};
 use holdfast_api::names;
 use holdfast_api::snapshot::PinStatus;
 use holdfast_core::backoff;
@@ -100,7 +100,10 @@ async fn report_blocked(
     now: Timestamp,
 ) -> Result<Next, Error> {
     let Blocked { reason, message } = blocked;
-    update_conditions(ctx, view, now, |list| list.set(PINNED, false, reason, &message)).await?;
+    update_conditions(ctx, view, now, |list| {
+        list.set(PINNED, ConditionStatus::False, reason, &message)
+    })
+    .await?;
     Ok(POLL_INTERVAL.into())
 }
 

@@ -5,7 +5,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::Error;
 use crate::deletion::{BLOCKED_DELAY, Reconciler};
 use crate::repository_state::scan;
-use holdfast_api::conditions::{self, DELETION_JOBS_FAILING};
+use holdfast_api::conditions::{self, ConditionStatus, DELETION_JOBS_FAILING};
 use holdfast_api::repository::DeletionJobsStatus;
 use holdfast_core::backoff;
 use holdfast_core::purge::split::{self, PreviousJob, SplitState, SplitStep};
@@ -66,7 +66,15 @@ impl Reconciler<'_> {
 
             let list = &mut status.conditions;
             let generation = view.metadata.generation;
-            conditions::set(list, kind, true, reason, message, generation, now);
+            conditions::set(
+                list,
+                kind,
+                ConditionStatus::True,
+                reason,
+                message,
+                generation,
+                now,
+            );
         })
         .await?;
 
@@ -115,7 +123,15 @@ impl Reconciler<'_> {
             let list = &mut status.conditions;
             if conditions::is_true(list, kind) {
                 let message = "The last delete Job reached the repository.";
-                conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
+                conditions::set(
+                    list,
+                    kind,
+                    ConditionStatus::False,
+                    Reason::AsExpected,
+                    message,
+                    generation,
+                    now,
+                );
             }
         })
         .await

@@ -7,7 +7,7 @@ use crate::context::Error;
 use crate::deletion::{DEADLINE_MARGIN, MAX_DELAY, Reconciler, settings};
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use crate::repository_state::scan;
-use holdfast_api::conditions::{self, EXPIRY_HELD, HISTORY_AT_RISK};
+use holdfast_api::conditions::{self, ConditionStatus, EXPIRY_HELD, HISTORY_AT_RISK};
 use holdfast_api::repository::{BinStatus, DeletionProtectionStatus, RepositoryStatus};
 use holdfast_core::command::Command;
 use holdfast_core::deletion::messages;
@@ -31,13 +31,21 @@ impl Report {
     fn apply(&self, status: &mut RepositoryStatus, generation: Option<i64>, now: Timestamp) {
         let list = &mut status.conditions;
         if let Some(message) = &self.message {
-            conditions::set(list, self.kind, true, self.reason, message, generation, now);
+            conditions::set(
+                list,
+                self.kind,
+                ConditionStatus::True,
+                self.reason,
+                message,
+                generation,
+                now,
+            );
         } else if conditions::is_true(list, self.kind) {
             let message = "The recycle bin needs no attention.";
             conditions::set(
                 list,
                 self.kind,
-                false,
+                ConditionStatus::False,
                 Reason::AsExpected,
                 message,
                 generation,

@@ -4,7 +4,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::{SnapshotSpecView, SnapshotStatusView, SnapshotView};
 use crate::cache::{Cache, retention};
 use holdfast_api::bin::BinnedSnapshot;
-use holdfast_api::conditions::{self, Kstatus, Reason};
+use holdfast_api::conditions::{self, ConditionStatus, Kstatus, Reason};
 use holdfast_api::hooks::HooksStatus;
 use holdfast_api::shared::{DeletionPolicy, Origin, PolicyRef};
 use holdfast_api::snapshot::{
@@ -136,7 +136,7 @@ fn status(entry: &DeletedSnapshot, origin: Origin, now: Timestamp) -> SnapshotSt
         conditions::set(
             list,
             kind,
-            false,
+            ConditionStatus::False,
             Reason::SnapshotIncompleteUnreadableEntries,
             message,
             None,

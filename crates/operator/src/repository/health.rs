@@ -6,6 +6,7 @@ use super::reason::RepositoryReason;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::metrics::ProbeOutcome;
+use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::repository::{HealthStatus, RepositoryStatus};
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
@@ -33,7 +34,15 @@ pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timest
     let kind = conditions::BACKEND_REACHABLE;
     let generation = view.metadata.generation;
     let list = &mut status.conditions;
-    conditions::set(list, kind, true, Reason::Reachable, message, generation, now);
+    conditions::set(
+        list,
+        kind,
+        ConditionStatus::True,
+        Reason::Reachable,
+        message,
+        generation,
+        now,
+    );
 }
 
 /// Records a failed connection.
@@ -51,7 +60,15 @@ pub fn not_reached(
         let kind = conditions::BACKEND_REACHABLE;
         let generation = view.metadata.generation;
         let list = &mut status.conditions;
-        conditions::set(list, kind, false, reason.reason(), message, generation, now);
+        conditions::set(
+            list,
+            kind,
+            ConditionStatus::False,
+            reason.reason(),
+            message,
+            generation,
+            now,
+        );
     }
     status.health = Some(health);
 }

@@ -2,7 +2,7 @@
 
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use holdfast_api::conditions::{self, INDEX_BLOB_HEALTH};
+use holdfast_api::conditions::{self, ConditionStatus, INDEX_BLOB_HEALTH};
 use holdfast_api::repository::{Health, RepositoryStatus};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
@@ -30,11 +30,16 @@ pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: 
                  ({threshold}), which slows down every Job. Check that maintenance runs, or lower \
                  spec.parameters.epoch.minDuration."
             );
-            list.set(INDEX_BLOB_HEALTH, false, Reason::TooManyIndexBlobs, &message);
+            list.set(
+                INDEX_BLOB_HEALTH,
+                ConditionStatus::False,
+                Reason::TooManyIndexBlobs,
+                &message,
+            );
         }
         Some(_) => list.set(
             INDEX_BLOB_HEALTH,
-            true,
+            ConditionStatus::True,
             Reason::BelowThreshold,
             &format!("The repository has at most {threshold} index blobs."),
         ),

@@ -5,7 +5,9 @@ use super::observe::RepositoryFacts;
 use super::reason::RepositoryReason;
 use crate::context::{Context, Error};
 use crate::repository_state::status;
-use holdfast_api::conditions::{self, BOOTSTRAPPED, MAINTENANCE_CONFIGURED, SHARED_REPOSITORY};
+use holdfast_api::conditions::{
+    self, BOOTSTRAPPED, ConditionStatus, MAINTENANCE_CONFIGURED, SHARED_REPOSITORY,
+};
 use holdfast_api::repository::{RepositoryPhase, RepositoryStatus};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{Expiring, SOURCE_LIMIT};
@@ -71,7 +73,15 @@ pub fn expiring(
     }
     let kind = conditions::KOPIA_RETENTION_ENABLED;
     let reason = Reason::KopiaRetentionEnabled;
-    conditions::set(list, kind, true, reason, &message, generation, now);
+    conditions::set(
+        list,
+        kind,
+        ConditionStatus::True,
+        reason,
+        &message,
+        generation,
+        now,
+    );
 }
 
 /// Reports an error from applying `spec.parameters`, or clears the condition.
@@ -91,7 +101,15 @@ pub fn parameters(
         "Cannot apply or verify spec.parameters. Backups continue, and every health \
      probe retries. {cause}"
     );
-    conditions::set(list, kind, true, Reason::InvalidSpec, &message, generation, now);
+    conditions::set(
+        list,
+        kind,
+        ConditionStatus::True,
+        Reason::InvalidSpec,
+        &message,
+        generation,
+        now,
+    );
 }
 
 fn fill(
@@ -120,11 +138,11 @@ fn fill(
     let mut list = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
     list.set_state(state, reason.reason(), message);
     if connected || attempt_failed || first_report {
-        list.set(BOOTSTRAPPED, connected, reason.reason(), message);
+        list.set(BOOTSTRAPPED, connected.into(), reason.reason(), message);
     }
     if connected_before {
         let (configured, reason, message) = facts.maintenance.with_owner(status.maintenance_owner.as_ref());
-        list.set(MAINTENANCE_CONFIGURED, configured, reason, &message);
+        list.set(MAINTENANCE_CONFIGURED, configured.into(), reason, &message);
     }
     if let Some(volume) = &facts.volume_at_risk {
         let message = format!(
@@ -134,7 +152,7 @@ fn fill(
         );
         list.set(
             conditions::STORAGE_AT_RISK,
-            true,
+            ConditionStatus::True,
             Reason::ReclaimPolicyDelete,
             &message,
         );
@@ -142,7 +160,12 @@ fn fill(
         list.clear(conditions::STORAGE_AT_RISK);
     }
     if let Some(message) = facts.overlap_message() {
-        list.set(SHARED_REPOSITORY, true, Reason::OverlappingPrefix, &message);
+        list.set(
+            SHARED_REPOSITORY,
+            ConditionStatus::True,
+            Reason::OverlappingPrefix,
+            &message,
+        );
     } else if facts.shared_with.is_empty() {
         list.clear(SHARED_REPOSITORY);
     } else {
@@ -151,6 +174,11 @@ fn fill(
             "This object points to the same storage as {others}. Their backup deletions are \
              counted together, against the strictest mass-deletion threshold."
         );
-        list.set(SHARED_REPOSITORY, true, Reason::SamePhysicalRepository, &message);
+        list.set(
+            SHARED_REPOSITORY,
+            ConditionStatus::True,
+            Reason::SamePhysicalRepository,
+            &message,
+        );
     }
 }

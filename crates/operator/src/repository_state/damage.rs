@@ -9,7 +9,7 @@ use crate::cache::keys::RepositoryKey;
 use crate::cache::retention;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use holdfast_api::conditions::{self, DAMAGE_FOUND};
+use holdfast_api::conditions::{self, ConditionStatus, DAMAGE_FOUND};
 use holdfast_api::names;
 use holdfast_api::shared::Origin;
 use holdfast_core::reasons::Reason;
@@ -40,7 +40,12 @@ pub async fn record(ctx: &Context, repository: &RepositoryKey) -> Result<(), Err
     update_latest(ctx, &view, |status| {
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
         list.clear(DAMAGE_FOUND);
-        list.set(DAMAGE_FOUND, true, Reason::SnapshotsDamaged, message);
+        list.set(
+            DAMAGE_FOUND,
+            ConditionStatus::True,
+            Reason::SnapshotsDamaged,
+            message,
+        );
     })
     .await
 }

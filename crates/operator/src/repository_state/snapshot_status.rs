@@ -3,7 +3,7 @@
 
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
-use holdfast_api::conditions::{self, PINNED, VANISHED};
+use holdfast_api::conditions::{self, ConditionStatus, PINNED, VANISHED};
 use holdfast_api::diff;
 use holdfast_api::snapshot::{DisplayValues, PinStatus, SnapshotPhase};
 use holdfast_core::pins::{PinReason, Seen};
@@ -64,7 +64,7 @@ pub async fn mark_vanished(
     now: Timestamp,
 ) -> Result<(), Error> {
     update_conditions(ctx, view, now, |c| {
-        c.set(VANISHED, true, Reason::SnapshotVanished, message)
+        c.set(VANISHED, ConditionStatus::True, Reason::SnapshotVanished, message)
     })
     .await?;
     if emit_event {
@@ -83,7 +83,7 @@ pub fn listed_again(status: &mut SnapshotStatusView, generation: Option<i64>, no
         conditions::set(
             list,
             VANISHED,
-            false,
+            ConditionStatus::False,
             Reason::AsExpected,
             message,
             generation,
@@ -173,9 +173,17 @@ pub fn set_pinned(
         PinReason::NotPinned => (false, "The backup is not pinned in the repository."),
         PinReason::PinJobFailed | PinReason::SharedSnapshot => (false, detail),
         PinReason::PinJobRunning => {
-            conditions::set_unknown(list, PINNED, reason, detail, generation, now);
+            conditions::set(
+                list,
+                PINNED,
+                ConditionStatus::Unknown,
+                reason,
+                detail,
+                generation,
+                now,
+            );
             return;
         }
     };
-    conditions::set(list, PINNED, pinned, reason, message, generation, now);
+    conditions::set(list, PINNED, pinned.into(), reason, message, generation, now);
 }

@@ -3,7 +3,7 @@
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use holdfast_api::conditions::{self, STATUS_REJECTED};
+use holdfast_api::conditions::{self, ConditionStatus, STATUS_REJECTED};
 use holdfast_api::diff;
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::reasons::Reason;
@@ -69,7 +69,7 @@ async fn report_rejection(ctx: &Context, view: &RepositoryView) {
         // The API server's message can quote a tenant's value, so only the log has it.
         let reason = Reason::StatusRejected;
         list.clear(STATUS_REJECTED);
-        list.set(STATUS_REJECTED, true, reason, &reason.message());
+        list.set(STATUS_REJECTED, ConditionStatus::True, reason, &reason.message());
     });
     if let Err(error) = reported.await {
         tracing::debug!(%error, "cannot report the rejected status");

@@ -4,7 +4,7 @@ use super::facts::RestoreFacts;
 use super::job;
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
-use holdfast_api::conditions::{self, MOVER_PERMITTED, RESTORE_REFERENT_AVAILABLE};
+use holdfast_api::conditions::{self, ConditionStatus, MOVER_PERMITTED, RESTORE_REFERENT_AVAILABLE};
 use holdfast_api::diff;
 use holdfast_api::restore::{RestorePhase, RestoreStatus};
 use holdfast_core::reasons::Reason;
@@ -80,19 +80,29 @@ pub fn set_phase(
     }
     list.set_state(state, reason.reason(), message);
     if reason == RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted) {
-        list.set(MOVER_PERMITTED, false, reason.reason(), message);
+        list.set(MOVER_PERMITTED, ConditionStatus::False, reason.reason(), message);
     } else if !job::is_privileged(&facts.restore) {
         list.clear(MOVER_PERMITTED);
     } else if status.job.is_some() {
         privileged::set_permitted(&mut list);
     }
     if MISSING_REFERENT.contains(&reason) {
-        list.set(RESTORE_REFERENT_AVAILABLE, false, reason.reason(), message);
+        list.set(
+            RESTORE_REFERENT_AVAILABLE,
+            ConditionStatus::False,
+            reason.reason(),
+            message,
+        );
     } else if let RestoreReason::Resolving | RestoreReason::Restoring | RestoreReason::RestoreSucceeded =
         reason
     {
         let message = "All referenced objects exist.";
-        list.set(RESTORE_REFERENT_AVAILABLE, true, Reason::AsExpected, message);
+        list.set(
+            RESTORE_REFERENT_AVAILABLE,
+            ConditionStatus::True,
+            Reason::AsExpected,
+            message,
+        );
     }
 }
 

@@ -151,7 +151,7 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &PolicyFacts, decision: &Pol
     .set(list, decision.reason, &decision.message, generation, now);
     let mut set = |kind: &conditions::Type, held, reason: Reason, message: &str| {
         if held || conditions::is_true(list, kind) {
-            conditions::set(list, kind, held, reason, message, generation, now);
+            conditions::set(list, kind, held.into(), reason, message, generation, now);
         }
     };
     if let Some(message) = &decision.shrank {

@@ -5,7 +5,7 @@ use super::decide::{PolicyFacts, TargetFacts};
 use crate::context::Context;
 use crate::jobs::central;
 use crate::jobs::pod::privileged;
-use holdfast_api::conditions::RESTORABLE;
+use holdfast_api::conditions::{ConditionStatus, RESTORABLE};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
@@ -27,7 +27,12 @@ pub fn set_condition(ctx: &Context, facts: &PolicyFacts, conditions: &mut Vec<Co
         .find_map(|target| problem(ctx, target))
     {
         Some(message) => {
-            list.set(RESTORABLE, false, Reason::RestoreNeedsRoot, &message);
+            list.set(
+                RESTORABLE,
+                ConditionStatus::False,
+                Reason::RestoreNeedsRoot,
+                &message,
+            );
         }
         None => {
             list.clear(RESTORABLE);

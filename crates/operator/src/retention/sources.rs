@@ -73,7 +73,15 @@ impl Sources {
                 return;
             }
         };
-        conditions::set(list, SOURCES_READY, ready, reason, message, generation, now);
+        conditions::set(
+            list,
+            SOURCES_READY,
+            ready.into(),
+            reason,
+            message,
+            generation,
+            now,
+        );
     }
 
     /// The operator watches only whether PVCs exist, so it polls for the rest: less often as the problem gets older.

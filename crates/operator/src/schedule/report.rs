@@ -6,7 +6,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::usage;
 use crate::targets::child_name;
-use holdfast_api::conditions;
+use holdfast_api::conditions::{self, ConditionStatus};
 use holdfast_api::diff;
 use holdfast_api::schedule::{Slot, SnapshotScheduleStatus};
 use holdfast_api::shared::LocalRef;
@@ -209,12 +209,20 @@ fn report_flags(
     for (kind, active, reason, message) in flags {
         let was = conditions::is_true(list, kind);
         if active {
-            conditions::set(list, kind, true, reason, message, generation, now);
+            conditions::set(
+                list,
+                kind,
+                ConditionStatus::True,
+                reason,
+                message,
+                generation,
+                now,
+            );
         } else if was {
             conditions::set(
                 list,
                 kind,
-                false,
+                ConditionStatus::False,
                 Reason::AsExpected,
                 "The problem that this condition reported is resolved.",
                 generation,

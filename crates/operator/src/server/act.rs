@@ -6,7 +6,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, StartError, blocked};
 use crate::repository_state::status;
-use holdfast_api::conditions::{self, SERVER_READY, SERVER_UNPROTECTED};
+use holdfast_api::conditions::{self, ConditionStatus, SERVER_READY, SERVER_UNPROTECTED};
 use holdfast_api::server::Server;
 use holdfast_api::{ClusterRepository, names};
 use holdfast_core::reasons::Reason;
@@ -127,11 +127,26 @@ async fn report(
     status::update(ctx, view, |status| {
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
         match obstacle {
-            Some(obstacle) => list.set(SERVER_READY, false, obstacle.reason, &obstacle.message),
-            None => list.set(SERVER_READY, true, Reason::AsExpected, "The web UI is running."),
+            Some(obstacle) => list.set(
+                SERVER_READY,
+                ConditionStatus::False,
+                obstacle.reason,
+                &obstacle.message,
+            ),
+            None => list.set(
+                SERVER_READY,
+                ConditionStatus::True,
+                Reason::AsExpected,
+                "The web UI is running.",
+            ),
         }
         match risk(server) {
-            Some(message) => list.set(SERVER_UNPROTECTED, true, Reason::ServerUnprotected, message),
+            Some(message) => list.set(
+                SERVER_UNPROTECTED,
+                ConditionStatus::True,
+                Reason::ServerUnprotected,
+                message,
+            ),
             None => list.clear(SERVER_UNPROTECTED),
         }
     })

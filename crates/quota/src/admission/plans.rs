@@ -10,6 +10,7 @@
 
 use super::AdmissionWebhook;
 use holdfast_api::backups::Plan;
+use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::admission::Request;
@@ -256,7 +257,7 @@ impl TickTracker {
                 conditions::set(
                     &mut all,
                     kind,
-                    true,
+                    ConditionStatus::True,
                     rejected.reason,
                     &message,
                     plan.metadata.generation,

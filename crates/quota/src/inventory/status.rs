@@ -164,7 +164,7 @@ fn set_versioned(
     conditions::set(
         &mut status.conditions,
         conditions::VERSIONED,
-        enabled,
+        enabled.into(),
         reason,
         message,
         generation,

@@ -27,7 +27,7 @@ use crate::jobs::{BackupVolume, Owner, StartError, backup, blocked, job_name};
 use crate::repository_state::lock::get_job;
 use crate::repository_state::snapshot_status::update;
 use holdfast_api::SnapshotPolicySpec;
-use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
+use holdfast_api::conditions::{self, ConditionStatus, HOOKS_SUCCEEDED};
 use holdfast_api::hooks::{Hooks, HooksStatus};
 use holdfast_api::names::HOOKS_FINALIZER;
 use holdfast_api::snapshot::SnapshotPhase;
@@ -148,7 +148,12 @@ async fn is_progressing(ctx: &Context, view: &SnapshotView, paused: SignedDurati
 
 fn set_restarted(list: &mut ConditionSet<'_>, pod: &str) {
     let message = format!("Pod {pod} restarted or stopped after the beforeSnapshot hooks.");
-    list.set(HOOKS_SUCCEEDED, false, Reason::HookFailed, &message);
+    list.set(
+        HOOKS_SUCCEEDED,
+        ConditionStatus::False,
+        Reason::HookFailed,
+        &message,
+    );
 }
 
 /// Checks, when a backup Job has finished, that the application is still paused. Returns whether it updated the status.
@@ -245,9 +250,14 @@ async fn record(
     let unset = conditions::get(&status.conditions, HOOKS_SUCCEEDED).is_none();
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     if !failures.is_empty() {
-        list.set(HOOKS_SUCCEEDED, false, failed, &message);
+        list.set(HOOKS_SUCCEEDED, ConditionStatus::False, failed, &message);
     } else if unset && state.pre_completed_at.is_some() && state.post_completed_at.is_some() {
-        list.set(HOOKS_SUCCEEDED, true, Reason::Succeeded, "All hooks succeeded.");
+        list.set(
+            HOOKS_SUCCEEDED,
+            ConditionStatus::True,
+            Reason::Succeeded,
+            "All hooks succeeded.",
+        );
     }
     // Tell the group's other Snapshots before recording the result here. Once it is recorded, this step never runs
     // again, so a crash in between would leave them waiting.

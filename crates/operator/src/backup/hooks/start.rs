@@ -7,7 +7,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, BackupVolume, Mover, StartError, blocked};
 use crate::repository_state::snapshot_status::update;
-use holdfast_api::conditions::HOOKS_SUCCEEDED;
+use holdfast_api::conditions::{ConditionStatus, HOOKS_SUCCEEDED};
 use holdfast_api::hooks::{Hook, Hooks, HooksStatus, WorkloadExec};
 use holdfast_api::names::HOOKS_FINALIZER;
 use holdfast_core::reasons::Reason;
@@ -163,7 +163,12 @@ async fn pause(
         status.hooks = Some(Box::new(state));
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         match &warning {
-            Some(message) => list.set(HOOKS_SUCCEEDED, false, Reason::ConsistencyNotGuaranteed, message),
+            Some(message) => list.set(
+                HOOKS_SUCCEEDED,
+                ConditionStatus::False,
+                Reason::ConsistencyNotGuaranteed,
+                message,
+            ),
             None => list.clear(HOOKS_SUCCEEDED),
         }
         list.set_state(

@@ -18,6 +18,7 @@ use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
 use crate::repository_state::{access, damage, snapshot_status};
+use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::snapshot::{
     FailurePolicy, Interrupted, RecordedSnapshot, RunFailure, Snapshot, SnapshotPhase, Stats, Timing,
@@ -164,7 +165,12 @@ pub async fn fail(
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         list.clear(conditions::SOURCE_STAGED);
         if reason == Reason::HookFailed {
-            list.set(conditions::HOOKS_SUCCEEDED, false, reason, &failure.message);
+            list.set(
+                conditions::HOOKS_SUCCEEDED,
+                ConditionStatus::False,
+                reason,
+                &failure.message,
+            );
         }
         set_failed(status, view, &failure, now);
     })
@@ -354,7 +360,7 @@ fn set_succeeded(
     if let Some(text) = skipped_files(taken) {
         list.set(
             conditions::SECURITY_CONTEXT_COMPATIBLE,
-            false,
+            ConditionStatus::False,
             Reason::SnapshotIncompleteUnreadableEntries,
             &text,
         );
@@ -364,7 +370,12 @@ fn set_succeeded(
 /// Reports that the temporary copy of the source was created.
 pub fn set_staged(list: &mut ConditionSet<'_>) {
     let message = "The backup uses a point-in-time copy of the source PVC.";
-    list.set(conditions::SOURCE_STAGED, true, Reason::SourceStaged, message);
+    list.set(
+        conditions::SOURCE_STAGED,
+        ConditionStatus::True,
+        Reason::SourceStaged,
+        message,
+    );
 }
 
 fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Failure, now: Timestamp) {

@@ -9,6 +9,7 @@ use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::mover::MOVER_UID;
 use crate::jobs::{Mover, StartError, blocked};
+use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
@@ -58,7 +59,12 @@ pub async fn check(ctx: &Context, kind: &str, key: &ObjectKey, reason: Reason) -
 /// Reports that [`check`] passed.
 pub fn set_permitted(list: &mut ConditionSet<'_>) {
     let message = "The namespace allows backup and restore Jobs to run as root.";
-    list.set(conditions::MOVER_PERMITTED, true, Reason::AsExpected, message);
+    list.set(
+        conditions::MOVER_PERMITTED,
+        ConditionStatus::True,
+        Reason::AsExpected,
+        message,
+    );
 }
 
 fn configured_user(mover: &Mover) -> i64 {

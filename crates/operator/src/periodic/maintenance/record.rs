@@ -8,6 +8,7 @@ use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use crate::metrics::{MaintenanceMode, MaintenanceResult};
 use crate::periodic::driver::handled_request;
 use crate::repository_state::status::update_latest;
+use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
 use holdfast_api::repository::{MaintenanceOwner, StoredSize};
 use holdfast_api::{Maintenance, conditions, names};
@@ -209,9 +210,14 @@ pub async fn record(
     match owned {
         Some(true) => {
             let text = "This Maintenance is the repository's maintenance owner.";
-            list.set(conditions::LEASE_OWNED, true, Reason::AsExpected, text);
+            list.set(
+                conditions::LEASE_OWNED,
+                ConditionStatus::True,
+                Reason::AsExpected,
+                text,
+            );
         }
-        Some(false) => list.set(conditions::LEASE_OWNED, false, reason, &message),
+        Some(false) => list.set(conditions::LEASE_OWNED, ConditionStatus::False, reason, &message),
         None => {}
     }
     record_in_repository(ctx, repository, job).await?;

@@ -7,7 +7,7 @@ use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
 use crate::periodic::driver::handled_request;
 use crate::repository_state::{access, damage};
 use crate::targets;
-use holdfast_api::conditions::VERIFIED;
+use holdfast_api::conditions::{ConditionStatus, VERIFIED};
 use holdfast_api::diff;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::verification::VerificationRun;
@@ -227,13 +227,16 @@ pub async fn write(
         .or(error.map(|text| Blocked::new(Reason::OperationFailed, text)));
     let mut list = ConditionSet::new(&mut status.conditions, &policy.metadata, ctx.clock.now());
     match &problem {
-        Some(problem) => list.set(VERIFIED, false, problem.reason, &problem.message),
-        None if let Some(queued) = &queued => {
-            list.set(VERIFIED, !runs.is_empty(), queued.reason, &queued.message)
-        }
+        Some(problem) => list.set(VERIFIED, ConditionStatus::False, problem.reason, &problem.message),
+        None if let Some(queued) = &queued => list.set(
+            VERIFIED,
+            ConditionStatus::from(!runs.is_empty()),
+            queued.reason,
+            &queued.message,
+        ),
         None if !runs.is_empty() => list.set(
             VERIFIED,
-            true,
+            ConditionStatus::True,
             Reason::Succeeded,
             "The last verification found no damage.",
         ),

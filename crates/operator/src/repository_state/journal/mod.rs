@@ -18,7 +18,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use entry::SnapshotSet;
 use holdfast_api::approval::{Approval, time_value};
-use holdfast_api::conditions::{self, JOURNAL_INCOMPLETE};
+use holdfast_api::conditions::{self, ConditionStatus, JOURNAL_INCOMPLETE};
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -172,7 +172,7 @@ fn set_incomplete(status: &mut RepositoryStatus, view: &RepositoryView, cause: &
     conditions::set(
         list,
         kind,
-        true,
+        ConditionStatus::True,
         Reason::JournalIncomplete,
         &message,
         view.metadata.generation,
@@ -191,6 +191,14 @@ fn set_complete(
         let list = &mut status.conditions;
         let kind = JOURNAL_INCOMPLETE;
         let generation = conditions::get(list, kind).and_then(|c| c.observed_generation);
-        conditions::set(list, kind, false, reason, message, generation, now);
+        conditions::set(
+            list,
+            kind,
+            ConditionStatus::False,
+            reason,
+            message,
+            generation,
+            now,
+        );
     }
 }
