@@ -8,7 +8,7 @@ use super::plan::{Scan, is_discovered};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::journal::{fingerprint, fingerprint_of};
-use crate::repository_state::snapshot_status::{mark_vanished, pin_is_older_than};
+use crate::repository_state::snapshot_status::{VanishedEvent, mark_vanished, pin_is_older_than};
 use futures::{StreamExt, stream};
 use holdfast_api::conditions;
 use holdfast_api::snapshot::SnapshotPhase;
@@ -81,13 +81,17 @@ pub async fn mark(
     view: &RepositoryView,
     missing: &[Arc<SnapshotView>],
 ) -> Result<usize, Error> {
-    let emit_events = missing.len() <= MAX_EVENTS;
+    let event = if missing.len() <= MAX_EVENTS {
+        VanishedEvent::Publish
+    } else {
+        VanishedEvent::Omit
+    };
     let repository = view.key.to_string();
     let marks: Vec<_> = missing
         .iter()
         .map(|snapshot| {
             let message = message(snapshot, &repository);
-            async move { mark_vanished(ctx, snapshot, &message, emit_events, ctx.clock.now()).await }
+            async move { mark_vanished(ctx, snapshot, &message, event, ctx.clock.now()).await }
         })
         .collect();
     let mut running = stream::iter(marks).buffer_unordered(CONCURRENCY);
@@ -110,7 +114,7 @@ pub async fn mark(
         }
     }
     drop(running);
-    if reported > 0 && !emit_events {
+    if reported > 0 && event == VanishedEvent::Omit {
         let note = format!(
             "{reported} backups are missing from the repository although their Snapshot objects were \
              not deleted. They are marked Vanished and no longer count for retention; nothing is \

@@ -10,7 +10,9 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::deletion::member::Member;
 use crate::repository_state::prune::remaining_ids;
-use crate::repository_state::snapshot_status::{mark_vanished, pin_is_older_than, pin_result_lost_at};
+use crate::repository_state::snapshot_status::{
+    VanishedEvent, mark_vanished, pin_is_older_than, pin_result_lost_at,
+};
 use holdfast_api::names;
 use holdfast_core::deletion::{DeleteReason, PrunedBy};
 use holdfast_core::reasons::Reason;
@@ -207,7 +209,7 @@ async fn mark(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
         view.snapshot_id().unwrap_or_default()
     );
 
-    match mark_vanished(ctx, view, &message, false, ctx.clock.now()).await {
+    match mark_vanished(ctx, view, &message, VanishedEvent::Omit, ctx.clock.now()).await {
         // The prunes are cancelled and the event is emitted regardless.
         Err(error) if error.is_rejection() => {
             tracing::warn!(snapshot = %view.key(), %error, "status update rejected")

@@ -55,19 +55,27 @@ pub async fn update_conditions(
     .await
 }
 
+/// Whether [`mark_vanished`] also publishes a warning event for the Snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VanishedEvent {
+    Publish,
+    Omit,
+}
+
 /// Sets the `Vanished` condition: the snapshot is no longer in the repository.
 pub async fn mark_vanished(
     ctx: &Context,
     view: &SnapshotView,
     message: &str,
-    emit_event: bool,
+    event: VanishedEvent,
     now: Timestamp,
 ) -> Result<(), Error> {
     update_conditions(ctx, view, now, |c| {
         c.set(VANISHED, ConditionStatus::True, Reason::SnapshotVanished, message)
     })
     .await?;
-    if emit_event {
+
+    if event == VanishedEvent::Publish {
         ctx.events
             .warn(view, Reason::SnapshotVanished, message, "CheckRepository")
             .await;

@@ -7,7 +7,7 @@
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::Output;
-use crate::repository_state::snapshot_status::mark_vanished;
+use crate::repository_state::snapshot_status::{VanishedEvent, mark_vanished};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::short_id;
 use jiff::Timestamp;
@@ -32,7 +32,7 @@ pub async fn report(
             missing.snapshot_id().unwrap_or_default(),
             view.key().name,
         );
-        match mark_vanished(ctx, &missing, &message, true, now).await {
+        match mark_vanished(ctx, &missing, &message, VanishedEvent::Publish, now).await {
             // The backup result would be lost with its pod, whereas the next scan reports this again.
             Err(error) if error.is_rejection() => {
                 tracing::error!(snapshot = %missing.key(), backup = %view.key(),
