@@ -86,6 +86,15 @@ fn restic_downloads_only_the_chunks_that_differ() {
     check("appended", |file| file.write_all_at(b"changed", DATA_BYTES));
     check("overwritten", |file| file.write_all_at(b"changed", 0));
     check("truncated", |file| file.set_len(DATA_BYTES - 1));
+    check("read-only", |file| {
+        file.write_all_at(b"changed", 0)?;
+        file.set_permissions(Permissions::from_mode(0o444))
+    });
+
+    fs::hard_link(&path, path.with_file_name("second-name")).unwrap();
+    check("linked", |file| file.write_all_at(b"changed", 0));
+    assert_eq!(path.metadata().unwrap().nlink(), 2);
+    fs::remove_file(path.with_file_name("second-name")).unwrap();
 
     let file = File::options().write(true).open(&path).unwrap();
     file.set_len(2 * DATA_BYTES).unwrap();

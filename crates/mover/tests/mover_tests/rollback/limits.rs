@@ -1,11 +1,14 @@
 //! Tests rollbacks and other restores of files whose names or times are at the filesystem's limits.
 
-use super::{backup, edit_in_place, first_byte, replace_volume, restore, safety_backup, succeeded, take};
-use crate::restores::{restore_item, result};
+use super::{
+    backup, edit_in_place, first_byte, replace_volume, restore, roll_back, safety_backup, succeeded, take,
+};
+use crate::restores::restore_item;
 use crate::support::{Fixture, on_both_engines, random_bytes};
-use holdfast_protocol::restore::{Existing, RestoreResult};
+use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{EngineKind, Operation};
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::time::{Duration, UNIX_EPOCH};
 
 on_both_engines! {
@@ -100,24 +103,46 @@ fn longest_path_is_rolled_back_and_a_longer_one_fails_the_dry_run(engine: Engine
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn long_name_with_a_time_after_2262_fails_the_dry_run_and_is_restored_into_a_new_volume() {
+fn long_name_with_a_time_after_2262_is_rolled_back_and_hides_no_other_error() {
     let fixture = Fixture::with(EngineKind::Kopia);
-    let file = File::create(fixture.path("source").join("n".repeat(255))).unwrap();
-    file.set_modified(UNIX_EPOCH + Duration::from_secs(10_000_000_000))
-        .unwrap();
+    let source = fixture.path("source");
+    let path = source.join("sub").join("n".repeat(255));
+    let time = UNIX_EPOCH + Duration::from_secs(10_000_000_000);
+    fs::write(&path, "A").unwrap();
+    File::open(&path).unwrap().set_modified(time).unwrap();
+    fs::set_permissions(&source, Permissions::from_mode(0o750)).unwrap();
     let chosen = take(&fixture, backup(&fixture, "first"));
 
-    let mut item = replace_volume(&fixture, &chosen);
-    item.dry_run = true;
-    let run = fixture.run(Operation::Restore { item });
-    assert!(
-        matches!(result(&run), RestoreResult::Rejected { .. }),
-        "{}",
-        run.message
-    );
+    fs::write(&path, "B").unwrap();
+    fs::set_permissions(&source, Permissions::from_mode(0o777)).unwrap();
+    roll_back(&fixture, &chosen);
+    assert_eq!(fs::read(&path).unwrap(), b"A");
+    assert_eq!(path.metadata().unwrap().modified().unwrap(), time);
+    assert_eq!(source.metadata().unwrap().mode() & 0o777, 0o750);
 
-    fixture.directory("target", 0o755);
-    let item = restore_item(&fixture, &chosen, Existing::Reject);
+    let obstruct = format!(
+        "case \"$*\" in *'snapshot restore'*) rm '{0}/a'; mkdir '{0}/a';; esac",
+        source.display()
+    );
+    let item = replace_volume(&fixture, &chosen);
+    let run = fixture.run_wrapped(&obstruct, Operation::Restore { item });
+    assert!(run.class().is_some(), "{}", run.message);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn ignore_errors_restores_a_long_name_over_existing_files() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    let long = format!("source/sub/{}", "n".repeat(255));
+    fs::write(fixture.path(&long), "A").unwrap();
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    edit_in_place(&fixture.path(&long), b'B').unwrap();
+    edit_in_place(&fixture.path("source/a"), b'x').unwrap();
+
+    let mut item = replace_volume(&fixture, &chosen);
+    item.options.delete_extra = false;
+    item.options.ignore_errors = true;
     succeeded(fixture.run(Operation::Restore { item }));
-    fixture.assert_restored("");
+    assert_eq!(first_byte(&fixture, &long), 'A');
+    assert_eq!(first_byte(&fixture, "source/a"), 'a');
 }

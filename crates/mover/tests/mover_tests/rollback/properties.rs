@@ -38,10 +38,9 @@ const TIMES: [&str; 9] = [
     "2023-11-14T22:13:20Z",
     "2038-01-19T03:14:08Z",
     "2106-02-07T06:28:15.999999999Z",
-    LATEST_KOPIA_TIME,
+    "2262-04-11T23:47:10Z",
     "2446-05-10T22:38:50Z",
 ];
-const LATEST_KOPIA_TIME: &str = "2262-04-11T23:47:10Z";
 /// The last size has several chunks.
 const SIZES: [u64; 10] = [0, 1, 3, 4, 5, 4095, 4096, 4097, 512 << 10, 5 << 20];
 
@@ -140,14 +139,6 @@ impl History {
         names.collect()
     }
 
-    fn set_time(&self, path: &Path, mut time: Timestamp) -> io::Result<()> {
-        // A Kopia rollback refuses a long name with a later time, which `super::limits` tests.
-        if matches!(self.spelling, Spelling::Padded { .. }) {
-            time = time.min(LATEST_KOPIA_TIME.parse().unwrap());
-        }
-        File::open(path)?.set_modified(time.into())
-    }
-
     fn apply_all(&self, directory: &Path, changes: &[(&str, Change)]) {
         for (name, change) in changes {
             let _ = self.apply(directory, name, *change);
@@ -166,7 +157,7 @@ impl History {
         }
 
         match change {
-            Change::File(byte) => fs::write(path, [byte; 4]).and_then(|()| self.set_time(path, self.time)),
+            Change::File(byte) => fs::write(path, [byte; 4]).and_then(|()| set_time(path, self.time)),
             Change::Directory => fs::create_dir(path),
             Change::Symlink(target) => symlink(self.spell(target), path),
             Change::HardLink(other) => fs::hard_link(directory.join(self.spell(other)), path),
@@ -175,9 +166,9 @@ impl History {
             Change::Edit(byte) => edit_in_place(path, byte),
             Change::Resize(bytes) => resize_without_holes(path, bytes),
             Change::Touch { milliseconds } => {
-                self.set_time(path, self.time + SignedDuration::from_millis(milliseconds))
+                set_time(path, self.time + SignedDuration::from_millis(milliseconds))
             }
-            Change::Time(time) => self.set_time(path, time),
+            Change::Time(time) => set_time(path, time),
             Change::Owner(uid, gid) => lchown(path, Some(uid), Some(gid)),
             Change::Mode(mode) => fs::set_permissions(path, fs::Permissions::from_mode(mode)),
             // No Kopia restore changes the attributes of an existing directory.
@@ -185,6 +176,10 @@ impl History {
             Change::Attribute => Ok(setxattr(path, "user.note", b"x", XattrFlags::empty())?),
         }
     }
+}
+
+fn set_time(path: &Path, time: Timestamp) -> io::Result<()> {
+    File::open(path)?.set_modified(time.into())
 }
 
 fn resize_without_holes(path: &Path, bytes: u64) -> io::Result<()> {
