@@ -358,3 +358,71 @@ async fn startup_deadline_begins_when_the_copy_is_complete() {
         assert!(status.to_string().contains("not ready"), "{status}");
     }
 }
+
+#[tokio::test]
+async fn copy_is_mounted_read_only_after_admission_has_added_an_fs_group() {
+    for has_admission_policy in [true, false] {
+        for fixture in [on_nfs(json!({})), csi(json!({}))] {
+            advance(&fixture).await;
+            let first_copy = fixture.server.get(PVC).unwrap();
+
+            if has_admission_policy {
+                let job = replay_job(&fixture).or(fixture.job_of("a")).unwrap();
+                let uid = job["metadata"]["uid"].as_str().unwrap();
+                report(
+                    &fixture,
+                    uid,
+                    "FailedCreate",
+                    "denied request: admission added an fsGroup",
+                );
+                fixture.server.set_created(&format!("{JOBS}/a"), minutes_ago(1));
+            } else {
+                pend(&fixture, 0);
+                fixture.server.edit(&format!("{PODS}/pending"), |pod| {
+                    pod["spec"]["securityContext"]["fsGroup"] = json!(2000);
+                });
+            }
+            advance(&fixture).await;
+
+            let job = fixture.job_of("a").unwrap();
+            assert!(!is_writable(&job));
+            assert_ne!(job["spec"]["parallelism"], 0);
+
+            // The kubelet may have changed the first copy.
+            let copy = fixture.server.get(PVC).unwrap();
+            assert_ne!(copy["metadata"]["uid"], first_copy["metadata"]["uid"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn writable_live_volume_stays_accessible_to_an_application_without_an_selinux_level() {
+    let fixture = on_nfs(writable_live_volume());
+    run_application(&fixture, json!({}));
+    advance(&fixture).await;
+
+    let job = fixture.job_of("a").unwrap();
+    assert_eq!(security_context(&job)["seLinuxOptions"], json!({ "level": "s0" }));
+}
+
+#[tokio::test]
+async fn failed_attachment_is_quoted_until_that_volume_is_attached() {
+    let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+    advance(&fixture).await;
+    pend(&fixture, 1);
+    report(
+        &fixture,
+        "pod",
+        "FailedAttachVolume",
+        "Multi-Attach error for volume \"v\"",
+    );
+
+    for (volume, is_quoted) in [("other", true), ("v", false)] {
+        let success = format!("AttachVolume.Attach succeeded for volume \"{volume}\" ");
+        report(&fixture, "pod", "SuccessfulAttachVolume", &success);
+        advance(&fixture).await;
+
+        let status = snapshot(&fixture)["status"].to_string();
+        assert_eq!(status.contains("Multi-Attach"), is_quoted, "{status}");
+    }
+}
